@@ -1,4 +1,4 @@
-# Everything a person or a CI job does with this repository. `make` lists it.
+# Development and CI tasks. Run `make` to list them.
 
 # macOS ships GNU Make 3.81, which ignores .SHELLFLAGS, and BSD versions of sed and env.
 SHELL := /bin/bash -euo pipefail
@@ -24,17 +24,17 @@ DEV := $(VENV)/.dev
 CPUS := $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
-# Where this is set, as in many containers, every program compiles its modules anew, and pytest all tests: 10 s a process.
+# Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-pages lint sim mutants golden soak bench alone engines fuzz pictures gallery wheel clean
+.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-docs lint sim mutants golden soak bench bench-standalone bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
-	@echo "make demo   is the place to start: a bank that survives the death of its leader. All commands:"
+	@echo "Start with make demo. Available targets:"
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 setup: $(DEV) $(VENV)/.ansible $(VENV)/.lab $(VENV)/.tools ## install everything into .venv, including Ansible (other commands install only what they need)
-	@echo "Ready. The programs are in $(BIN); to call them by their names: source $(BIN)/activate"
+	@echo "Setup complete. To use the programs, run: source $(BIN)/activate"
 
 lock: $(VENV)/.tools ## regenerate requirements/*.txt from pyproject.toml (to upgrade: make lock LOCK=--upgrade)
 	@PATH="$(abspath $(BIN)):$$PATH" requirements/lock.sh $(LOCK)
@@ -45,14 +45,14 @@ hooks: $(DEV) $(VENV)/.tools ## install the Git pre-commit hook
 # The stamp is written last, so an interrupted setup is repeated. The install is editable, so source changes need none.
 $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-	  || { echo "Python 3.11 or newer is needed, and $(PYTHON) is not that. Name one: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
+	  || { echo "Python 3.11 or newer is required. Select an interpreter with: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
 	@if ! $(PYTHON) -c 'import venv, ensurepip' 2>/dev/null; then \
 	  package=$$($(PYTHON) -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'); \
 	  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-	    echo "Installing $$package, which $(PYTHON) needs to make virtual environments ..."; \
+	    echo "Installing $$package, which $(PYTHON) needs to create virtual environments ..."; \
 	    apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$$package"; \
 	  else \
-	    echo "$(PYTHON) cannot make virtual environments here. On Debian and Ubuntu: sudo apt-get install $$package" >&2; \
+	    echo "$(PYTHON) cannot create virtual environments here. On Debian and Ubuntu: sudo apt-get install $$package" >&2; \
 	    exit 1; \
 	  fi; \
 	fi
@@ -60,7 +60,7 @@ $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@$(INSTALL_LOCKED) -r requirements/runtime.txt -r requirements/build.txt
 	@$(PIP) install --quiet --no-deps --no-build-isolation --editable .
-	@$(BIN)/python -m compileall -q paxos_twisted client lab # also for programs that are not started by make
+	@$(BIN)/python -m compileall -q paxos_twisted client lab
 	@touch $@
 
 $(addprefix $(VENV)/.,dev tools ansible lab docs bench): $(VENV)/.%: requirements/%.txt $(READY)
@@ -68,7 +68,7 @@ $(addprefix $(VENV)/.,dev tools ansible lab docs bench): $(VENV)/.%: requirement
 	@$(INSTALL_LOCKED) -r $<
 	@touch $@
 
-demo: $(READY) ## three nodes, a client, and the leader killed in the middle: watch what happens (10 seconds)
+demo: $(READY) ## start three nodes and kill the leader under load (10 seconds)
 	@$(BIN)/paxoscluster demo
 
 .PHONY: lab lab-down
@@ -92,8 +92,8 @@ test: lint ## run before every commit: lint, types, unit tests, the simulator an
 	@$(PYTEST) --tier=quick -n $(CPUS) --dist worksteal
 
 # The tiers run one at a time, because they share the checkout and each can saturate two cores.
-test-all: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
-	@status=0; for target in test test-extended test-conda test-integration test-containers test-lab; do \
+test-all: $(DEV) $(VENV)/.docs $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
+	@status=0; for target in test docs test-extended test-conda test-integration test-containers test-lab; do \
 	  $(MAKE) --no-print-directory $$target || status=1; \
 	done; echo "test-all finished in $$SECONDS s with exit status $$status"; exit $$status
 
@@ -106,7 +106,7 @@ test-integration: $(DEV) ## real processes, the documentation's examples, Promet
 test-lab: $(DEV) $(VENV)/.ansible ## run the playbooks against the virtual lab (needs root)
 	@$(PYTEST) --tier=lab --durations 5
 
-test-pages: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## type what the pages say about machines, on virtual ones (13 minutes)
+test-docs: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## run the documentation's deployment examples in the virtual lab (slow)
 	@$(BIN)/pytest tests/playbooks/doc_examples_on_hosts.py
 
 .PHONY: test-containers
@@ -126,51 +126,59 @@ lint: $(DEV) ## style, format, import layers and types
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/mypy
 
-sim: $(READY) ## simulate whole clusters under faults, one run a seed (make sim SEEDS=10000 ENGINE=epaxos NODES=5)
+sim: $(READY) ## simulate clusters under random faults (make sim SEEDS=10000 ENGINE=epaxos NODES=5)
 	@$(BIN)/paxossim swarm --seeds $(SEEDS) --engine $(ENGINE) --application $(APPLICATION) --nodes $(NODES)
 
-mutants: $(READY) ## switch off safety rules one at a time, and show that the simulator notices each
+mutants: $(READY) ## disable each safety rule in turn and check that the simulator catches it
 	@$(BIN)/paxossim mutants --all
 
-golden: $(DEV) ## record anew what tests/golden holds: help texts, output, digests of simulated runs (2 minutes)
+golden: $(DEV) ## regenerate tests/golden: help text, program output and simulator digests (2 minutes)
 	@$(BIN)/python -m tests.golden
 
-soak: $(READY) ## kill, freeze and restart real nodes under load (make soak ROUNDS=1000)
+soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUNDS=1000)
 	@$(BIN)/paxoscluster soak --rounds $(ROUNDS)
 
-bench: $(VENV)/.bench $(VENV)/.peers ## our cluster beside etcd, ZooKeeper and PySyncObj (2 minutes: make bench BENCH=--quick)
+bench: $(VENV)/.bench $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (for a 2-minute run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks compare $(BENCH)
 
-alone: $(VENV)/.bench ## throughput, round-trip times and CPU per command of our cluster alone
+bench-standalone: $(VENV)/.bench ## measure throughput, latency and CPU per command without other systems
 	@$(BIN)/python -m benchmarks compare --systems ours --quick
 
-engines: $(DEV) ## Multi-Paxos beside EPaxos: conflicts, thrifty sending, five sites on three continents (ENGINES=--quick)
+bench-engines: $(DEV) ## compare Multi-Paxos and EPaxos: conflicts, thrifty mode and WAN latency (ENGINES=--quick)
 	@$(BIN)/python -m benchmarks engines $(ENGINES)
 
-# Today's etcd and ZooKeeper, where Go and Maven can get them; else `make bench` takes those of the distribution.
+# Fetch the pinned etcd and ZooKeeper if Go and Maven are available. Otherwise, `make bench` uses the system packages.
 PINNED := benchmarks/systems/pinned
 $(VENV)/.peers: $(READY) $(wildcard $(PINNED)/*/*)
-	@if command -v go >/dev/null; then echo "Building etcd (once; some minutes) ..."; \
+	@if command -v go >/dev/null; then echo "Building etcd (first run only; takes a few minutes) ..."; \
 	  go build -C $(PINNED)/etcd -o $(CURDIR)/$(VENV)/peers/etcd . || echo "etcd cannot be built here." >&2; fi
 	@if command -v mvn >/dev/null; then echo "Fetching ZooKeeper (once) ..."; \
 	  mvn -q -B -f $(PINNED)/zookeeper dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(VENV)/peers/zookeeper \
 	  || echo "ZooKeeper cannot be fetched here." >&2; fi
 	@touch $@
 
-fuzz: $(DEV) ## feed hostile bytes to every door of a node (make fuzz INPUTS=100000000)
+fuzz: $(DEV) ## fuzz a node's input parsers (make fuzz INPUTS=100000000)
 	@$(BIN)/python -m tests.server.fuzz $(INPUTS)
 
-pictures: $(DEV) $(VENV)/.docs ## draw the pictures of the client programs anew, from real sessions (1 minute)
+screenshots: $(DEV) $(VENV)/.docs ## regenerate the documentation's screenshots
 	@$(BIN)/python docs/screenshots.py
 
-gallery: $(READY) ## make docs/gallery.html anew: for each safety rule a film of what happens without it (3 minutes)
-	@$(BIN)/paxossim gallery docs/gallery.html --jobs $(CPUS)
+SPHINX := $(BIN)/sphinx-build --quiet --fresh-env --write-all --fail-on-warning --doctree-dir build/doctrees docs build/docs
+docs: $(VENV)/.docs ## build the documentation site in build/docs (warnings are errors)
+	@$(SPHINX)
+	@echo "Open build/docs/index.html in a browser."
+
+gallery: $(DEV) $(VENV)/.docs ## build the documentation site with the counterexample gallery (several minutes)
+	@mkdir -p build/docs
+	@$(BIN)/paxossim gallery build/docs/gallery.html --jobs $(CPUS)
+	@$(SPHINX)
+	@GALLERY_FILE=build/docs/gallery.html $(PYTEST) tests/lab/webui/test_player.py -k gallery
 
 wheel: $(READY) ## build dist/*.whl
 	@$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir dist .
 	@ls dist/*.whl
 
-clean: ## remove what these commands made, except recorded reports
+clean: ## remove the virtual environment, caches and build output
 	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .import_linter_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 	find . -name dropin.cache -delete

@@ -1,10 +1,10 @@
 ---
-# Schedule backups with a systemd timer on the first host in the clients group, and keep the latest backup_keep of them. The
+# Schedule backups with a systemd timer on the first host in the clients group, and keep the latest backup_retention_count of them. The
 # PaxosBackupOld alert fires when the latest backup is too old. This playbook also takes a backup immediately and verifies it
 # with restore.yml.
 #
 #   ansible-playbook backup.yml
-#   ansible-playbook backup.yml -e backup_folder=/mnt/elsewhere -e backup_calendar=hourly -e backup_keep=48
+#   ansible-playbook backup.yml -e backup_dir=/mnt/elsewhere -e backup_schedule=hourly -e backup_retention_count=48
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml

@@ -19,7 +19,7 @@
   tasks:
     - name: Set the output directory
       ansible.builtin.set_fact:
-        collect_folder: "{{ collect_to }}"
+        collect_dir: "{{ collect_to }}"
       run_once: true
 
     - name: Create the diagnostics archive on the host
@@ -27,14 +27,14 @@
         cmd: >-
           files/collect.sh {{ collect_since | quote }}
           {{ cluster_install_dir | default('/opt/paxos-twisted') | quote }} {{ prometheus_port | default(9090) }}
-      register: collect_made
+      register: collect_result
       changed_when: false
       ignore_unreachable: true
       failed_when: false
 
     - name: Create the output directory
       ansible.builtin.file:
-        path: "{{ collect_folder }}"
+        path: "{{ collect_dir }}"
         state: directory
         mode: "0700"
       become: false
@@ -44,7 +44,7 @@
     - name: Fetch the host's archive
       ansible.builtin.fetch:
         src: /run/paxos-collect.tar.gz
-        dest: "{{ collect_folder }}/{{ inventory_hostname }}.tar.gz"
+        dest: "{{ collect_dir }}/{{ inventory_hostname }}.tar.gz"
         flat: true
       ignore_unreachable: true
       failed_when: false
@@ -63,9 +63,9 @@
           - tar
           - --create
           - --gzip
-          - --file={{ collect_folder }}.tar.gz
-          - --directory={{ collect_folder | dirname }}
-          - "{{ collect_folder | basename }}"
+          - --file={{ collect_dir }}.tar.gz
+          - --directory={{ collect_dir | dirname }}
+          - "{{ collect_dir | basename }}"
       changed_when: false
       become: false
       delegate_to: localhost
@@ -73,7 +73,7 @@
 
     - name: Restrict the archive to its owner
       ansible.builtin.file:
-        path: "{{ collect_folder }}.tar.gz"
+        path: "{{ collect_dir }}.tar.gz"
         mode: "0600"
       when: not ansible_check_mode
       become: false
@@ -82,7 +82,7 @@
 
     - name: Remove the per-host archives
       ansible.builtin.file:
-        path: "{{ collect_folder }}"
+        path: "{{ collect_dir }}"
         state: absent
       changed_when: false
       become: false
@@ -91,5 +91,5 @@
 
     - name: Print the archive path
       ansible.builtin.debug:
-        msg: "{{ collect_folder }}.tar.gz"
+        msg: "{{ collect_dir }}.tar.gz"
       run_once: true

@@ -6,7 +6,7 @@
 #   ansible-playbook deploy.yml --tags monitoring     deploy only the monitoring; other tags: grafana, nodes, clients
 #   ansible-playbook deploy.yml --tags verify         verify the deployment without changing any host
 #   ansible-playbook deploy.yml -e deploy_stop_all=yes   stop all nodes to change a cluster-wide setting
-#   ansible-playbook deploy.yml -e paxosnode_backup=FILE  create a new cluster from a backup
+#   ansible-playbook deploy.yml -e paxosnode_restore_from=FILE  create a new cluster from a backup
 
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml

@@ -35,7 +35,7 @@
 
     - name: Skip hosts that were never members of this cluster
       ansible.builtin.meta: end_host
-      when: inventory_hostname not in groups['paxosnodes'] and destroy_machine.facts | cluster_of != cluster_name | default('lab') | string
+      when: inventory_hostname not in groups['paxosnodes'] and destroy_machine.facts | configured_cluster_name != cluster_name | default('lab') | string
 
     - name: Stop the node
       ansible.builtin.systemd_service:

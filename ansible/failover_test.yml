@@ -4,7 +4,7 @@
 # any check does. It writes a report to reports/<run>/. The load modifies data: do not run it against production.
 #
 #   ansible-playbook failover_test.yml
-#   ansible-playbook failover_test.yml -e crash_test_scenarios=leader-killed,power-cut
+#   ansible-playbook failover_test.yml -e crash_test_scenarios=leader-killed,power-loss
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml

@@ -1,6 +1,6 @@
 ---
 # Replace a node that lost its disk or host, without downtime. The node starts empty and copies the state from its peers. If
-# it moves to another host, update the inventory first. Any old data directory is renamed, not deleted. With cluster_load,
+# it moves to another host, update the inventory first. Any old data directory is renamed, not deleted. With cluster_test_load_enabled,
 # the playbook fails if any client request fails.
 #
 #   ansible-playbook replace.yml -e replace_node=node2
@@ -41,15 +41,15 @@
 
     - name: Query the node's readiness
       ansible.builtin.uri:
-        url: http://{{ cluster_nodes_known | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}/readyz
+        url: http://{{ cluster_inventory_nodes | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}/readyz
       register: replace_ready
       failed_when: false
       check_mode: false
 
-    # After `paxosctl rescue`, the cluster has fewer members than the inventory lists.
+    # After `paxosctl force-new-cluster`, the cluster has fewer members than the inventory lists.
     - name: Query the cluster membership
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, members]
+        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, member, list]
       register: replace_members
       changed_when: false
       check_mode: false

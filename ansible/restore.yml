@@ -1,11 +1,11 @@
 ---
 # Verify the latest backup, now and weekly, by restoring it into a temporary cluster on the backup host and comparing state
-# hashes. The PaxosBackupUntried alert fires after a week without a successful test. The deployed cluster is not modified.
-# backup.yml imports this playbook, and both must use the same backup_folder.
+# hashes. The PaxosBackupUnverified alert fires after a week without a successful test. The deployed cluster is not modified.
+# backup.yml imports this playbook, and both must use the same backup_dir.
 #
 #   ansible-playbook restore.yml
 #
-# To recover a cluster from a backup, deploy to hosts without data: ansible-playbook deploy.yml -e paxosnode_backup=FILE
+# To recover a cluster from a backup, deploy to hosts without data: ansible-playbook deploy.yml -e paxosnode_restore_from=FILE
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -17,6 +17,6 @@
   gather_facts: false
   become: true
   vars:
-    backup_is_trial: true
+    backup_is_verification: true
   roles:
     - role: backup

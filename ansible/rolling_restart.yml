@@ -1,6 +1,6 @@
 ---
 # Restart the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
-# with cluster_load, if any client request fails.
+# with cluster_test_load_enabled, if any client request fails.
 #
 #   ansible-playbook rolling_restart.yml
 
@@ -78,7 +78,7 @@
           - --since=@{{ rolling_begun.stdout }}
           - --output=cat
           - --quiet
-          - --grep=this node leads in round
+          - --grep=became leader in round
       register: rolling_led
       changed_when: false
       failed_when: rolling_led.rc not in [0, 1] or rolling_led.stderr | length > 0

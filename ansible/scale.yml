@@ -1,6 +1,6 @@
 ---
 # Change the membership to match the inventory, without downtime. New nodes copy the state as learners and then become
-# voters. Nodes that are no longer in the paxosnodes group are removed and stopped, but keep their data. With cluster_load,
+# voters. Nodes that are no longer in the paxosnodes group are removed and stopped, but keep their data. With cluster_test_load_enabled,
 # the playbook fails if any client request fails. This playbook is idempotent.
 #
 #   ansible-playbook scale.yml
@@ -35,7 +35,7 @@
         name: paxosnode.service
         enabled: false
         state: stopped
-      when: cluster_machine.facts.unit.exists and cluster_machine.facts | cluster_of == cluster_name | default('lab') | string
+      when: cluster_machine.facts.unit.exists and cluster_machine.facts | configured_cluster_name == cluster_name | default('lab') | string
 
 - name: Stop the test load and verify the cluster
   hosts: clients

@@ -1,10 +1,10 @@
 ---
 # Upgrade the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
-# with cluster_load, if any client request fails. Nodes that are up to date are not restarted.
+# with cluster_test_load_enabled, if any client request fails. Nodes that are up to date are not restarted.
 #
 #   ansible-playbook upgrade.yml
 #   ansible-playbook upgrade.yml -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
-#   ansible-playbook upgrade.yml -e upgrade_for_good=yes             switch to the new format version, which prevents a rollback
+#   ansible-playbook upgrade.yml -e upgrade_finalize=yes             switch to the new format version, which prevents a rollback
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -28,7 +28,7 @@
         tasks_from: cleanup
 
 - name: Finalize the upgrade
-  hosts: "{{ 'clients[0]' if upgrade_for_good | default(false) | bool else '!all' }}"
+  hosts: "{{ 'clients[0]' if upgrade_finalize | default(false) | bool else '!all' }}"
   gather_facts: false
   become: true
   tasks:
@@ -39,9 +39,9 @@
 
     - name: Switch the cluster to the new format version
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, members, upgrade]
-      register: upgrade_begun
-      changed_when: "'nothing to do' not in upgrade_begun.stderr"
+        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, --output, json, upgrade, finalize]
+      register: upgrade_started
+      changed_when: upgrade_started.rc != 0 or (upgrade_started.stdout | from_json).changed
 
     - name: Stop the test load and verify the cluster
       ansible.builtin.include_role:

@@ -1,1 +1,1 @@
-"""Measurements that anyone can repeat. Nothing here is imported by the product."""
+"""Reproducible benchmarks. Production code does not import this package."""

@@ -1,4 +1,4 @@
-"""Clusters that run while something is measured, and where they write."""
+"""Context managers for temporary benchmark clusters."""
 
 import tempfile
 from collections.abc import Iterator
@@ -8,45 +8,48 @@ from typing import Any
 
 from benchmarks.load import run_load
 from benchmarks.sample import Sample
-from benchmarks.systems.paxos_cluster import bank_session
+from benchmarks.systems.paxos_cluster import open_bank_session
 from benchmarks.systems.system import System
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 
 @contextmanager
-def scratch(directory: Path | None = None) -> Iterator[Path]:
-    """A new folder in `directory`, or here. Not under /tmp: that may be memory, where a sync costs nothing."""
+def scratch_directory(directory: Path | None = None) -> Iterator[Path]:
+    """Create a temporary directory under `directory`, or under the current directory.
+
+    The default avoids /tmp, which may be a tmpfs where fsync costs nothing.
+    """
     with tempfile.TemporaryDirectory(dir=directory or Path.cwd(), prefix=".bench-", ignore_cleanup_errors=True) as name:
         yield Path(name)
 
 
 @contextmanager
-def running(system: System, directory: Path | None) -> Iterator[Path]:
-    """Let a system serve, in a folder of its own."""
-    with scratch(directory) as folder:
+def run_system(system: System, directory: Path | None) -> Iterator[Path]:
+    """Run `system` in a temporary directory, and yield that directory."""
+    with scratch_directory(directory) as work_dir:
         try:
-            system.start(folder)
-            yield folder
+            system.start(work_dir)
+            yield work_dir
         finally:
             system.stop()
 
 
 @contextmanager
-def serving(directory: Path | None, **about: Any) -> Iterator[LocalCluster]:
-    """The same for a cluster of ours, see `LocalCluster.create`."""
-    with scratch(directory) as folder, LocalCluster.create(folder, **about) as cluster:
+def run_cluster(directory: Path | None, **options: Any) -> Iterator[LocalCluster]:
+    """Run a `LocalCluster` in a temporary directory. `options` are passed to `LocalCluster.create`."""
+    with scratch_directory(directory) as work_dir, LocalCluster.create(work_dir, **options) as cluster:
         cluster.start()
         cluster.wait_ready()
         yield cluster
 
 
-def leader_at(cluster: LocalCluster) -> tuple[str, int]:
-    """Its address."""
+def get_leader_address(cluster: LocalCluster) -> tuple[str, int]:
+    """Return the host and port of the leader."""
     address = cluster.config.node(cluster.leader()).address
     return address.host, address.port
 
 
-def deposit(cluster: LocalCluster, connections: int, outstanding: int, seconds: float) -> Sample:
-    """Load the leader of a bank with single deposits, in clear text."""
-    where, name = leader_at(cluster), cluster.config.shared.cluster
-    return run_load(lambda: bank_session(where, 30.0, name, 0), connections, outstanding, seconds)
+def run_deposits(cluster: LocalCluster, connections: int, outstanding: int, seconds: float) -> Sample:
+    """Send unbatched deposits to the leader of a plaintext bank cluster."""
+    address, name = get_leader_address(cluster), cluster.config.shared.cluster
+    return run_load(lambda: open_bank_session(address, 30.0, name, 0), connections, outstanding, seconds)

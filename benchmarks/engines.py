@@ -1,15 +1,14 @@
-"""`make engines`: Multi-Paxos and EPaxos side by side, at conflicts of many kinds and over wide-area delays.
+"""Comparison of Multi-Paxos and EPaxos under conflicts and wide-area latency (`make bench-engines`).
 
     python -m benchmarks engines [--quick] [--only conflicts|wide] [--markdown FILE]
 
-*Conflicts*: the same writes on both engines, of which 0 to 100 % go to one key that all clients share; three and five
-nodes, EPaxos with and without thrifty sending. The variants take turns.
+*Conflicts*: both engines receive the same writes, 0% to 100% of which go to one shared key. The benchmark covers three
+and five nodes, and EPaxos with and without thrifty mode. The variants are interleaved.
 
-*Wide*: five nodes at the five sites of the EPaxos paper. The nodes' own message-fault layer delays every message
-between two of them by half the sites' round trip. Each site's clients are at the site. One write at a time, on keys of
-their own: what is measured is the latency of a commit. A Multi-Paxos client at another site than the leader's also
-needs the way to the leader and back; clients are not delayed here, so that round trip is added to what is measured at
-the leader.
+*Wide*: five nodes emulate the five sites of the EPaxos paper. The message fault injector delays each peer message by
+half the round-trip time between the sites. A client at each site sends one non-conflicting write at a time, which
+measures commit latency. Client traffic is not delayed, so for Multi-Paxos the round trip from the site to the leader is
+added to the latency measured at the leader.
 """
 
 import json
@@ -23,19 +22,19 @@ from typing import Any, Final, NamedTuple
 import click
 from rich.console import Console
 
-from benchmarks.clusters import scratch, serving
-from benchmarks.measure import machine
-from benchmarks.report import Sheet, show_sheet, table_lines
-from benchmarks.sample import Figure, figure
+from benchmarks.clusters import run_cluster, scratch_directory
+from benchmarks.measure import describe_host
+from benchmarks.report import ResultTable, format_markdown_table, print_table
+from benchmarks.sample import Summary, summarize
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum, thrifty_peers
 from paxos_twisted_lab.local.cluster import LocalCluster
 
-RATES: Final = (0, 2, 10, 50, 100)
-"""Percentages of operations on the shared key. The EPaxos paper shows 0, 2 and 100."""
+CONFLICT_RATES: Final = (0, 2, 10, 50, 100)
+"""Percentages of operations that use the shared key. The EPaxos paper reports 0, 2 and 100."""
 
 SITES: Final = ("CA", "VA", "EU", "OR", "JP")
-"""California, Virginia, Ireland, Oregon, Japan: the sites of the EPaxos paper, in the order of our nodes."""
+"""The sites of the EPaxos paper, in node order: California, Virginia, Ireland, Oregon and Japan."""
 
 ROUND_TRIPS_MS: Final = {
     ("CA", "VA"): 72, ("CA", "EU"): 150, ("CA", "OR"): 22, ("CA", "JP"): 112,
@@ -43,23 +42,23 @@ ROUND_TRIPS_MS: Final = {
     ("EU", "OR"): 144, ("EU", "JP"): 220,
     ("OR", "JP"): 120,
 }  # fmt: skip
-"""Round trips between these regions of a public cloud, rounded to even numbers: half of each is a delay."""
+"""Round-trip times between public cloud regions, rounded to even numbers so that one-way delays are integers."""
 
-WIDE_CONFIG: Final = """\
-detector:
-  heartbeat: 200ms
-  delay: 5s
+WAN_CONFIG: Final = """\
+failure_detector:
+  heartbeat_interval: 200ms
+  timeout: 5s
 timeouts:
   phase1: 2s
   phase2: 2s
 """
-"""Waits for messages that take a quarter of a second."""
+"""Timeouts suited to round trips of up to 250 ms."""
 
-WIDE_EPAXOS: Final = "epaxos:\n  answer: 2s\n  recover: 5s\n  thrifty: {thrifty}\n"
+WAN_EPAXOS_CONFIG: Final = "epaxos:\n  answer: 2s\n  recover: 5s\n  thrifty: {thrifty}\n"
 
 
 class Variant(NamedTuple):
-    """One of the things that are compared."""
+    """An engine configuration under test."""
 
     engine: str
     thrifty: bool = True
@@ -67,203 +66,210 @@ class Variant(NamedTuple):
     def __str__(self) -> str:
         if self.engine == "multipaxos":
             return "Multi-Paxos"
-        return "EPaxos, thrifty" if self.thrifty else "EPaxos, to all"
+        return "EPaxos, thrifty" if self.thrifty else "EPaxos, broadcast"
 
     @property
     def config(self) -> str:
-        """Further lines of the configuration."""
+        """Extra YAML for the cluster configuration."""
         return "" if self.engine == "multipaxos" else f"epaxos:\n  thrifty: {str(self.thrifty).lower()}\n"
 
 
 VARIANTS: Final = (Variant("multipaxos"), Variant("epaxos"), Variant("epaxos", thrifty=False))
 
 
-class Run(NamedTuple):
-    """What one bench found."""
+class RunResult(NamedTuple):
+    """The result of one benchmark run."""
 
     throughput: float
     p50_ms: float
     p99_ms: float
     slow_percent: float
-    """Instances that needed the second round trip; 0 for Multi-Paxos."""
+    """Percentage of instances that took the slow path. Always 0 for Multi-Paxos."""
     messages: float
-    """Between nodes, for each command."""
+    """Number of peer messages per command."""
 
 
-def round_trip_ms(one: str, other: str) -> int:
-    """Between two sites; 0 inside one."""
-    if one == other:
+def round_trip_ms(source: str, target: str) -> int:
+    """Return the round-trip time between two sites, or 0 within a site."""
+    if source == target:
         return 0
-    return ROUND_TRIPS_MS[(one, other) if (one, other) in ROUND_TRIPS_MS else (other, one)]
+    return ROUND_TRIPS_MS[(source, target) if (source, target) in ROUND_TRIPS_MS else (target, source)]
 
 
-def expected_ms(site: int, variant: Variant, leader: int) -> float:
-    """What theory says a commit at `site` takes: the round trip to its quorum, and to the leader where there is one."""
-    trips = [round_trip_ms(SITES[site], other) for other in SITES]
+def predict_latency_ms(site: int, variant: Variant, leader: int) -> float:
+    """Return the theoretical commit latency at `site`: one round trip to a quorum, plus one to the leader if any."""
+    rtts = [round_trip_ms(SITES[site], target) for target in SITES]
     if variant.engine == "multipaxos":
-        quorum = sorted(round_trip_ms(SITES[leader], other) for other in SITES)[slow_quorum(len(SITES)) - 1]
-        return trips[leader] + quorum
+        quorum = sorted(round_trip_ms(SITES[leader], target) for target in SITES)[slow_quorum(len(SITES)) - 1]
+        return rtts[leader] + quorum
     if variant.thrifty:
-        return max(trips[peer] for peer in thrifty_peers(site, len(SITES)))
-    return sorted(trips)[fast_quorum(len(SITES)) - 1]
+        return max(rtts[peer] for peer in thrifty_peers(site, len(SITES)))
+    return sorted(rtts)[fast_quorum(len(SITES)) - 1]
 
 
-def bench(cluster: LocalCluster, *options: str) -> dict[str, Any]:
-    """Run `kvclient --bench` and return what it says as JSON.
+def run_kvclient(cluster: LocalCluster, *options: str) -> dict[str, Any]:
+    """Run `kvclient --bench` and return its JSON report.
 
     Raises:
-        click.ClickException: it failed.
+        click.ClickException: The client exited with an error.
     """
     program = str(Path(sys.executable).with_name("kvclient"))
     command = [program, "--config", str(cluster.config_path), "--bench", "--no-progress", "--output", "json", *options]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
         raise click.ClickException(
-            f"{' '.join(command)} ended with {done.returncode}: {(done.stderr or done.stdout).strip()[-500:]}"
+            f"{' '.join(command)} exited with code {result.returncode}: "
+            f"{(result.stderr or result.stdout).strip()[-500:]}"
         )
-    said: dict[str, Any] = json.loads(done.stdout)
-    return said
+    report: dict[str, Any] = json.loads(result.stdout)
+    return report
 
 
-def counters(cluster: LocalCluster, pattern: str) -> float:
-    """The sum of all samples whose name and labels match, over all nodes."""
+def sum_metric(cluster: LocalCluster, pattern: str) -> float:
+    """Sum the metric samples whose name and labels match `pattern`, across all nodes."""
     lines = "\n".join(cluster.apis[node].metrics() for node in cluster.members)
     return sum(float(value) for value in re.findall(rf"^{pattern} (\S+)$", lines, re.MULTILINE))
 
 
 PEER_MESSAGES: Final = r'paxos_messages_sent_total\{[^}]*type="(?!Heartbeat|Progress)[^}]*\}'
-SLOW: Final = r'paxos_epaxos_commits_total\{[^}]*path="slow"[^}]*\}'
-FAST: Final = r'paxos_epaxos_commits_total\{[^}]*path="fast"[^}]*\}'
+SLOW_PATH_COMMITS: Final = r'paxos_epaxos_commits_total\{[^}]*path="slow"[^}]*\}'
+FAST_PATH_COMMITS: Final = r'paxos_epaxos_commits_total\{[^}]*path="fast"[^}]*\}'
 
 
-def measure_conflicts(cluster: LocalCluster, rate: int, requests: int) -> Run:
-    """One bench of writes, `rate` % of them on the shared key."""
-    before = [counters(cluster, pattern) for pattern in (PEER_MESSAGES, SLOW, FAST)]
-    found = bench(
+def measure_conflicts(cluster: LocalCluster, rate: int, requests: int) -> RunResult:
+    """Run a write benchmark in which `rate` percent of the writes use the shared key."""
+    before = [sum_metric(cluster, pattern) for pattern in (PEER_MESSAGES, SLOW_PATH_COMMITS, FAST_PATH_COMMITS)]
+    results = run_kvclient(
         cluster, "-n", str(requests), "--clients", "16", "--outstanding", "4", "--target", "round-robin",
         "--reads", "0", "--conflicts", str(rate), "--value-size", "16",
     )  # fmt: skip
-    after = [counters(cluster, pattern) for pattern in (PEER_MESSAGES, SLOW, FAST)]
+    after = [sum_metric(cluster, pattern) for pattern in (PEER_MESSAGES, SLOW_PATH_COMMITS, FAST_PATH_COMMITS)]
     messages, slow, fast = (end - start for start, end in zip(before, after, strict=True))
-    together = found["together"]
-    return Run(
-        found["throughput_per_s"],
-        together["rtt_ms"]["median"],
-        together["rtt_ms"]["p99"],
+    totals = results["together"]
+    return RunResult(
+        results["throughput_per_s"],
+        totals["rtt_ms"]["median"],
+        totals["rtt_ms"]["p99"],
         100 * slow / (slow + fast) if slow + fast else 0.0,
-        messages / together["answered"],
+        messages / totals["answered"],
     )
 
 
-def conflicts(directory: Path, nodes: int, rounds: int, requests: int) -> dict[tuple[Variant, int], list[Run]]:
-    """All variants at all rates, in turns, each round on fresh clusters."""
-    found: dict[tuple[Variant, int], list[Run]] = {}
+def run_conflict_benchmark(
+    directory: Path, nodes: int, rounds: int, requests: int
+) -> dict[tuple[Variant, int], list[RunResult]]:
+    """Measure every variant at every conflict rate, using new clusters in each round."""
+    results: dict[tuple[Variant, int], list[RunResult]] = {}
     for _ in range(rounds):
         for variant in VARIANTS:
-            with serving(
-                directory, nodes=nodes, engine=variant.engine, application="kv", more=variant.config
+            with run_cluster(
+                directory, nodes=nodes, engine=variant.engine, application="kv", extra_config=variant.config
             ) as cluster:
-                measure_conflicts(cluster, 10, max(requests // 4, 10))  # warm
-                for rate in RATES:
-                    found.setdefault((variant, rate), []).append(measure_conflicts(cluster, rate, requests))
-    return found
+                measure_conflicts(cluster, 10, max(requests // 4, 10))  # Warm up.
+                for rate in CONFLICT_RATES:
+                    results.setdefault((variant, rate), []).append(measure_conflicts(cluster, rate, requests))
+    return results
 
 
-def conflicts_sheet(found: dict[tuple[Variant, int], list[Run]], nodes: int) -> Sheet:
-    """One row for each rate and variant."""
+def build_conflict_table(results: dict[tuple[Variant, int], list[RunResult]], nodes: int) -> ResultTable:
+    """Build a table with one row per conflict rate and variant."""
     rows = []
-    for rate in RATES:
+    for rate in CONFLICT_RATES:
         for variant in VARIANTS:
-            runs = found[variant, rate]
-            figures = [figure([getattr(run, name) for run in runs]) for name in Run._fields]
-            cells = [str(each) for each in figures]
+            runs = results[variant, rate]
+            summaries = [summarize([getattr(run, name) for run in runs]) for name in RunResult._fields]
+            cells = [str(summary) for summary in summaries]
             if variant.engine == "multipaxos":
                 cells[3] = "–"
             rows.append((f"{rate} %", str(variant), *cells))
-    return Sheet(
-        f"{nodes} nodes, 16 clients × 4 writes under way",
+    return ResultTable(
+        f"{nodes} nodes, 16 clients × 4 writes in flight",
         ("conflicts", "engine", "writes/s", "p50 ms", "p99 ms", "slow path %", "messages per write"),
         rows,
     )
 
 
-def delay_rules() -> list[str]:
-    """Half a round trip in each direction, as rules of the message-fault layer."""
+def build_delay_rules() -> list[str]:
+    """Return fault rules that delay each link by half its round-trip time."""
     return [
-        f"{one + 1}->{other + 1} delay={round_trip_ms(SITES[one], SITES[other]) // 2}ms"
-        for one in range(len(SITES))
-        for other in range(len(SITES))
-        if one != other
+        f"{source + 1}->{target + 1} delay={round_trip_ms(SITES[source], SITES[target]) // 2}ms"
+        for source in range(len(SITES))
+        for target in range(len(SITES))
+        if source != target
     ]
 
 
-def wide(directory: Path, variant: Variant, rounds: int, requests: int) -> tuple[int, list[Figure]]:
-    """The latency of a commit at each site. Returns the leader's number (0 without one) and a figure for each site."""
-    more = WIDE_CONFIG
+def run_wan_benchmark(directory: Path, variant: Variant, rounds: int, requests: int) -> tuple[int, list[Summary]]:
+    """Return the leader's site index (0 for EPaxos) and the measured commit latency at each site."""
+    extra_config = WAN_CONFIG
     if variant.engine != "multipaxos":
-        more = more.replace("timeouts:\n  phase1: 2s\n  phase2: 2s\n", "")
-        more += WIDE_EPAXOS.format(thrifty=str(variant.thrifty).lower())
-    with serving(directory, nodes=len(SITES), engine=variant.engine, application="kv", more=more) as cluster:
+        extra_config = extra_config.replace("timeouts:\n  phase1: 2s\n  phase2: 2s\n", "")
+        extra_config += WAN_EPAXOS_CONFIG.format(thrifty=str(variant.thrifty).lower())
+    with run_cluster(
+        directory, nodes=len(SITES), engine=variant.engine, application="kv", extra_config=extra_config
+    ) as cluster:
         leader = cluster.leader() - 1 if variant.engine == "multipaxos" else 0
-        rules = delay_rules()
+        rules = build_delay_rules()
         for node in cluster.members:
-            mine = [rule for rule in rules if rule.startswith(f"{node}->")]
-            cluster.apis[node].order("fault", {"rules": mine, "seed": 0})
+            node_rules = [rule for rule in rules if rule.startswith(f"{node}->")]
+            cluster.apis[node].post("fault", {"rules": node_rules, "seed": 0})
         medians: list[list[float]] = [[] for _ in SITES]
         for _ in range(rounds):
             for site in range(len(SITES)):
-                at = leader if variant.engine == "multipaxos" else site
-                address = cluster.config.addresses[NodeId(at + 1)]
-                found = bench(
-                    cluster, "--nodes", address, "--cluster", "local", "-n", str(requests), "--clients", "1",
+                target_site = leader if variant.engine == "multipaxos" else site
+                address = cluster.config.addresses[NodeId(target_site + 1)]
+                results = run_kvclient(
+                    cluster, "--endpoints", address, "--cluster", "local", "-n", str(requests), "--clients", "1",
                     "--reads", "0", "--conflicts", "0", "--value-size", "16", "--read-timeout", "5s",
                 )  # fmt: skip
-                way = round_trip_ms(SITES[site], SITES[leader]) if variant.engine == "multipaxos" else 0
-                medians[site].append(found["together"]["rtt_ms"]["median"] + way)
-    return leader, [figure(each) for each in medians]
+                leader_rtt_ms = round_trip_ms(SITES[site], SITES[leader]) if variant.engine == "multipaxos" else 0
+                medians[site].append(results["together"]["rtt_ms"]["median"] + leader_rtt_ms)
+    return leader, [summarize(site_medians) for site_medians in medians]
 
 
-def wide_sheet(found: dict[Variant, tuple[int, list[Figure]]]) -> Sheet:
-    """One row for each site: measured and expected."""
+def build_wan_table(results: dict[Variant, tuple[int, list[Summary]]]) -> ResultTable:
+    """Build a table of the measured and theoretical latency at each site."""
     rows = []
-    for number, site in enumerate(SITES):
-        cells = [f"{site} (node {number + 1})"]
-        for variant, (leader, figures) in found.items():
-            mark = " (leader)" if variant.engine == "multipaxos" and leader == number else ""
-            cells += [f"{figures[number]}{mark}", f"{expected_ms(number, variant, leader):g}"]
+    for index, site in enumerate(SITES):
+        cells = [f"{site} (node {index + 1})"]
+        for variant, (leader, summaries) in results.items():
+            suffix = " (leader)" if variant.engine == "multipaxos" and leader == index else ""
+            cells += [f"{summaries[index]}{suffix}", f"{predict_latency_ms(index, variant, leader):g}"]
         rows.append(tuple(cells))
     columns = ["site"]
-    for variant in found:
+    for variant in results:
         columns += [f"{variant}: ms", "theory"]
-    return Sheet("Five sites, one write at a time: median latency", tuple(columns), rows)
+    return ResultTable("Five sites, one write at a time: median latency", tuple(columns), rows)
 
 
-def markdown_of(sheets: Sequence[Sheet]) -> Iterator[str]:
-    """The tables as Markdown."""
-    for sheet in sheets:
-        yield f"### {sheet.title}\n"
-        yield from table_lines(sheet)
+def render_markdown(tables: Sequence[ResultTable]) -> Iterator[str]:
+    """Yield the tables as lines of Markdown."""
+    for table in tables:
+        yield f"### {table.title}\n"
+        yield from format_markdown_table(table)
         yield ""
 
 
 @click.command()
-@click.option("--quick", is_flag=True, help="One round of short benches: a look, no figures to quote.")
-@click.option("--only", type=click.Choice(["conflicts", "wide"]), help="One of the two parts.")
+@click.option("--quick", is_flag=True, help="Run one short round. The results are only indicative.")
+@click.option("--only", type=click.Choice(["conflicts", "wide"]), help="Run only this benchmark.")
 @click.option("--markdown", type=click.Path(dir_okay=False, path_type=Path), help="Write the tables into this file.")
 def main(quick: bool, only: str | None, markdown: Path | None) -> None:
-    """Compare the engines: conflicts, thrifty sending, and five sites on three continents."""
-    rounds, requests, wide_requests = (1, 60, 5) if quick else (3, 500, 15)
+    """Compare Multi-Paxos and EPaxos under conflicts and wide-area latency."""
+    rounds, requests, wan_requests = (1, 60, 5) if quick else (3, 500, 15)
     console = Console()
-    sheets: list[Sheet] = []
-    with scratch() as directory:
-        here = machine(directory)
-        console.print(here)
+    tables: list[ResultTable] = []
+    with scratch_directory() as directory:
+        host_description = describe_host(directory)
+        console.print(host_description)
         if only != "wide":
             for nodes in (3, 5):
-                sheets.append(conflicts_sheet(conflicts(directory, nodes, rounds, requests), nodes))
-                show_sheet(sheets[-1], console)
+                tables.append(build_conflict_table(run_conflict_benchmark(directory, nodes, rounds, requests), nodes))
+                print_table(tables[-1], console)
         if only != "conflicts":
-            sheets.append(wide_sheet({v: wide(directory, v, min(rounds, 3), wide_requests) for v in VARIANTS}))
-            show_sheet(sheets[-1], console)
+            tables.append(
+                build_wan_table({v: run_wan_benchmark(directory, v, min(rounds, 3), wan_requests) for v in VARIANTS})
+            )
+            print_table(tables[-1], console)
     if markdown is not None:
-        markdown.write_text("\n".join([f"{here}.", "", *markdown_of(sheets)]) + "\n")
+        markdown.write_text("\n".join([f"{host_description}.", "", *render_markdown(tables)]) + "\n")

@@ -1,6 +1,6 @@
-"""`python -m benchmarks.execute PROGRAM ARGUMENT…`: become that program.
+"""Exec wrapper: `python -m benchmarks.execute PROGRAM ARGUMENT…`.
 
-Started through `paxos_twisted_lab.local.child` it dies when its parent does, whatever the program is.
+Running this module through `paxos_twisted_lab.local.child` makes an arbitrary program die with its parent.
 """
 
 import os

@@ -1,10 +1,10 @@
-"""How long does a modest client wait while a greedy one asks for all that it can get?
+"""Fairness benchmark: the latency of a light client while a heavy client saturates the node.
 
     python -m benchmarks fairness [--engine multipaxos] [--turns 5] [--only lists]
 
-The greedy client is another user. It has a process of its own, many connections, and always more requests open than the
-node answers. All connections are encrypted, as they are by default. The modest client asks for small things without a
-pause, one at a time or 32, in turns alone and beside the greedy one. The table shows how many times slower it is then.
+The heavy client runs as a different user in a separate process, with many connections and more requests in flight than
+the node can serve. All connections use TLS. The light client continuously sends cheap requests, 1 or 32 at a time,
+alternately with and without the heavy load. The table reports its slowdown factor.
 """
 
 import multiprocessing
@@ -27,199 +27,219 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.clusters import serving
+from benchmarks.clusters import run_cluster
 from benchmarks.options import COUNT
-from benchmarks.sample import figure
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankSeries
+from benchmarks.sample import summarize
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankOpBatch
 from paxos_twisted.apps.chat.state_machine import History, Post, Rooms
 from paxos_twisted.apps.kv.state_machine import Get, List, Put
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.common.limits import SERIES_MAX
+from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.certificates import make_certificates
+from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.protocol.client import Read, Reads
-from paxos_twisted.protocol.command import Command, Series
-from paxos_twisted.protocol.frames import frame
+from paxos_twisted.protocol.client import ReadRequest, ReadRequestBatch
+from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, UserWelcome
-from paxos_twisted.security.identity import my_identity
-from paxos_twisted.statemachine.users import ALL, session_id
+from paxos_twisted.security.identity import load_client_identity
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS, make_session_id
 from paxos_twisted.transport.handshake_limiter import CAPACITY_S, HANDSHAKE_COST_S
 
-TURN_S = 0.4
-PATIENCE_S = 30.0
+MEASUREMENT_S = 0.4
+TIMEOUT_S = 30.0
 
 
-class Greed(NamedTuple):
-    """What the greedy clients do."""
+class HeavyWorkload(NamedTuple):
+    """A workload for the heavy client."""
 
     application: str
     connections: int
     outstanding: int
     op: Any
-    """None: they connect, and leave again."""
+    """The operation to send, or None to connect and disconnect repeatedly."""
 
 
-BOOK = [Post("room", bytes([n]) * 16, "ann", "x" * 2000) for n in range(60)]
-GREED = {
-    "deposits": Greed("bank", 100, 32, BankOp(DEPOSIT, 1, 1)),
-    "single deposits": Greed("bank", 100, 1, BankOp(DEPOSIT, 1, 1)),
-    "series": Greed("bank", 4, 1, BankSeries.of([BankOp(DEPOSIT, n, 1) for n in range(SERIES_MAX)])),
-    "connections": Greed("bank", 100, 1, None),
-    "large values": Greed("kv", 100, 1, Put("large", bytes(65536))),
-    "lists": Greed("kv", 100, 8, List()),
-    "posts": Greed("chat", 100, 16, BOOK[0]),
-    "histories": Greed("chat", 100, 8, History("room")),
+LONG_POSTS = [Post("room", bytes([n]) * 16, "ann", "x" * 2000) for n in range(60)]
+HEAVY_WORKLOADS = {
+    "deposits": HeavyWorkload("bank", 100, 32, BankOp(DEPOSIT, 1, 1)),
+    "single deposits": HeavyWorkload("bank", 100, 1, BankOp(DEPOSIT, 1, 1)),
+    "batches": HeavyWorkload("bank", 4, 1, BankOpBatch.from_ops([BankOp(DEPOSIT, n, 1) for n in range(OP_BATCH_MAX)])),
+    "connections": HeavyWorkload("bank", 100, 1, None),
+    "large values": HeavyWorkload("kv", 100, 1, Put("large", bytes(65536))),
+    "lists": HeavyWorkload("kv", 100, 8, List()),
+    "posts": HeavyWorkload("chat", 100, 16, LONG_POSTS[0]),
+    "histories": HeavyWorkload("chat", 100, 8, History("room")),
 }
-MODEST = {
+LIGHT_OPS = {
     "bank": (BankOp(DEPOSIT, 7, 1), BankOp(BALANCE, 7)),
     "kv": (Put("k", b"v"), Get("k")),
-    "chat": (BOOK[1], Rooms()),
+    "chat": (LONG_POSTS[1], Rooms()),
 }
-FILL: dict[str, list[Any]] = {"bank": [], "kv": [Put(f"key{n:05d}", bytes(100)) for n in range(2000)], "chat": BOOK}
+PRELOAD_OPS: dict[str, list[Any]] = {
+    "bank": [],
+    "kv": [Put(f"key{n:05d}", bytes(100)) for n in range(2000)],
+    "chat": LONG_POSTS,
+}
 
 
-USERS = ("modest", "greedy")
+USERS = ("light", "heavy")
 
-_identity = cache(my_identity)
+_cached_identity = cache(load_client_identity)
 
 
 class Client:
-    """A connection of a user, and its session."""
+    """A blocking client with one authenticated connection and one session."""
 
-    def __init__(self, folder: Path, address: tuple[str, int], application: str, user: str) -> None:
-        tls = _identity(folder, str(folder / f"{user}.crt")).papers.dials
-        self.socket = tls.wrap_socket(socket.create_connection(address, timeout=PATIENCE_S))
+    def __init__(self, cert_dir: Path, address: tuple[str, int], application: str, user: str) -> None:
+        tls = _cached_identity(cert_dir, str(cert_dir / f"{user}.crt")).credentials.client_context
+        self.socket = tls.wrap_socket(socket.create_connection(address, timeout=TIMEOUT_S))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.stream = self.socket.makefile("rb")
         self.seq = 0
-        self.socket.sendall(frame(msgspec.msgpack.encode(ClientHello(PROTOCOL_VERSION, "local", application, 0))))
-        welcome = msgspec.msgpack.decode(self.hear(), type=UserWelcome)
-        self.takes_reads, self.client = welcome.reads, session_id(welcome.user, secrets.randbits(62))
+        self.socket.sendall(
+            encode_frame(msgspec.msgpack.encode(ClientHello(PROTOCOL_VERSION, "local", application, 0)))
+        )
+        welcome = msgspec.msgpack.decode(self.receive(), type=UserWelcome)
+        self.supports_reads, self.client = (
+            welcome.supports_read_index,
+            make_session_id(welcome.user, secrets.randbits(62)),
+        )
         self.application = APPLICATIONS[application].state_machine()
 
-    def ask_for_all(self, ops: Sequence[Any]) -> None:
-        """Ask, and wait for all answers."""
-        self.ask(ops)
+    def execute(self, ops: Sequence[Any]) -> None:
+        """Send the operations and wait for all replies."""
+        self.send(ops)
         for _ in ops:
-            self.hear()
+            self.receive()
 
-    def ask(self, ops: Sequence[Any]) -> None:
-        """Send these requests at once, each in a frame of its own."""
+    def send(self, ops: Sequence[Any]) -> None:
+        """Send the operations in one write, with one frame per request."""
         oldest, frames = self.seq + 1, []
         for op in ops:
             self.seq += 1
             request: Any = Command(self.client, 0, self.seq, oldest, op)
-            if isinstance(op, BankSeries):
-                request = Series(self.client, 0, self.seq, oldest, op)
-            elif self.takes_reads and self.application.is_read(op):
-                request = Reads(0, (Read(self.client, self.seq, op),))
-            frames.append(frame(msgspec.msgpack.encode(request)))
+            if isinstance(op, BankOpBatch):
+                request = OpBatch(self.client, 0, self.seq, oldest, op)
+            elif self.supports_reads and self.application.is_read(op):
+                request = ReadRequestBatch(0, (ReadRequest(self.client, self.seq, op),))
+            frames.append(encode_frame(msgspec.msgpack.encode(request)))
         self.socket.sendall(b"".join(frames))
 
-    def hear(self) -> bytes:
-        """The next frame that is an answer."""
+    def receive(self) -> bytes:
+        """Return the payload of the next frame, skipping keepalives."""
         while True:
-            head = self.stream.read(4)
-            if len(head) < 4:
+            header = self.stream.read(4)
+            if len(header) < 4:
                 raise ConnectionError("the node has closed the connection")
-            data = self.stream.read(struct.unpack(">I", head)[0])
-            if data[:3] != b"\x92\x0e\x90":  # "be patient"
+            data = self.stream.read(struct.unpack(">I", header)[0])
+            if data[:3] != b"\x92\x0e\x90":  # An empty reply batch is a busy keepalive.
                 return data
 
 
-def take_all(connect: Callable[[], Client], greed: Greed, is_on: Event, answers: Any) -> None:
-    """Be greedy while `is_on` is set, until the process is killed. Counts in `answers.value`."""
-    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))  # as if it had a machine of its own
+def run_heavy_client(connect: Callable[[], Client], workload: HeavyWorkload, enabled: Event, reply_count: Any) -> None:
+    """Generate heavy load whenever `enabled` is set, counting replies in `reply_count`. Never returns."""
+    # Yield the CPU, to approximate a client on a separate host.
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
-    def go(client: Client) -> None:
-        while is_on.wait():
-            if greed.op is None:
-                with suppress(OSError):  # Refused by the rate limit.
+    def run_connection(client: Client) -> None:
+        while enabled.wait():
+            if workload.op is None:
+                with suppress(OSError):  # Rejected by the handshake rate limit.
                     connect().socket.close()
-                    answers.value += 1
+                    reply_count.value += 1
             else:
-                client.ask([greed.op] * greed.outstanding)
-                for _ in range(greed.outstanding):
-                    client.hear()
-                    answers.value += 1
+                client.send([workload.op] * workload.outstanding)
+                for _ in range(workload.outstanding):
+                    client.receive()
+                    reply_count.value += 1
 
-    for client in [connect() for _ in range(greed.connections)]:
-        threading.Thread(target=go, args=(client,), daemon=True).start()
+    for client in [connect() for _ in range(workload.connections)]:
+        threading.Thread(target=run_connection, args=(client,), daemon=True).start()
     threading.Event().wait()
 
 
-def round_trips(client: Client, ops: Sequence[Any], count: int, seconds: float) -> list[float]:
-    """Of a client that asks for `count` of each operation in turn, in milliseconds."""
+def measure_round_trips(client: Client, ops: Sequence[Any], count: int, seconds: float) -> list[float]:
+    """Send bursts of `count` requests, cycling through `ops`, and return each burst's latency in milliseconds."""
     times: list[float] = []
     end = time.monotonic() + seconds
-    while (begun := time.monotonic()) < end:
-        client.ask_for_all([ops[len(times) % len(ops)]] * count)
-        times.append((time.monotonic() - begun) * 1e3)
+    while (started := time.monotonic()) < end:
+        client.execute([ops[len(times) % len(ops)]] * count)
+        times.append((time.monotonic() - started) * 1e3)
     return times
 
 
-def beside(connect: Callable[[str], Client], greed: Greed, turns: int) -> list[str]:
-    """The figures of one row of the table."""
+def measure_slowdown(connect: Callable[[str], Client], workload: HeavyWorkload, turns: int) -> list[str]:
+    """Measure the light client with and without the heavy workload, and return the cells of a table row."""
     fork = multiprocessing.get_context("fork")
-    is_on, answers = fork.Event(), fork.RawValue("q")
-    process = fork.Process(target=take_all, args=(partial(connect, "greedy"), greed, is_on, answers), daemon=True)
+    enabled, reply_count = fork.Event(), fork.RawValue("q")
+    process = fork.Process(
+        target=run_heavy_client, args=(partial(connect, "heavy"), workload, enabled, reply_count), daemon=True
+    )
     process.start()
-    measure = partial(round_trips, connect("modest"), MODEST[greed.application], seconds=TURN_S)
-    slower: dict[int, list[float]] = {1: [], 32: []}
-    rates, longest = [], 0.0
-    is_on.set()
-    while greed.op is None and answers.value < CAPACITY_S / HANDSHAKE_COST_S:  # Use up the initial burst.
-        time.sleep(TURN_S)
+    measure = partial(measure_round_trips, connect("light"), LIGHT_OPS[workload.application], seconds=MEASUREMENT_S)
+    slowdowns: dict[int, list[float]] = {1: [], 32: []}
+    rates, max_latency_ms = [], 0.0
+    enabled.set()
+    while workload.op is None and reply_count.value < CAPACITY_S / HANDSHAKE_COST_S:  # Use up the initial burst.
+        time.sleep(MEASUREMENT_S)
     for _ in range(turns):
-        is_on.set()
-        before = answers.value
-        while answers.value == before:
+        enabled.set()
+        before = reply_count.value
+        while reply_count.value == before:
             measure(1)
-        before = answers.value
-        times = {count: measure(count) for count in slower}
-        rates.append((answers.value - before) / (len(slower) * TURN_S))
-        longest = max(longest, *times[1])
-        is_on.clear()
-        while answers.value != before:
-            before = answers.value
-            time.sleep(TURN_S)
-        for count, factors in slower.items():
+        before = reply_count.value
+        times = {count: measure(count) for count in slowdowns}
+        rates.append((reply_count.value - before) / (len(slowdowns) * MEASUREMENT_S))
+        max_latency_ms = max(max_latency_ms, *times[1])
+        enabled.clear()
+        while reply_count.value != before:
+            before = reply_count.value
+            time.sleep(MEASUREMENT_S)
+        for count, factors in slowdowns.items():
             factors.append(fmean(times[count]) / fmean(measure(count)))
     process.kill()
     process.join()
-    return [*(str(figure(factors)) for factors in slower.values()), f"{longest:.0f}", str(figure(rates))]
+    return [
+        *(str(summarize(factors)) for factors in slowdowns.values()),
+        f"{max_latency_ms:.0f}",
+        str(summarize(rates)),
+    ]
 
 
 @click.command()
 @click.option("--engine", type=click.Choice(sorted(ENGINES)), default="multipaxos", show_default=True)
-@click.option("--turns", default=5, show_default=True, type=COUNT, help="Measurements of each kind.")
-@click.option("--only", type=click.Choice(list(GREED)), multiple=True, help="Only this kind of greed.")
+@click.option("--turns", default=5, show_default=True, type=COUNT, help="Number of measurements per workload.")
+@click.option("--only", type=click.Choice(list(HEAVY_WORKLOADS)), multiple=True, help="Run only this heavy workload.")
 def main(engine: str, turns: int, only: tuple[str, ...]) -> None:
-    """Measure how long a modest client waits beside a greedy one."""
+    """Measure how much a heavy client slows down a light client."""
     table = Table(
-        "beside",
-        "slower, 1 open",
-        "slower, 32 open",
-        "longest ms",
-        "greedy requests/s",
-        title=f"A modest client, {engine}",
+        "heavy workload",
+        "slowdown, 1 in flight",
+        "slowdown, 32 in flight",
+        "max ms",
+        "heavy requests/s",
+        title=f"Light client latency, {engine}",
     )
-    for application, filling in FILL.items():
-        kinds = {name: one for name, one in GREED.items() if one.application == application and name in (only or GREED)}
-        if not kinds:
+    for application, preload_ops in PRELOAD_OPS.items():
+        workloads = {
+            name: workload
+            for name, workload in HEAVY_WORKLOADS.items()
+            if workload.application == application and name in (only or HEAVY_WORKLOADS)
+        }
+        if not workloads:
             continue
-        with serving(None, engine=engine, application=application) as cluster:
-            make_certificates(cluster.config, USERS)
-            leading = cluster.leader() if engine != "epaxos" else NodeId(1)
+        with run_cluster(None, engine=engine, application=application) as cluster:
+            ensure_certificates(cluster.config, USERS)
+            leader_id = cluster.leader() if engine != "epaxos" else NodeId(1)
             for user in USERS:
-                cluster.apis[leading].order("users", {"kind": "set", "name": user, "rights": [ALL]})
-            leader = cluster.config.node(leading).address
-            address, folder = (leader.host, leader.port), cluster.config.certs
-            connect = partial(Client, folder, address, application)
-            client = connect("modest")
-            for at in range(0, len(filling), 20):
-                client.ask_for_all(filling[at : at + 20])
-            for name, greed in kinds.items():
-                table.add_row(name, *beside(connect, greed, turns))
+                cluster.apis[leader_id].post("users", {"kind": "set", "name": user, "permissions": [ALL_PERMISSIONS]})
+            leader = cluster.config.node(leader_id).address
+            address, cert_dir = (leader.host, leader.port), cluster.config.cert_dir
+            connect = partial(Client, cert_dir, address, application)
+            client = connect("light")
+            for offset in range(0, len(preload_ops), 20):
+                client.execute(preload_ops[offset : offset + 20])
+            for name, workload in workloads.items():
+                table.add_row(name, *measure_slowdown(connect, workload, turns))
     Console().print(table)

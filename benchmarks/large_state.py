@@ -1,13 +1,14 @@
-"""A million accounts: does a snapshot disturb, does a node that was away come back, how long do a restart, a backup and
-a restore take?
+"""Benchmark of snapshots, catch-up, restart, backup and restore with a million accounts.
 
     python -m benchmarks large-state [--accounts 1000000] [--away 1000000] [--seconds 10] [--connections 64]
 
-1. The accounts are made with batches. 2. p99 under load, without a snapshot and while every node takes one. 3. A
-follower is killed, the others apply many commands; it comes back under load: how long until it has caught up, and what
-p99 does meanwhile. 4. All nodes are stopped and started: how long until all are ready. 5. A backup under load: how long
-it takes, and how long a client waits. 6. A new cluster is made of it: how long until that is ready. Each is compared
-with what we want.
+After creating the accounts, the benchmark measures the following and compares each result with a target:
+
+1. The p99 latency under load while every node takes a snapshot, relative to the baseline.
+2. The time for a follower that missed many commands to catch up under load.
+3. The time to restart one node, and all nodes.
+4. The duration of a backup under load, and the maximum client latency during it.
+5. The time to restore the backup into a new cluster.
 """
 
 import compileall
@@ -23,40 +24,42 @@ import click
 from rich.console import Console
 
 import paxos_twisted
-from benchmarks.clusters import deposit, leader_at, scratch, serving
-from benchmarks.compiled import Bytes, ragged
-from benchmarks.load import BATCH, LoadError, run_load
-from benchmarks.options import COUNT, LENGTH, directory_option
-from benchmarks.retry import once_more_if_broken_off
+from benchmarks.clusters import get_leader_address, run_cluster, run_deposits, scratch_directory
+from benchmarks.compiled import ByteArray, pack_ragged
+from benchmarks.load import BATCH_SIZE, LoadError, run_load
+from benchmarks.options import COUNT, DURATION, directory_option
+from benchmarks.retry import retry_on_load_error
 from benchmarks.sample import Sample
-from benchmarks.systems.paxos_protocol import SeriesSession, series
+from benchmarks.systems.paxos_protocol import BatchSession, encode_deposit_batch
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.maintenance import paxosctl
 
 P99_GROWTH_MAX = 3.0
-BACK_S_MAX = 60.0
+CATCH_UP_S_MAX = 60.0
 RESTART_S_MAX = 3.0
 BACKUP_S_MAX = 10.0
 RESTORE_S_MAX = 20.0
 PAUSE_MS_MAX = 100.0
-"""What a person takes for at once."""
+"""Target for the maximum latency during a backup. Users perceive shorter delays as instantaneous."""
 POLL_S = 0.05
 
 
 FIRST_ACCOUNT = 2**16
-"""The numbers from here on have one length."""
+"""The first account number. It is chosen so that all account numbers have the same encoded length."""
 
 
-def filling(accounts: int) -> Bytes:
-    """Batches that deposit into every account once."""
+def build_fill_batches(accounts: int) -> ByteArray:
+    """Build batches that make one deposit into each account."""
     end = FIRST_ACCOUNT + accounts
-    return ragged([series(range(first, first + BATCH)) for first in range(FIRST_ACCOUNT, end, BATCH)])
+    return pack_ragged(
+        [encode_deposit_batch(range(first, first + BATCH_SIZE)) for first in range(FIRST_ACCOUNT, end, BATCH_SIZE)]
+    )
 
 
-class Stage:
-    """A cluster and its load."""
+class Harness:
+    """A cluster under test and its load generator."""
 
     def __init__(self, cluster: LocalCluster, connections: int) -> None:
         self.cluster = cluster
@@ -64,60 +67,63 @@ class Stage:
         self.name = cluster.config.shared.cluster
 
     def status(self, node: NodeId) -> NodeStatus | None:
-        """What a node says of itself, if it does."""
+        """Return the node's status, or None if the node is unreachable."""
         status = self.cluster.statuses()[node]
         return status if isinstance(status, NodeStatus) else None
 
     def load(self, seconds: float) -> Sample:
-        """Single deposits, one at a time on each connection."""
-        return deposit(self.cluster, self.connections, 1, seconds)
+        """Send unbatched deposits, with one in flight per connection."""
+        return run_deposits(self.cluster, self.connections, 1, seconds)
 
     def load_while(self, work: Callable[[], object], seconds_min: float) -> tuple[Sample, float]:
-        """Load until `work` has ended, and at least for so long. Returns all samples as one, and how long it took.
+        """Apply load while `work` runs, and for at least `seconds_min`.
 
-        Another thread loads, not works: the kernel ends a node of ours together with the thread that started it.
+        `work` runs in the calling thread, because the kernel kills a node when the thread that started it exits.
+
+        Returns:
+            The combined sample, and the duration of `work` in seconds.
 
         Raises:
-            ClickException: the load was broken off, so `work` disturbs more than it may.
+            click.ClickException: The load failed while `work` was running.
         """
-        has_ended = threading.Event()
+        finished = threading.Event()
         samples: list[Sample] = []
 
         def load() -> None:
-            while not has_ended.is_set() or sum(sample.seconds for sample in samples) < seconds_min:
+            while not finished.is_set() or sum(sample.seconds for sample in samples) < seconds_min:
                 samples.append(self.load(2.0))
 
-        with ThreadPoolExecutor(1) as thread:
-            loading = thread.submit(load)
-            began = time.monotonic()
+        with ThreadPoolExecutor(1) as executor:
+            future = executor.submit(load)
+            started = time.monotonic()
             try:
                 work()
             finally:
-                has_ended.set()
-            took = time.monotonic() - began
+                finished.set()
+            elapsed = time.monotonic() - started
             try:
-                loading.result()
+                future.result()
             except LoadError as error:
-                raise click.ClickException(f"MISSED: the load was broken off meanwhile: {error}") from error
+                raise click.ClickException(f"MISSED: the background load failed: {error}") from error
         rtts = [rtt for sample in samples for rtt in sample.rtts_s]
-        return Sample(len(rtts), sum(sample.seconds for sample in samples), rtts), took
+        return Sample(len(rtts), sum(sample.seconds for sample in samples), rtts), elapsed
 
     def fill(self, accounts: int) -> None:
-        """Make accounts, or at least apply so many transactions."""
-        batches = filling(accounts)
+        """Deposit into at least `accounts` accounts, creating those that do not exist."""
+        batches = build_fill_batches(accounts)
 
-        def some(first: int) -> int:
+        def send_batches(first: int) -> int:
             seconds = 0.5 if len(batches) - first < 4 else 2.0
-            dial = partial(SeriesSession, leader_at(self.cluster), 30.0, self.name, "bank", batches, first)
+            dial = partial(BatchSession, get_leader_address(self.cluster), 30.0, self.name, "bank", batches, first)
             return run_load(dial, 1, 1, seconds).commands
 
-        done = 0
-        while done < len(batches):
-            done += once_more_if_broken_off(partial(some, done))
+        completed = 0
+        while completed < len(batches):
+            completed += retry_on_load_error(partial(send_batches, completed))
 
     def snapshot(self) -> None:
-        """Let every node take a snapshot, and wait until all are durable."""
-        slots = {node: self.cluster.apis[node].order("snapshot", {})["slot"] for node in self.cluster.members}
+        """Trigger a snapshot on every node, and wait until all snapshots are durable."""
+        slots = {node: self.cluster.apis[node].post("snapshot", {})["slot"] for node in self.cluster.members}
         waiting = dict(slots)
         while waiting:
             time.sleep(POLL_S)
@@ -127,19 +133,19 @@ class Stage:
                     del waiting[node]
 
     def catch_up(self, node: NodeId) -> None:
-        """Start a node and wait until it has applied what the leader had applied when it was asked last."""
+        """Start a node, and wait until it is ready and within 1,000 slots of the leader."""
         self.cluster.start(node)
         while True:
             leader = self.status(self.cluster.leader())
-            mine = self.status(node)
-            if leader is not None and mine is not None and mine.ready and mine.adu >= leader.adu - 1000:
+            follower = self.status(node)
+            if leader is not None and follower is not None and follower.ready and follower.adu >= leader.adu - 1000:
                 return
             time.sleep(POLL_S)
 
 
-def _say(console: Console, what: str, found: str, target: str, is_met: bool) -> None:
+def _print_result(console: Console, label: str, result: str, target: str, is_met: bool) -> None:
     console.print(
-        f"{what}: {found} (wanted: {target}) {'met' if is_met else 'MISSED'}",
+        f"{label}: {result} (target: {target}) {'met' if is_met else 'MISSED'}",
         markup=False,
         highlight=False,
         soft_wrap=True,
@@ -148,69 +154,95 @@ def _say(console: Console, what: str, found: str, target: str, is_met: bool) -> 
 
 @click.command()
 @click.option("--accounts", default=1_000_000, show_default=True, type=COUNT)
-@click.option("--away", default=1_000_000, show_default=True, type=COUNT, help="Commands that a follower misses.")
-@click.option("--seconds", default=10.0, show_default=True, type=LENGTH, help="Length of a load, at least.")
+@click.option(
+    "--away", default=1_000_000, show_default=True, type=COUNT, help="Number of commands that the follower misses."
+)
+@click.option("--seconds", default=10.0, show_default=True, type=DURATION, help="Minimum duration of each load.")
 @click.option("--connections", default=64, show_default=True, type=COUNT)
 @directory_option
 def main(accounts: int, away: int, seconds: float, connections: int, directory: Path | None) -> None:
-    """Measure a cluster with a large state."""
+    """Benchmark maintenance operations on a cluster with a large state."""
     console = Console()
-    # An installed program starts from bytecode; sources that were changed here would be compiled by each node.
+    # Precompile, as installation does, so that restart times do not include compilation.
     compileall.compile_dir(Path(paxos_twisted.__file__).parent, quiet=1)
-    with scratch(directory) as place, serving(place, more="security: clear") as cluster:
-        stage = Stage(cluster, connections)
-        began = time.monotonic()
-        stage.fill(accounts)
-        console.print(f"{accounts:,} accounts made in {time.monotonic() - began:.0f} s")
-        usual = once_more_if_broken_off(partial(stage.load, seconds)).percentile_ms(99)
-        console.print(f"p99 under load: {usual:.1f} ms")
-        sample, took = stage.load_while(stage.snapshot, seconds)
-        growth = sample.percentile_ms(99) / usual
-        found = f"p99 {sample.percentile_ms(99):.1f} ms, {growth:.1f} times the usual; done in {took:.1f} s"
-        _say(console, "snapshots of all nodes", found, f"at most {P99_GROWTH_MAX:g} times", growth <= P99_GROWTH_MAX)
-        _return(console, stage, away, seconds, usual)
-        _restart(console, stage)
-        _back_up(console, stage, place / "backup")
+    with scratch_directory(directory) as work_dir, run_cluster(work_dir, extra_config="security: plaintext") as cluster:
+        harness = Harness(cluster, connections)
+        started = time.monotonic()
+        harness.fill(accounts)
+        console.print(f"{accounts:,} accounts created in {time.monotonic() - started:.0f} s")
+        baseline_p99 = retry_on_load_error(partial(harness.load, seconds)).percentile_ms(99)
+        console.print(f"p99 under load: {baseline_p99:.1f} ms")
+        sample, elapsed = harness.load_while(harness.snapshot, seconds)
+        growth = sample.percentile_ms(99) / baseline_p99
+        result = f"p99 {sample.percentile_ms(99):.1f} ms, {growth:.1f} times the baseline; done in {elapsed:.1f} s"
+        _print_result(
+            console, "snapshots of all nodes", result, f"at most {P99_GROWTH_MAX:g} times", growth <= P99_GROWTH_MAX
+        )
+        _measure_catch_up(console, harness, away, seconds, baseline_p99)
+        _measure_restart(console, harness)
+        _measure_backup(console, harness, work_dir / "backup")
         cluster.stop(*cluster.members)
-        _restore(console, place / "backup", place / "second")
+        _measure_restore(console, work_dir / "backup", work_dir / "second")
 
 
-def _return(console: Console, stage: Stage, away: int, seconds: float, usual: float) -> None:
-    cluster = stage.cluster
+def _measure_catch_up(
+    console: Console, harness: Harness, missed_commands: int, seconds: float, baseline_p99: float
+) -> None:
+    cluster = harness.cluster
     follower = next(node for node in cluster.members if node != cluster.leader())
     cluster.kill(follower)
-    stage.fill(away)
-    sample, took = stage.load_while(lambda: stage.catch_up(follower), seconds)
-    found = f"back after {took:.1f} s; p99 meanwhile {sample.percentile_ms(99):.1f} ms, usual {usual:.1f}"
-    _say(console, f"a node that missed {away:,} commands", found, f"{BACK_S_MAX:g} s", took <= BACK_S_MAX)
+    harness.fill(missed_commands)
+    sample, elapsed = harness.load_while(lambda: harness.catch_up(follower), seconds)
+    result = f"caught up in {elapsed:.1f} s; p99 {sample.percentile_ms(99):.1f} ms, baseline {baseline_p99:.1f} ms"
+    _print_result(
+        console,
+        f"a node that missed {missed_commands:,} commands",
+        result,
+        f"{CATCH_UP_S_MAX:g} s",
+        elapsed <= CATCH_UP_S_MAX,
+    )
 
 
-def _restart(console: Console, stage: Stage) -> None:
-    cluster = stage.cluster
+def _measure_restart(console: Console, harness: Harness) -> None:
+    cluster = harness.cluster
     follower = next(node for node in cluster.members if node != cluster.leader())
-    for what, nodes in (("one node", (follower,)), ("all nodes at once", tuple(cluster.members))):
+    for label, nodes in (("one node", (follower,)), ("all nodes at once", tuple(cluster.members))):
         cluster.stop(*nodes)
-        began = time.monotonic()
+        started = time.monotonic()
         cluster.start(*nodes)
         cluster.wait_ready()
-        took = time.monotonic() - began
-        _say(console, f"restart of {what}", f"{took:.2f} s", f"{RESTART_S_MAX:g} s", took < RESTART_S_MAX)
+        elapsed = time.monotonic() - started
+        _print_result(
+            console, f"restart of {label}", f"{elapsed:.2f} s", f"{RESTART_S_MAX:g} s", elapsed < RESTART_S_MAX
+        )
 
 
-def _back_up(console: Console, stage: Stage, file: Path) -> None:
-    sample, took = stage.load_while(lambda: paxosctl(stage.cluster.config_path, "backup", file), 1.0)
-    found = f"{file.stat().st_size / 1e6:.1f} MB in {took:.1f} s"
-    _say(console, "backup under load", found, f"{BACKUP_S_MAX:g} s", took <= BACKUP_S_MAX)
-    longest = max(sample.rtts_s) * 1e3
-    _say(console, "longest wait meanwhile", f"{longest:.0f} ms", f"{PAUSE_MS_MAX:g} ms", longest <= PAUSE_MS_MAX)
+def _measure_backup(console: Console, harness: Harness, file: Path) -> None:
+    sample, elapsed = harness.load_while(lambda: paxosctl(harness.cluster.config_path, "backup", file), 1.0)
+    result = f"{file.stat().st_size / 1e6:.1f} MB in {elapsed:.1f} s"
+    _print_result(console, "backup under load", result, f"{BACKUP_S_MAX:g} s", elapsed <= BACKUP_S_MAX)
+    max_latency_ms = max(sample.rtts_s) * 1e3
+    _print_result(
+        console,
+        "maximum latency during the backup",
+        f"{max_latency_ms:.0f} ms",
+        f"{PAUSE_MS_MAX:g} ms",
+        max_latency_ms <= PAUSE_MS_MAX,
+    )
 
 
-def _restore(console: Console, file: Path, folder: Path) -> None:
-    with LocalCluster.create(folder, name="second") as second:
-        shutil.rmtree(folder / "data")
-        began = time.monotonic()
-        paxosctl(second.config_path, "restore", file, "all")
-        second.start()
-        second.wait_ready()
-        took = time.monotonic() - began
-    _say(console, "restore, until three nodes serve", f"{took:.1f} s", f"{RESTORE_S_MAX:g} s", took <= RESTORE_S_MAX)
+def _measure_restore(console: Console, file: Path, directory: Path) -> None:
+    with LocalCluster.create(directory, name="second") as restored_cluster:
+        shutil.rmtree(directory / "data")
+        started = time.monotonic()
+        paxosctl(restored_cluster.config_path, "restore", file, "all")
+        restored_cluster.start()
+        restored_cluster.wait_ready()
+        elapsed = time.monotonic() - started
+    _print_result(
+        console,
+        "restore, until three nodes are ready",
+        f"{elapsed:.1f} s",
+        f"{RESTORE_S_MAX:g} s",
+        elapsed <= RESTORE_S_MAX,
+    )

@@ -1,8 +1,8 @@
-"""A closed-loop load generator that costs as little as possible: one process, epoll, the inner loop compiled.
+"""A low-overhead, closed-loop load generator: one process, epoll and a compiled inner loop.
 
-Each connection keeps a fixed number of requests outstanding; each answer releases the next request. Answers are counted
-and timed; of what they say only that it is no refusal is looked at. The loop is the same for every system that is
-measured (`benchmarks.load_loop`); what differs is the `Session`, which knows the bytes.
+Each connection keeps a fixed number of requests in flight, and each reply triggers the next request. Replies are
+counted and timed, but decoded only far enough to detect errors. All systems share the loop in `benchmarks.load_loop`; a
+`Session` subclass supplies the wire protocol.
 """
 
 import contextlib
@@ -15,60 +15,71 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from benchmarks.compiled import Bytes, ragged, table
-from benchmarks.load_loop import CLOSED, DONE, NO, OVERTAKEN, OWED_MAX, SILENT, STRAY, Lines, Wire, exchange
+from benchmarks.compiled import ByteArray, pack_ragged, pack_rows
+from benchmarks.load_loop import (
+    CLOSED,
+    CONTROL_BYTES_MAX,
+    DONE,
+    OVERTAKEN,
+    REJECTED,
+    TIMED_OUT,
+    UNEXPECTED_REPLY,
+    Codec,
+    ConnectionTable,
+    run_closed_loop,
+)
 from benchmarks.sample import Sample
 from benchmarks.tls import EncryptedSocket
 
 REQUEST_TIMEOUT_S = 30.0
-CONNECT_AT_ONCE = 32
-"""Fewer than the shortest queue of connections not yet accepted (ZooKeeper's holds 50)."""
+CONNECT_BATCH_SIZE = 32
+"""Number of concurrent handshakes. It must stay below the smallest listen backlog (50, in ZooKeeper)."""
 
-FAREWELL_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 
-KEYS = 1001
-"""Accounts, or keys, over which the requests go round."""
+KEY_COUNT = 1001
+"""Number of accounts or keys that the requests cycle through."""
 
-BATCH = 8190
+BATCH_SIZE = 8190
 """Number of transactions per request in batched workloads."""
 
-ANSWERS_PER_S_MAX = 1_000_000
-"""More than any system here gives. The memory for their times is not used before they come."""
+REPLIES_PER_S_MAX = 1_000_000
+"""Upper bound on throughput, used to size the latency buffer. Untouched pages of the buffer use no memory."""
 
 
 class Load(NamedTuple):
-    """What the clients do."""
+    """The parameters of a workload."""
 
     connections: int
     outstanding: int
-    """Requests on each connection that are not answered yet."""
+    """Number of requests in flight per connection."""
     value_bytes: int = 16
     batch: int = 1
-    """Operations in each request; more than 1: the figures are those of operations, round trips those of requests."""
+    """Number of operations per request. Throughput counts operations, while latency is per request."""
     reads: int = 0
-    """Reads in ten requests: 0, 9 or 10."""
+    """Number of reads in every ten requests: 0, 9 or 10."""
 
     def __str__(self) -> str:
-        words = {0: "", 9: " mixed", 10: " reads"}[self.reads]
+        suffix = {0: "", 9: " mixed", 10: " reads"}[self.reads]
         batches = f" batches of {self.batch}" if self.batch > 1 else ""
-        return f"{self.connections} × {self.outstanding}{batches}{words}"
+        return f"{self.connections} × {self.outstanding}{batches}{suffix}"
 
-    def mix(self, writes: Sequence[bytes], reads: Sequence[bytes]) -> Bytes:
-        """The requests that clients go round, of one write and one read of each key."""
-        return ragged(
+    def mix(self, writes: Sequence[bytes], reads: Sequence[bytes]) -> ByteArray:
+        """Build the request bodies, choosing the read or the write for each key according to the read ratio."""
+        return pack_ragged(
             [
-                read if place % 10 < self.reads else write
-                for place, (write, read) in enumerate(zip(writes, reads, strict=True))
+                read if index % 10 < self.reads else write
+                for index, (write, read) in enumerate(zip(writes, reads, strict=True))
             ]
         )
 
 
 class LoadError(Exception):
-    """The node did not answer, or answered something else than that it did what was asked."""
+    """A request failed or timed out."""
 
 
-class Moved(LoadError):
-    """The node names another one that can answer."""
+class RedirectError(LoadError):
+    """The node redirected the client to the leader."""
 
     def __init__(self, address: tuple[str, int]) -> None:
         super().__init__(f"the leader is at {address[0]}:{address[1]}")
@@ -76,76 +87,83 @@ class Moved(LoadError):
 
 
 class Session(ABC):
-    """One connection and its outstanding requests. Made: dialled and introduced; after `greet`: of use."""
+    """A client connection. Subclasses start the handshake on construction, and `finish_handshake` completes it."""
 
-    wire: ClassVar[Wire]
-    """Writes its requests and finds the answers."""
-    answers_bytes_max: ClassVar[int] = 65536
-    """So much can arrive before an answer is complete, and more."""
+    codec: ClassVar[Codec]
+    """The functions that encode requests and parse replies."""
+    receive_buffer_bytes: ClassVar[int] = 65536
+    """Size of the receive buffer, which must exceed the largest reply."""
 
     def __init__(
-        self, address: tuple[str, int], timeout_s: float, bodies: Bytes, turn: int, certificate: Path | None = None
+        self,
+        address: tuple[str, int],
+        timeout_s: float,
+        bodies: ByteArray,
+        first_body: int,
+        certificate: Path | None = None,
     ) -> None:
-        """Dial.
+        """Connect to a node.
 
         Args:
-            bodies: what requests end with, as `ragged` makes them; they go round.
-            turn: with which of them to begin.
-            certificate: to show; None: the connection is in clear text.
+            address: The node's host and port.
+            timeout_s: The socket timeout.
+            bodies: The request bodies to cycle through, packed by `pack_ragged`.
+            first_body: The index of the first body to send.
+            certificate: The client certificate, or None for a plaintext connection.
 
         Raises:
-            OSError: nobody is there.
+            OSError: The connection failed.
         """
         self.socket = socket.create_connection(address, timeout=timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if certificate is not None:
             self.socket = EncryptedSocket(self.socket, certificate)
         self.bodies = bodies
-        self.turn = turn
-        self.head = b""
-        """What this session's requests begin with, once it is greeted. Always of one length."""
+        self.first_body = first_body
+        self.header = b""
+        """Fixed-length request prefix, set during the handshake."""
         self.sent = 0
-        """Requests so far."""
-        self.rest = b""
-        """What has arrived and is not a complete message yet."""
-        self.owed = b""
-        """What the protocol wants said besides requests."""
+        """Number of requests sent."""
+        self.unparsed = b""
+        """Received bytes that have not been parsed yet."""
+        self.control = b""
+        """Control frames, such as acknowledgments, to send with the next request."""
 
     @abstractmethod
-    def greet(self) -> None:
-        """Wait until the node has taken the introduction.
+    def finish_handshake(self) -> None:
+        """Block until the node has accepted the handshake.
 
         Raises:
-            LoadError: it has not.
-            OSError: the connection failed, or it took longer than the timeout.
+            LoadError: The node rejected the handshake.
+            OSError: The connection failed or timed out.
         """
 
     @abstractmethod
-    def refusal(self, data: bytes) -> LoadError:
-        """What the message says at the beginning of `data`, which `take` found to refuse a request."""
+    def decode_error(self, data: bytes) -> LoadError:
+        """Convert the error message at the start of `data` to an exception."""
 
-    def ask(self, patience_s: float) -> None:
-        """Send one request and wait for its answer.
+    def round_trip(self, timeout_s: float) -> None:
+        """Send one request and wait for the reply.
 
         Raises:
-            LoadError: it was not done, or not in time.
+            LoadError: The request failed or timed out.
         """
-        run([self], 1, 0.0, patience_s)
+        run([self], 1, 0.0, timeout_s)
 
-    def farewell(self) -> bytes:
-        """What is to be said before the connection is closed."""
+    def encode_close(self) -> bytes:
+        """Return the message to send before disconnecting, or empty bytes if the protocol has none."""
         return b""
 
     def close(self) -> None:
-        """Close the connection without a word."""
+        """Close the socket without sending a close message."""
         self.socket.close()
 
     def receive(self) -> bytes:
-        """Some bytes, at least one. For handshakes.
+        """Block until at least one byte arrives, and return the data.
 
         Raises:
-            LoadError: the node has closed the connection.
-            OSError: the connection failed.
+            LoadError: The node closed the connection.
+            OSError: The connection failed.
         """
         data = self.socket.recv(65536)
         if not data:
@@ -157,32 +175,33 @@ Dial = Callable[[], Session]
 
 
 def connect(dial: Dial, count: int) -> list[Session]:
-    """Open connections, some at once so that handshakes which cost a decision do not take one after the other.
+    """Open `count` sessions, overlapping their handshakes because each may need a consensus round.
 
     Raises:
-        LoadError, OSError: one could not be opened.
+        LoadError: A handshake was rejected.
+        OSError: A connection failed.
     """
     sessions: list[Session] = []
     while len(sessions) < count:
-        fresh = [dial() for _ in range(min(CONNECT_AT_ONCE, count - len(sessions)))]
-        for session in fresh:
-            session.greet()
-        sessions += fresh
+        batch = [dial() for _ in range(min(CONNECT_BATCH_SIZE, count - len(sessions)))]
+        for session in batch:
+            session.finish_handshake()
+        sessions += batch
     return sessions
 
 
 def disconnect(sessions: Sequence[Session]) -> None:
-    """Say farewell where the protocol has one, wait until it is heard, and close."""
-    speaking = []
+    """Close the sessions, gracefully if the protocol has a close message."""
+    closing = []
     for session in sessions:
-        words = session.farewell()
-        # A node that does not hear us notices that we are gone.
+        message = session.encode_close()
+        # If this fails, the node still notices the closed connection.
         with contextlib.suppress(OSError):
-            session.socket.settimeout(FAREWELL_S)
-            session.socket.sendall(words)
-            if words:
-                speaking.append(session)
-    for session in speaking:
+            session.socket.settimeout(CLOSE_TIMEOUT_S)
+            session.socket.sendall(message)
+            if message:
+                closing.append(session)
+    for session in closing:
         with contextlib.suppress(OSError):
             while session.socket.recv(65536):
                 pass
@@ -195,78 +214,89 @@ def run_load(
     connections: int,
     outstanding: int,
     seconds: float,
-    at_start: Callable[[], None] | None = None,
-    at_end: Callable[[], None] | None = None,
+    on_start: Callable[[], None] | None = None,
+    on_end: Callable[[], None] | None = None,
 ) -> Sample:
-    """Load one node (the leader) for about `seconds`; returns when every request is answered.
+    """Apply load to one node, and wait for all replies.
 
     Args:
-        dial: opens a connection to it.
-        at_start: called when all connections stand, just before the first request.
-        at_end: called after the last answer, before the connections are closed.
+        dial: Opens a session to the node.
+        connections: The number of sessions.
+        outstanding: The number of requests in flight per session.
+        seconds: The time during which new requests are sent.
+        on_start: Called after all sessions are open, before the first request.
+        on_end: Called after the last reply, before the sessions are closed.
 
     Raises:
-        LoadError: a request was not answered in time, or not with success.
-        OSError: a connection failed.
+        LoadError: A request failed or timed out.
+        OSError: A connection failed.
     """
     sessions = connect(dial, connections)
     try:
-        if at_start is not None:
-            at_start()
+        if on_start is not None:
+            on_start()
         sample = run(sessions, outstanding, seconds, REQUEST_TIMEOUT_S)
-        if at_end is not None:
-            at_end()
+        if on_end is not None:
+            on_end()
     finally:
         disconnect(sessions)
     return sample
 
 
-def run(sessions: Sequence[Session], outstanding: int, seconds: float, patience_s: float) -> Sample:
-    """Load sessions of one kind that have been greeted; returns when every request is answered.
+def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s: float) -> Sample:
+    """Run the closed loop on established sessions of one type, and wait for all replies.
 
     Raises:
-        LoadError: a request was not answered with success, or nothing came for `patience_s`.
+        LoadError: A request failed, or no reply arrived for `timeout_s`.
     """
-    count, one = len(sessions), sessions[0]
-    lines = Lines(
+    count, prototype = len(sessions), sessions[0]
+    connections = ConnectionTable(
         sockets=np.array([session.socket.fileno() for session in sessions], np.int32),
         tls=np.array([getattr(session.socket, "tls", 0) for session in sessions], np.int64),
-        heads=table([session.head for session in sessions]),
-        turns=np.array([session.turn for session in sessions], np.int64),
+        headers=pack_rows([session.header for session in sessions]),
+        first_bodies=np.array([session.first_body for session in sessions], np.int64),
         sent=np.array([session.sent for session in sessions], np.int64),
-        inboxes=np.zeros((count, one.answers_bytes_max), np.uint8),
-        held=np.zeros(count, np.int64),
-        owed=np.zeros((count, OWED_MAX), np.uint8),
-        owing=np.zeros(count, np.int64),
+        inboxes=np.zeros((count, prototype.receive_buffer_bytes), np.uint8),
+        buffered=np.zeros(count, np.int64),
+        control=np.zeros((count, CONTROL_BYTES_MAX), np.uint8),
+        control_len=np.zeros(count, np.int64),
     )
-    for place, session in enumerate(sessions):
-        lines.held[place], lines.owing[place] = len(session.rest), len(session.owed)
-        lines.inboxes[place, : len(session.rest)] = np.frombuffer(session.rest, np.uint8)
-        lines.owed[place, : len(session.owed)] = np.frombuffer(session.owed, np.uint8)
-    line_of = np.zeros(int(lines.sockets.max()) + 1, np.int64)
-    line_of[lines.sockets] = np.arange(count)
-    rtts = np.empty(count * outstanding + int(seconds * ANSWERS_PER_S_MAX))
+    for index, session in enumerate(sessions):
+        connections.buffered[index], connections.control_len[index] = len(session.unparsed), len(session.control)
+        connections.inboxes[index, : len(session.unparsed)] = np.frombuffer(session.unparsed, np.uint8)
+        connections.control[index, : len(session.control)] = np.frombuffer(session.control, np.uint8)
+    row_by_fd = np.zeros(int(connections.sockets.max()) + 1, np.int64)
+    row_by_fd[connections.sockets] = np.arange(count)
+    rtts = np.empty(count * outstanding + int(seconds * REPLIES_PER_S_MAX))
     with select.epoll() as epoll:
         for session in sessions:
             epoll.register(session.socket.fileno(), select.EPOLLIN)
-        end, line, answered, took = exchange(
-            one.wire.write, one.wire.take, epoll.fileno(), lines, line_of, one.bodies, outstanding, seconds,
-            int(patience_s * 1e3), rtts,
-        )  # fmt: skip
-    still_open = -answered
-    for place, session in enumerate(sessions):
-        still_open += int(lines.sent[place]) - session.sent
-        session.sent = int(lines.sent[place])
-        session.rest = lines.inboxes[place, : lines.held[place]].tobytes()
-        session.owed = lines.owed[place, : lines.owing[place]].tobytes()
-    if end == NO:
-        raise sessions[line].refusal(sessions[line].rest)
-    if end != DONE:
+        status, row, completed, elapsed = run_closed_loop(
+            prototype.codec.write,
+            prototype.codec.parse,
+            epoll.fileno(),
+            connections,
+            row_by_fd,
+            prototype.bodies,
+            outstanding,
+            seconds,
+            int(timeout_s * 1e3),
+            rtts,
+        )
+    in_flight = -completed
+    for index, session in enumerate(sessions):
+        in_flight += int(connections.sent[index]) - session.sent
+        session.sent = int(connections.sent[index])
+        session.unparsed = connections.inboxes[index, : connections.buffered[index]].tobytes()
+        session.control = connections.control[index, : connections.control_len[index]].tobytes()
+    if status == REJECTED:
+        raise sessions[row].decode_error(sessions[row].unparsed)
+    if status != DONE:
         problem = {
-            SILENT: f"no answer for {patience_s:g} s",
+            TIMED_OUT: f"no reply for {timeout_s:g} s",
             CLOSED: "the node closed a connection",
-            OVERTAKEN: "very many later requests were answered before one",
-            STRAY: "an answer to no request",
-        }[end]
-        raise LoadError(f"{problem}, {still_open} requests are open")
-    return Sample(answered, took, rtts[:answered].tolist())
+            OVERTAKEN: "a request was overtaken by too many later requests",
+            UNEXPECTED_REPLY: "received a reply to an unknown request",
+        }[status]
+        raise LoadError(f"{problem} (requests in flight: {in_flight})")
+    return Sample(completed, elapsed, rtts[:completed].tolist())

@@ -1,15 +1,16 @@
-"""The inner loop of the load generator: each answer releases the next request. The same for every system.
+"""The compiled inner loop of the load generator, shared by all systems.
 
-What differs between systems are two functions, a `Wire`:
+Each protocol supplies a `Codec` of two functions.
 
-`write(out, at, head, bodies, first, count, turn, outstanding)` writes `count` requests to `out` from position `at` on,
-and returns the position behind them. Requests are numbered from 0; `first` is the number of the first one here. A
-request is `head`, which is its connection's own, numbers, and one row of `bodies`: they go round, from row `turn` on.
+`write(out, offset, header, bodies, first, count, first_body, outstanding)` encodes `count` requests into `out` at
+`offset` and returns the end offset. Request IDs count from 0, and `first` is the first ID to encode. A request consists
+of the connection's `header`, sequence numbers and a row of `bodies`. Rows are used cyclically, starting at
+`first_body`.
 
-`take(data, end, numbers, owed, owing)` looks for answers in `data` before `end`. It writes the number of each answered
-request to `numbers`, and adds what the protocol wants said besides to `owed`, behind `owing` bytes. It returns how many
-answers there were, the position behind the last complete message, and the new `owing`. REFUSED instead of a count: at
-that position is a message that says no.
+`parse(data, end, request_ids, control, control_len)` parses the replies in `data[:end]`. It stores their request IDs in
+`request_ids` and appends any control frames that must be sent to `control`. It returns the number of replies, the
+offset after the last complete message, and the new `control_len`. A count of `ERROR_REPLY` means that the message at
+that offset is an error.
 """
 
 from collections.abc import Callable
@@ -22,8 +23,8 @@ from benchmarks.compiled import (
     EVENT_WORDS,
     MSG_NOSIGNAL,
     POLLOUT,
-    Bytes,
-    Numbers,
+    ByteArray,
+    IntArray,
     compiled,
     epoll_wait,
     now,
@@ -34,159 +35,175 @@ from benchmarks.compiled import (
 )
 from benchmarks.tls import WANT_READ, ssl_error, ssl_read, ssl_write
 
-Write = Callable[[Bytes, int, Bytes, Bytes, int, int, int, int], int]
-Take = Callable[[Bytes, int, Numbers, Bytes, int], tuple[int, int, int]]
+RequestWriter = Callable[[ByteArray, int, ByteArray, ByteArray, int, int, int, int], int]
+ReplyParser = Callable[[ByteArray, int, IntArray, ByteArray, int], tuple[int, int, int]]
 
 
-class Wire(NamedTuple):
-    """How a system's requests and answers look."""
+class Codec(NamedTuple):
+    """The request encoder and reply parser of a protocol."""
 
-    write: Write
-    take: Take
-
-
-REFUSED: Final = -1
-
-DONE, SILENT, CLOSED, NO, OVERTAKEN, STRAY = range(6)
-"""How an exchange ends: all is answered; nothing came in time; a connection was closed; a request was refused; one has
-no answer, and very many later ones have; an answer has no request."""
-
-SMALLEST_ANSWER: Final = 8
-OWED_MAX: Final = 1024
-LATENESS_MAX: Final = 64
-"""So many times the outstanding requests may be answered before one that was sent earlier."""
+    write: RequestWriter
+    parse: ReplyParser
 
 
-class Lines(NamedTuple):
-    """All connections; one row each."""
+ERROR_REPLY: Final = -1
+
+DONE, TIMED_OUT, CLOSED, REJECTED, OVERTAKEN, UNEXPECTED_REPLY = range(6)
+"""Exit statuses of `run_closed_loop`."""
+
+REPLY_BYTES_MIN: Final = 8
+CONTROL_BYTES_MAX: Final = 1024
+REORDER_FACTOR_MAX: Final = 64
+"""Size of the ring buffer of send times, as a multiple of the requests in flight. This bounds reply reordering."""
+
+
+class ConnectionTable(NamedTuple):
+    """Connection state as parallel arrays, with one row per connection."""
 
     sockets: npt.NDArray[np.int32]
-    tls: Numbers
-    """See `EncryptedSocket.tls`; 0: clear text."""
-    heads: Bytes
-    turns: Numbers
-    sent: Numbers
-    """Requests so far."""
-    inboxes: Bytes
-    """What has arrived and is not a complete message yet …"""
-    held: Numbers
-    """… and its length."""
-    owed: Bytes
-    """What is to be sent besides requests, with the next one …"""
-    owing: Numbers
-    """… and its length."""
+    tls: IntArray
+    """OpenSSL handles (see `EncryptedSocket.tls`), or 0 for plaintext connections."""
+    headers: ByteArray
+    first_bodies: IntArray
+    sent: IntArray
+    """Number of requests sent."""
+    inboxes: ByteArray
+    """Buffers of received bytes that have not been parsed yet."""
+    buffered: IntArray
+    """Number of valid bytes in each row of `inboxes`."""
+    control: ByteArray
+    """Control frames to send with the next request."""
+    control_len: IntArray
+    """Number of valid bytes in each row of `control`."""
 
 
 @compiled
-def exchange(
-    write: Write,
-    take: Take,
+def run_closed_loop(
+    write: RequestWriter,
+    parse: ReplyParser,
     epoll: int,
-    lines: Lines,
-    line_of: Numbers,
-    bodies: Bytes,
+    connections: ConnectionTable,
+    row_by_fd: IntArray,
+    bodies: ByteArray,
     outstanding: int,
     seconds: float,
-    patience_ms: int,
+    timeout_ms: int,
     rtts: npt.NDArray[np.float64],
 ) -> tuple[int, int, int, float]:
-    """Keep `outstanding` requests open on each connection for so long, then wait until all are answered.
+    """Keep a fixed number of requests in flight on each connection, then wait for the remaining replies.
 
     Args:
-        epoll: watches all sockets for input.
-        line_of: socket -> its row.
-        rtts: takes the round-trip times in seconds; no more requests are sent than it has room for.
+        write: The request encoder.
+        parse: The reply parser.
+        epoll: An epoll descriptor on which all sockets are registered for reading.
+        connections: The connection state, updated in place.
+        row_by_fd: The row in `connections` for each file descriptor.
+        bodies: The request bodies to cycle through.
+        outstanding: The number of requests in flight per connection.
+        seconds: The time during which new requests are sent.
+        timeout_ms: The maximum time to wait for a socket to become ready.
+        rtts: Output array for round-trip times in seconds. Its length limits the number of requests.
 
     Returns:
-        How it ended, on which line, the number of answers, and how long it took in seconds.
+        The exit status, the row of the failed connection, the number of replies, and the elapsed time in seconds.
     """
-    count = len(lines.sockets)
-    clock = np.zeros(2, np.int64)
+    count = len(connections.sockets)
+    timespec = np.zeros(2, np.int64)
     events = np.zeros(count * EVENT_WORDS, np.int32)
-    numbers = np.zeros(lines.inboxes.shape[1] // SMALLEST_ANSWER, np.int64)
-    sent_at = np.zeros((count, LATENESS_MAX * outstanding))  # 0: no such request is open
-    out = np.zeros(OWED_MAX + outstanding * (lines.heads.shape[1] + bodies.shape[1] + 16) + 16, np.uint8)
-    answered = asked = 0
-    started = now(clock)
-    for line in range(count):
-        if not ask(write, lines, line, bodies, outstanding, outstanding, now(clock), sent_at, out, patience_ms):
-            return SILENT, line, answered, 0.0
-        asked += outstanding
-    while answered < asked:
-        ready = epoll_wait(epoll, events.ctypes.data, count, patience_ms)
+    request_ids = np.zeros(connections.inboxes.shape[1] // REPLY_BYTES_MIN, np.int64)
+    sent_at = np.zeros((count, REORDER_FACTOR_MAX * outstanding))  # 0 marks a free entry.
+    out = np.zeros(
+        CONTROL_BYTES_MAX + outstanding * (connections.headers.shape[1] + bodies.shape[1] + 16) + 16, np.uint8
+    )
+    completed = issued = 0
+    started = now(timespec)
+    for row in range(count):
+        if not send_requests(
+            write, connections, row, bodies, outstanding, outstanding, now(timespec), sent_at, out, timeout_ms
+        ):
+            return TIMED_OUT, row, completed, 0.0
+        issued += outstanding
+    while completed < issued:
+        ready = epoll_wait(epoll, events.ctypes.data, count, timeout_ms)
         if ready <= 0:
-            return SILENT, 0, answered, 0.0
-        moment = now(clock)
+            return TIMED_OUT, 0, completed, 0.0
+        timestamp = now(timespec)
         for event in range(ready):
-            line = line_of[events[event * EVENT_WORDS + EVENT_WORDS - 2]]
-            inbox, held = lines.inboxes[line], int(lines.held[line])
-            tls = int(lines.tls[line])
+            row = row_by_fd[events[event * EVENT_WORDS + EVENT_WORDS - 2]]
+            inbox, buffered = connections.inboxes[row], int(connections.buffered[row])
+            tls = int(connections.tls[row])
             if tls:
-                got = ssl_read(tls, inbox.ctypes.data + held, len(inbox) - held)
-                if got <= 0 and ssl_error(tls, got) == WANT_READ:
+                received = ssl_read(tls, inbox.ctypes.data + buffered, len(inbox) - buffered)
+                if received <= 0 and ssl_error(tls, received) == WANT_READ:
                     continue
             else:
-                got = recv(lines.sockets[line], inbox.ctypes.data + held, len(inbox) - held, 0)
-            if got <= 0:
-                return CLOSED, line, answered, 0.0
-            end = held + got
-            answers, used, lines.owing[line] = take(inbox, end, numbers, lines.owed[line], lines.owing[line])
-            for i in range(end - used):
-                inbox[i] = inbox[used + i]
-            lines.held[line] = end - used
-            if answers == REFUSED:
-                return NO, line, answered, 0.0
-            for number in numbers[:answers]:
-                place = number % sent_at.shape[1]
-                if not sent_at[line, place]:
-                    return STRAY, line, answered, 0.0
-                rtts[answered] = moment - sent_at[line, place]
-                sent_at[line, place] = 0.0
-                answered += 1
-            if answers and moment < started + seconds and asked + answers <= len(rtts):
-                if sent_at[line, (lines.sent[line] + answers - 1) % sent_at.shape[1]]:
-                    return OVERTAKEN, line, answered, 0.0
-                if not ask(write, lines, line, bodies, answers, outstanding, moment, sent_at, out, patience_ms):
-                    return SILENT, line, answered, 0.0
-                asked += answers
-    return DONE, 0, answered, now(clock) - started
+                received = recv(connections.sockets[row], inbox.ctypes.data + buffered, len(inbox) - buffered, 0)
+            if received <= 0:
+                return CLOSED, row, completed, 0.0
+            end = buffered + received
+            reply_count, consumed, connections.control_len[row] = parse(
+                inbox, end, request_ids, connections.control[row], connections.control_len[row]
+            )
+            for i in range(end - consumed):
+                inbox[i] = inbox[consumed + i]
+            connections.buffered[row] = end - consumed
+            if reply_count == ERROR_REPLY:
+                return REJECTED, row, completed, 0.0
+            for request_id in request_ids[:reply_count]:
+                index = request_id % sent_at.shape[1]
+                if not sent_at[row, index]:
+                    return UNEXPECTED_REPLY, row, completed, 0.0
+                rtts[completed] = timestamp - sent_at[row, index]
+                sent_at[row, index] = 0.0
+                completed += 1
+            if reply_count and timestamp < started + seconds and issued + reply_count <= len(rtts):
+                if sent_at[row, (connections.sent[row] + reply_count - 1) % sent_at.shape[1]]:
+                    return OVERTAKEN, row, completed, 0.0
+                if not send_requests(
+                    write, connections, row, bodies, reply_count, outstanding, timestamp, sent_at, out, timeout_ms
+                ):
+                    return TIMED_OUT, row, completed, 0.0
+                issued += reply_count
+    return DONE, 0, completed, now(timespec) - started
 
 
 @compiled
-def ask(
-    write: Write,
-    lines: Lines,
-    line: int,
-    bodies: Bytes,
+def send_requests(
+    write: RequestWriter,
+    connections: ConnectionTable,
+    row: int,
+    bodies: ByteArray,
     count: int,
     outstanding: int,
-    moment: float,
+    timestamp: float,
     sent_at: npt.NDArray[np.float64],
-    out: Bytes,
-    patience_ms: int,
+    out: ByteArray,
+    timeout_ms: int,
 ) -> bool:
-    """Send the next `count` requests of a connection; whether it took them in time."""
-    first = lines.sent[line]
-    owing = put_bytes(out, 0, lines.owed[line, : lines.owing[line]])
-    end = write(out, owing, lines.heads[line], bodies, first, count, lines.turns[line], outstanding)
-    for number in range(first, first + count):
-        sent_at[line, number % sent_at.shape[1]] = moment
-    lines.sent[line] = first + count
-    lines.owing[line] = 0
-    at, tls = 0, int(lines.tls[line])
-    while at < end:
+    """Send the next `count` requests on a connection. Return False if the socket stays unwritable."""
+    first = connections.sent[row]
+    control_len = put_bytes(out, 0, connections.control[row, : connections.control_len[row]])
+    end = write(
+        out, control_len, connections.headers[row], bodies, first, count, connections.first_bodies[row], outstanding
+    )
+    for request_id in range(first, first + count):
+        sent_at[row, request_id % sent_at.shape[1]] = timestamp
+    connections.sent[row] = first + count
+    connections.control_len[row] = 0
+    offset, tls = 0, int(connections.tls[row])
+    while offset < end:
         if tls:
-            sent = ssl_write(tls, out.ctypes.data + at, end - at)
+            sent = ssl_write(tls, out.ctypes.data + offset, end - offset)
         else:
-            sent = send(lines.sockets[line], out.ctypes.data + at, end - at, MSG_NOSIGNAL)
+            sent = send(connections.sockets[row], out.ctypes.data + offset, end - offset, MSG_NOSIGNAL)
         if sent > 0:
-            at += sent
-        elif not _is_writable(lines.sockets[line], patience_ms):
+            offset += sent
+        elif not _is_writable(connections.sockets[row], timeout_ms):
             return False
     return True
 
 
 @compiled
-def _is_writable(socket: int, patience_ms: int) -> bool:
-    waiting = np.array([socket, POLLOUT], np.int32)  # struct pollfd
-    return bool(poll(waiting.ctypes.data, 1, patience_ms) == 1 and waiting[1] >> 16 == POLLOUT)
+def _is_writable(socket: int, timeout_ms: int) -> bool:
+    pollfd = np.array([socket, POLLOUT], np.int32)  # struct pollfd
+    return bool(poll(pollfd.ctypes.data, 1, timeout_ms) == 1 and pollfd[1] >> 16 == POLLOUT)

@@ -1,4 +1,4 @@
-"""What the benchmarks accept on their command lines: only what measures something."""
+"""Command-line options and parameter types shared by the benchmarks."""
 
 import math
 from pathlib import Path
@@ -7,24 +7,24 @@ from typing import Any, Final
 import click
 
 
-class _Length(click.FloatRange):
-    """A finite number above 0. The range alone lets nan through, which no comparison excludes."""
+class _FiniteFloatRange(click.FloatRange):
+    """A `FloatRange` that also rejects infinity and NaN."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        length = float(super().convert(value, param, ctx))
-        if not math.isfinite(length):
+        number = float(super().convert(value, param, ctx))
+        if not math.isfinite(number):
             self.fail(f"{value!r} is not a finite number", param, ctx)
-        return length
+        return number
 
 
-LENGTH: Final = _Length(min=0, min_open=True)
-"""A length of time, in the unit that the option names."""
+DURATION: Final = _FiniteFloatRange(min=0, min_open=True)
+"""A positive duration, in a unit that depends on the option."""
 
 COUNT: Final = click.IntRange(min=1)
-"""How many, at least one."""
+"""A positive integer."""
 
 directory_option: Final = click.option(
     "--directory",
     type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
-    help="Where the nodes write; default: a new folder here.",
+    help="Parent directory for node data. Default: the current directory.",
 )

@@ -11,80 +11,81 @@ import msgspec
 
 from benchmarks.load import Load
 from benchmarks.measure import Measurement, Results
-from benchmarks.sample import Figure, figure
+from benchmarks.sample import Summary, summarize
 
-COLOURS = {
+COLORS = {
     "ours": "#0072b2",
     "ours-kv": "#56b4e9",
-    "ours-old": "#332288",
+    "ours-stale": "#332288",
     "etcd": "#d55e00",
     "zookeeper": "#009e73",
     "pysyncobj": "#cc79a7",
     "pysyncobj-memory": "#e69f00",
 }
-"""Okabe and Ito's, which people who see colours differently can tell apart."""
+"""Colors from the Okabe-Ito colorblind-safe palette, with one addition."""
 
-Value = Callable[[Measurement], float]
+Metric = Callable[[Measurement], float]
 
-CURVES: dict[str, tuple[str, Value]] = {
+CURVES: dict[str, tuple[str, Metric]] = {
     "throughput": ("commands/s", lambda m: m.throughput),
-    "cpu": ("CPU of all nodes, µs a command", lambda m: m.server_us),
+    "cpu": ("CPU of all nodes, µs per command", lambda m: m.server_us),
     "p50": ("median round trip, ms", lambda m: m.p50_ms),
-    "p99": ("99th percentile of the round trips, ms", lambda m: m.p99_ms),
+    "p99": ("p99 round trip, ms", lambda m: m.p99_ms),
 }
 
 
-def draw(results: Results, directory: Path) -> str:
-    """Write the plots as SVG files; return a sentence about it. Without matplotlib there are none."""
+def write_plots(results: Results, directory: Path) -> str:
+    """Write the plots as SVG files if matplotlib is installed, and return a status message."""
     if importlib.util.find_spec("matplotlib") is None:
-        return "No plots: matplotlib is not here; pip install matplotlib (or: pip install --group bench)"
-    import matplotlib as mpl  # noqa: PLC0415 - it is only needed, and may only be there, for this
+        return "No plots: matplotlib is not installed; run pip install matplotlib (or: pip install --group bench)"
+    import matplotlib as mpl  # noqa: PLC0415 - optional dependency
 
     mpl.use("svg")
-    mpl.rcParams["svg.hashsalt"] = "paxos-twisted"  # the same figures give the same file
-    import matplotlib.pyplot as plt  # noqa: PLC0415 - see above
+    mpl.rcParams["svg.hashsalt"] = "paxos-twisted"  # Make the output reproducible.
+    import matplotlib.pyplot as plt  # noqa: PLC0415 - optional dependency
 
     directory.mkdir(parents=True, exist_ok=True)
     names = []
-    for name, (label, value) in CURVES.items():
-        fill = partial(_curves, results=results, value=value, label=label)
-        names.append(_save(plt, directory / f"{name}.svg", fill))
+    for name, (label, metric) in CURVES.items():
+        plot = partial(_plot_curves, results=results, metric=metric, label=label)
+        names.append(_save(plt, directory / f"{name}.svg", plot))
     if results.outages:
-        names.append(_save(plt, directory / "failover.svg", partial(_gaps, results=results)))
+        names.append(_save(plt, directory / "failover.svg", partial(_plot_outages, results=results)))
     return f"Plots: {', '.join(names)} in {directory}"
 
 
-def _save(plt: Any, path: Path, fill: Callable[[Any], None]) -> str:
-    drawing, axes = plt.subplots(figsize=(7, 4.2), layout="constrained")
-    fill(axes)
-    drawing.savefig(path, metadata={"Date": None})
-    plt.close(drawing)
+def _save(plt: Any, path: Path, plot: Callable[[Any], None]) -> str:
+    fig, axes = plt.subplots(figsize=(7, 4.2), layout="constrained")
+    plot(axes)
+    fig.savefig(path, metadata={"Date": None})
+    plt.close(fig)
     return path.name
 
 
-def curve(results: Results, system: str, value: Value) -> dict[int, Figure]:
-    """What a system did with one small request outstanding on each connection, by the number of connections."""
-    smallest = min(measurement.load.value_bytes for measurement in results.measurements)
-    found: dict[int, list[float]] = {}
+def build_curve(results: Results, system: str, metric: Metric) -> dict[int, Summary]:
+    """Summarize a metric by connection count, for small writes with one request in flight per connection."""
+    min_value_bytes = min(measurement.load.value_bytes for measurement in results.measurements)
+    samples: dict[int, list[float]] = {}
     for measurement in results.measurements:
         connections = measurement.load.connections
-        if measurement.system == system and measurement.load == Load(connections, 1, smallest):  # so no batches
-            found.setdefault(connections, []).append(value(measurement))
-    return {connections: figure(values) for connections, values in sorted(found.items())}
+        # This excludes batches and reads.
+        if measurement.system == system and measurement.load == Load(connections, 1, min_value_bytes):
+            samples.setdefault(connections, []).append(metric(measurement))
+    return {connections: summarize(values) for connections, values in sorted(samples.items())}
 
 
-def _curves(axes: Any, results: Results, value: Value, label: str) -> None:
-    """A line for each system over the number of connections."""
+def _plot_curves(axes: Any, results: Results, metric: Metric, label: str) -> None:
+    """Plot a metric against the number of connections, with one line per system."""
     ticks: set[int] = set()
-    for subject in results.subjects:
-        figures = curve(results, subject.system, value)
-        ticks.update(figures)
+    for info in results.systems:
+        summaries = build_curve(results, info.system, metric)
+        ticks.update(summaries)
         axes.errorbar(
-            list(figures),
-            [one.median for one in figures.values()],
-            yerr=[one.half for one in figures.values()],
-            label=subject.title,
-            color=COLOURS.get(subject.system),
+            list(summaries),
+            [summary.median for summary in summaries.values()],
+            yerr=[summary.half_range for summary in summaries.values()],
+            label=info.title,
+            color=COLORS.get(info.system),
             marker="o",
             markersize=4,
             capsize=3,
@@ -99,16 +100,16 @@ def _curves(axes: Any, results: Results, value: Value, label: str) -> None:
     axes.legend()
 
 
-def _gaps(axes: Any, results: Results) -> None:
-    """Every death of a leader is a point."""
-    subjects = [subject for subject in results.subjects if any(o.system == subject.system for o in results.outages)]
-    for row, subject in enumerate(subjects):
-        gaps = [outage.gap_ms for outage in results.outages if outage.system == subject.system]
-        axes.scatter(gaps, [row] * len(gaps), color=COLOURS.get(subject.system), alpha=0.7)
-    axes.set_yticks(range(len(subjects)), [subject.title for subject in subjects])
+def _plot_outages(axes: Any, results: Results) -> None:
+    """Plot one point for each failover."""
+    systems = [info for info in results.systems if any(o.system == info.system for o in results.outages)]
+    for row, info in enumerate(systems):
+        gaps = [outage.gap_ms for outage in results.outages if outage.system == info.system]
+        axes.scatter(gaps, [row] * len(gaps), color=COLORS.get(info.system), alpha=0.7)
+    axes.set_yticks(range(len(systems)), [info.title for info in systems])
     axes.invert_yaxis()
     axes.set_xscale("log")
-    axes.set_xlabel("longest time without an answer after kill -9 of the leader, ms")
+    axes.set_xlabel("client outage after kill -9 of the leader, ms")
     axes.grid(True, axis="x", alpha=0.3)
 
 
@@ -116,5 +117,5 @@ def _gaps(axes: Any, results: Results) -> None:
 @click.argument("data", type=click.Path(path_type=Path, exists=True))
 @click.argument("directory", type=click.Path(path_type=Path))
 def main(data: Path, directory: Path) -> None:
-    """Draw the plots of a comparison that was written with --json."""
-    click.echo(draw(msgspec.json.decode(data.read_bytes(), type=Results), directory))
+    """Plot the results saved by `compare --json`."""
+    click.echo(write_plots(msgspec.json.decode(data.read_bytes(), type=Results), directory))

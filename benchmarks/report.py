@@ -1,4 +1,4 @@
-"""Results as tables: in the terminal and as Markdown."""
+"""Rendering of benchmark results as terminal and Markdown tables."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
@@ -8,14 +8,14 @@ from rich.table import Table
 
 from benchmarks.load import Load
 from benchmarks.measure import Measurement, Results
-from benchmarks.sample import figure, number
+from benchmarks.sample import format_number, summarize
 
-OURS = "ours"
-OUR_SYSTEMS = (OURS, "ours-kv")
+REFERENCE_SYSTEM = "ours"
+PAXOS_SYSTEMS = (REFERENCE_SYSTEM, "ours-kv")
 
 
-class Sheet(NamedTuple):
-    """A table."""
+class ResultTable(NamedTuple):
+    """A titled table of formatted cells."""
 
     title: str
     columns: tuple[str, ...]
@@ -32,9 +32,9 @@ COLUMNS: dict[str, Callable[[Measurement], float]] = {
     "RSS MB": lambda m: m.rss_mb,
     "disk B": lambda m: m.written_bytes,
 }
-"""What is shown of a load, median ± half the range."""
+"""Metrics reported for each workload, by column heading."""
 
-VALUES: dict[str, Callable[[Measurement], float]] = {
+RATIO_METRICS: dict[str, Callable[[Measurement], float]] = {
     "throughput": lambda m: m.throughput,
     "server CPU": lambda m: m.server_us,
     "p50": lambda m: m.p50_ms,
@@ -42,82 +42,93 @@ VALUES: dict[str, Callable[[Measurement], float]] = {
 }
 """Metrics that are reported as ratios between systems."""
 
-LOAD = "load"
+LOAD_COLUMN = "load"
 CAPTION = "load: connections × outstanding; CPU µs and disk bytes: per command, server µs of all nodes; RSS: all nodes"
 
 
-def sheets(results: Results) -> list[Sheet]:
-    """All tables, those without rows left out."""
-    found = [
-        load_sheet(results),
-        value_sheet(results),
-        ratio_sheet(results),
-        turn_sheet(results),
+def build_tables(results: Results) -> list[ResultTable]:
+    """Build all non-empty tables."""
+    tables = [
+        build_load_table(results),
+        build_value_size_table(results),
+        build_ratio_table(results),
+        build_system_table(results),
     ]
-    return [sheet for sheet in found if sheet.rows]
+    return [table for table in tables if table.rows]
 
 
-def load_sheet(results: Results) -> Sheet:
-    """Every load with the smallest values, system by system."""
-    smallest = _smallest(results)
-    names = len(results.subjects) > 1  # one system needs no column for its name
+def build_load_table(results: Results) -> ResultTable:
+    """Build the table of workloads that use the smallest value size."""
+    min_value_bytes = _find_min_value_bytes(results)
+    has_system_column = len(results.systems) > 1
     rows = [
-        (str(load), *([_title(results, system)] if names else []), *_figures(runs))
-        for load, system, runs in _groups(results)
-        if load.value_bytes == smallest or system == OURS
+        (str(load), *([_get_title(results, system)] if has_system_column else []), *_format_metrics(runs))
+        for load, system, runs in _group_measurements(results)
+        if load.value_bytes == min_value_bytes or system == REFERENCE_SYSTEM
     ]
-    return Sheet(f"Loads ({CAPTION})", (LOAD, *(["system"] if names else []), *COLUMNS), rows)
+    return ResultTable(f"Loads ({CAPTION})", (LOAD_COLUMN, *(["system"] if has_system_column else []), *COLUMNS), rows)
 
 
-def value_sheet(results: Results) -> Sheet:
-    """The loads that were run with several sizes of values."""
-    groups = _groups(results)
-    sizes = {load[:2] for load, _, _ in groups if load.value_bytes != _smallest(results)}
+def build_value_size_table(results: Results) -> ResultTable:
+    """Build the table of workloads that ran with several value sizes."""
+    groups = _group_measurements(results)
+    sizes = {load[:2] for load, _, _ in groups if load.value_bytes != _find_min_value_bytes(results)}
     rows = [
-        (str(load), str(load.value_bytes), _title(results, system), *_figures(runs))
+        (str(load), str(load.value_bytes), _get_title(results, system), *_format_metrics(runs))
         for load, system, runs in sorted(groups, key=lambda group: group[0].value_bytes)
-        if load[:2] in sizes and system != OURS
+        if load[:2] in sizes and system != REFERENCE_SYSTEM
     ]
-    if {subject.system for subject in results.subjects} & set(OUR_SYSTEMS) == {OURS}:
+    if {info.system for info in results.systems} & set(PAXOS_SYSTEMS) == {REFERENCE_SYSTEM}:
         rows += [
-            (str(load), "bank", _title(results, OURS), *_figures(runs))
+            (str(load), "bank", _get_title(results, REFERENCE_SYSTEM), *_format_metrics(runs))
             for load, system, runs in groups
-            if system == OURS and load[:2] in sizes
+            if system == REFERENCE_SYSTEM and load[:2] in sizes
         ]
-    return Sheet("Value sizes", (LOAD, "value bytes", "system", *COLUMNS), rows)
+    return ResultTable("Value sizes", (LOAD_COLUMN, "value bytes", "system", *COLUMNS), rows)
 
 
-def ratio_sheet(results: Results) -> Sheet:
-    """Ours divided by each of the others, of the medians: more is better for throughput, less for the rest."""
-    smallest = _smallest(results)
-    groups = {(load, system): runs for load, system, runs in _groups(results) if load.value_bytes == smallest}
-    others = [subject for subject in results.subjects if subject.system not in OUR_SYSTEMS]
+def build_ratio_table(results: Results) -> ResultTable:
+    """Build the table of Paxos-Twisted's medians divided by those of each other system.
+
+    Higher is better for throughput, and lower is better for the other metrics.
+    """
+    min_value_bytes = _find_min_value_bytes(results)
+    groups = {
+        (load, system): runs
+        for load, system, runs in _group_measurements(results)
+        if load.value_bytes == min_value_bytes
+    }
+    others = [info for info in results.systems if info.system not in PAXOS_SYSTEMS]
     rows: list[tuple[str, ...]] = []
-    for load in dict.fromkeys(load for load, system in groups if system == OURS and others):
+    for load in dict.fromkeys(load for load, system in groups if system == REFERENCE_SYSTEM and others):
         cells = []
         for other in others:
-            theirs = groups.get((load, other.system))
-            cells.append("–" if theirs is None else " · ".join(_ratios(groups[load, OURS], theirs)))
+            other_runs = groups.get((load, other.system))
+            cells.append(
+                "–" if other_runs is None else " · ".join(_format_ratios(groups[load, REFERENCE_SYSTEM], other_runs))
+            )
         rows.append((str(load), *cells))
-    heads = tuple(f"against {other.title}" for other in others)
-    return Sheet(f"Ours divided by theirs: {' · '.join(VALUES)}", (LOAD, *heads), rows)
+    headings = tuple(f"against {other.title}" for other in others)
+    return ResultTable(
+        f"Paxos-Twisted relative to other systems: {' · '.join(RATIO_METRICS)}", (LOAD_COLUMN, *headings), rows
+    )
 
 
-def turn_sheet(results: Results) -> Sheet:
-    """What belongs to a system and not to a load."""
+def build_system_table(results: Results) -> ResultTable:
+    """Build the table of failover gaps, startup times and disk usage."""
     rows: list[tuple[str, ...]] = []
-    for subject in results.subjects:
-        turns = [turn for turn in results.turns if turn.system == subject.system]
-        gaps = [outage.gap_ms for outage in results.outages if outage.system == subject.system]
-        if turns:
+    for info in results.systems:
+        runs = [run for run in results.runs if run.system == info.system]
+        gaps = [outage.gap_ms for outage in results.outages if outage.system == info.system]
+        if runs:
             rows.append(
                 (
-                    subject.title,
-                    str(figure(gaps)) if gaps else "–",
-                    number(max(gaps)) if gaps else "–",
+                    info.title,
+                    str(summarize(gaps)) if gaps else "–",
+                    format_number(max(gaps)) if gaps else "–",
                     str(len(gaps)),
-                    str(figure([turn.start_s for turn in turns])),
-                    str(figure([turn.disk_mb for turn in turns])),
+                    str(summarize([run.start_s for run in runs])),
+                    str(summarize([run.disk_mb for run in runs])),
                 )
             )
     columns = (
@@ -128,75 +139,75 @@ def turn_sheet(results: Results) -> Sheet:
         "start s",
         "disk MB after all loads",
     )
-    return Sheet("Failover, start and disk", columns, rows)
+    return ResultTable("Failover, start and disk", columns, rows)
 
 
-def show(results: Results, console: Console) -> None:
-    """Print everything."""
-    for line in _preface(results):
+def print_results(results: Results, console: Console) -> None:
+    """Print the environment description and all tables."""
+    for line in _format_preamble(results):
         console.print(line, markup=False, highlight=False, soft_wrap=True)
-    for sheet in sheets(results):
-        show_sheet(sheet, console)
+    for table in build_tables(results):
+        print_table(table, console)
 
 
-def show_sheet(sheet: Sheet, console: Console) -> None:
+def print_table(table: ResultTable, console: Console) -> None:
     """Print one table."""
-    table = Table(*sheet.columns, title=sheet.title, title_justify="left")
-    for row in sheet.rows:
-        table.add_row(*row)
-    console.print(table)
+    rich_table = Table(*table.columns, title=table.title, title_justify="left")
+    for row in table.rows:
+        rich_table.add_row(*row)
+    console.print(rich_table)
 
 
-def markdown(results: Results) -> str:
-    """The same as a page."""
-    lines = [f"- {line}" for line in _preface(results)]
-    for sheet in sheets(results):
-        lines += ["", f"## {sheet.title}", "", *table_lines(sheet)]
+def render_markdown(results: Results) -> str:
+    """Render the environment description and all tables as Markdown."""
+    lines = [f"- {line}" for line in _format_preamble(results)]
+    for table in build_tables(results):
+        lines += ["", f"## {table.title}", "", *format_markdown_table(table)]
     return "\n".join(lines) + "\n"
 
 
-def table_lines(sheet: Sheet) -> list[str]:
-    """One table as lines of Markdown, without its title."""
-    rows = [sheet.columns, ("---",) * len(sheet.columns), *sheet.rows]
+def format_markdown_table(table: ResultTable) -> list[str]:
+    """Format a table as lines of Markdown, without its title."""
+    rows = [table.columns, ("---",) * len(table.columns), *table.rows]
     return ["| " + " | ".join(row) + " |" for row in rows]
 
 
-def show_lines(sheet: Sheet, console: Console) -> None:
-    """Print them, to be copied."""
-    console.print("\n".join(table_lines(sheet)), markup=False, highlight=False, soft_wrap=True)
+def print_markdown_table(table: ResultTable, console: Console) -> None:
+    """Print a table as Markdown source."""
+    console.print("\n".join(format_markdown_table(table)), markup=False, highlight=False, soft_wrap=True)
 
 
-def _preface(results: Results) -> list[str]:
-    lines = list(results.setting)
-    for subject in results.subjects:
-        lines.append(f"{subject.title} {subject.version}: {'; '.join(subject.settings)}")
-        lines.append(f"{subject.title}, node 1: {subject.command}")
+def _format_preamble(results: Results) -> list[str]:
+    lines = list(results.environment)
+    for info in results.systems:
+        lines.append(f"{info.title} {info.version}: {'; '.join(info.settings)}")
+        lines.append(f"{info.title}, node 1: {info.command}")
     return lines + results.notes
 
 
-def _smallest(results: Results) -> int:
+def _find_min_value_bytes(results: Results) -> int:
     return min((measurement.load.value_bytes for measurement in results.measurements), default=0)
 
 
-def _groups(results: Results) -> list[tuple[Load, str, list[Measurement]]]:
-    """Measurements of the same thing, in the order in which loads and systems came first."""
+def _group_measurements(results: Results) -> list[tuple[Load, str, list[Measurement]]]:
+    """Group measurements by workload and system, in order of first appearance."""
     loads = dict.fromkeys(measurement.load for measurement in results.measurements)
-    systems = [subject.system for subject in results.subjects]
+    systems = [info.system for info in results.systems]
     groups: dict[tuple[Load, str], list[Measurement]] = {(load, system): [] for load in loads for system in systems}
     for measurement in results.measurements:
         groups[measurement.load, measurement.system].append(measurement)
     return [(load, system, runs) for (load, system), runs in groups.items() if runs]
 
 
-def _title(results: Results, system: str) -> str:
-    return next(subject.title for subject in results.subjects if subject.system == system)
+def _get_title(results: Results, system: str) -> str:
+    return next(info.title for info in results.systems if info.system == system)
 
 
-def _figures(runs: Sequence[Measurement]) -> Iterable[str]:
-    return (str(figure([value(run) for run in runs])) for value in COLUMNS.values())
+def _format_metrics(runs: Sequence[Measurement]) -> Iterable[str]:
+    return (str(summarize([metric(run) for run in runs])) for metric in COLUMNS.values())
 
 
-def _ratios(ours: Sequence[Measurement], theirs: Sequence[Measurement]) -> Iterable[str]:
-    for value in VALUES.values():
-        base = figure([value(run) for run in theirs]).median
-        yield f"{number(figure([value(run) for run in ours]).median / base)}×" if base else "–"
+def _format_ratios(reference_runs: Sequence[Measurement], other_runs: Sequence[Measurement]) -> Iterable[str]:
+    for metric in RATIO_METRICS.values():
+        base = summarize([metric(run) for run in other_runs]).median
+        yield f"{format_number(summarize([metric(run) for run in reference_runs]).median / base)}×" if base else "–"

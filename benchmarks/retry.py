@@ -1,4 +1,4 @@
-"""A load that a change of leader broke off is no measurement: say so, and measure once more."""
+"""Retrying of measurements that fail because of a leader change."""
 
 from collections.abc import Callable
 from typing import TypeVar
@@ -7,26 +7,26 @@ import click
 
 from benchmarks.load import LoadError
 
-TIMES_MAX = 5
-"""A cluster that bears no load must not be asked for ever."""
+ATTEMPTS_MAX = 5
+"""Maximum number of attempts per measurement."""
 
 T = TypeVar("T")
 
 
-def once_more_if_broken_off(measure: Callable[[], T]) -> T:
-    """What `measure` returns the first time that no request of it is refused. What went wrong before is told on stderr.
+def retry_on_load_error(measure: Callable[[], T]) -> T:
+    """Call `measure` until it succeeds, reporting failures on stderr.
 
-    Not for a load that is to show whether something disturbs it.
+    Do not use this when the point of the measurement is to detect disruption.
 
     Args:
-        measure: puts a load on whoever leads when it is called.
+        measure: Applies load to the current leader.
 
     Raises:
-        LoadError: it was broken off `TIMES_MAX` times.
+        LoadError: All `ATTEMPTS_MAX` attempts failed.
     """
-    for _ in range(TIMES_MAX - 1):
+    for _ in range(ATTEMPTS_MAX - 1):
         try:
             return measure()
         except LoadError as error:
-            click.echo(f"broken off, once more: {error}", err=True)
+            click.echo(f"measurement failed, retrying: {error}", err=True)
     return measure()

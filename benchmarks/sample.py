@@ -1,4 +1,4 @@
-"""What one measurement found, and how several become one figure."""
+"""Latency samples and summary statistics."""
 
 import statistics
 from collections.abc import Sequence
@@ -6,19 +6,19 @@ from typing import NamedTuple
 
 
 def percentile(values: Sequence[float], percent: float) -> float:
-    """The nearest-rank percentile: the smallest value that at least `percent` of all values do not exceed."""
-    ranked = sorted(values)
-    rank = -(-len(ranked) * percent // 100)  # rounded up
-    return ranked[max(int(rank) - 1, 0)]
+    """Return the nearest-rank percentile: the smallest value that at least `percent` of the values do not exceed."""
+    ordered = sorted(values)
+    rank = -(-len(ordered) * percent // 100)  # Ceiling division.
+    return ordered[max(int(rank) - 1, 0)]
 
 
 class Sample(NamedTuple):
-    """One closed loop, seen by its clients."""
+    """The client-side results of one closed-loop run."""
 
     commands: int
     seconds: float
     rtts_s: Sequence[float]
-    """Of every request, in the order of the answers."""
+    """Round-trip time of each request, in reply order."""
 
     @property
     def throughput(self) -> float:
@@ -26,30 +26,30 @@ class Sample(NamedTuple):
         return self.commands / self.seconds
 
     def percentile_ms(self, percent: float) -> float:
-        """A percentile of the round-trip times, in milliseconds."""
+        """Return a percentile of the round-trip times, in milliseconds."""
         return percentile(self.rtts_s, percent) * 1e3
 
 
-class Figure(NamedTuple):
+class Summary(NamedTuple):
     """A median and its spread."""
 
     median: float
-    half: float
-    """Half the distance between the lowest and the highest."""
+    half_range: float
+    """Half the difference between the maximum and the minimum."""
 
     def __str__(self) -> str:
-        if not self.half:
-            return number(self.median)
-        return f"{number(self.median)} ±{number(self.half, like=self.median)}"
+        if not self.half_range:
+            return format_number(self.median)
+        return f"{format_number(self.median)} ±{format_number(self.half_range, reference=self.median)}"
 
 
-def figure(values: Sequence[float]) -> Figure:
-    """The median of several measurements of the same thing, and half their range."""
-    return Figure(statistics.median(values), (max(values) - min(values)) / 2)
+def summarize(values: Sequence[float]) -> Summary:
+    """Summarize repeated measurements as their median and half their range."""
+    return Summary(statistics.median(values), (max(values) - min(values)) / 2)
 
 
-def number(value: float, like: float | None = None) -> str:
-    """Three digits that matter; with as many decimals as `like` has."""
-    size = abs(value if like is None else like)
-    digits = 0 if size >= 100 else 1 if size >= 10 else 2
-    return f"{value:,.{digits}f}"
+def format_number(value: float, reference: float | None = None) -> str:
+    """Format `value` with 0 to 2 decimals, depending on its magnitude or on that of `reference`."""
+    magnitude = abs(value if reference is None else reference)
+    decimals = 0 if magnitude >= 100 else 1 if magnitude >= 10 else 2
+    return f"{value:,.{decimals}f}"

@@ -1,4 +1,4 @@
-"""One turn of one system: start it, warm it up, measure everything, kill its leader, stop it."""
+"""One benchmark run of one system: start, warm-up, workloads, leader kills and shutdown."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -8,81 +8,86 @@ from typing import NamedTuple
 import msgspec
 
 from benchmarks.load import Load, LoadError
-from benchmarks.measure import Outage, Results, Turn, measure
+from benchmarks.measure import Outage, Results, SystemRun, measure
 from benchmarks.outage import OutageError
 from benchmarks.systems.system import System
-from benchmarks.usage import disk_bytes
+from benchmarks.usage import measure_disk_usage
 from paxos_twisted_lab.backend import ClusterError
 
 WARM_UP = Load(64, 1)
 
-TROUBLE = (LoadError, OutageError, ClusterError, OSError)
+BENCHMARK_ERRORS = (LoadError, OutageError, ClusterError, OSError)
 
 
 class Plan(NamedTuple):
-    """What is measured in a turn, and how often."""
+    """The workloads, repetitions and time limits of a comparison."""
 
     loads: Sequence[Load]
     seconds: float
-    """Of each load."""
+    """Duration of each workload."""
     rounds: int
-    """Turns of each system, in turns: A B C A B C."""
+    """Number of runs per system. Runs are interleaved: A B C A B C."""
     kills: int
-    """Deaths of the leader in each turn."""
+    """Number of leader kills per run."""
     warm_up_s_max: float
     limit_s: float
-    """No turn is begun that would end, as far as can be told, after this time."""
+    """Overall time limit. A run does not start if it is expected to end after the limit."""
 
 
-def take_turn(
-    system: System, plan: Plan, directory: Path, results: Results, say: Callable[[str], object], name: str
+def benchmark_system(
+    system: System, plan: Plan, directory: Path, results: Results, on_progress: Callable[[str], object], name: str
 ) -> None:
-    """Add what one turn finds to `results`; what fails becomes a note there. Leaves no process behind.
+    """Benchmark a system once, and stop all of its processes afterward.
 
     Args:
-        directory: empty, for the nodes.
-        say: told what is happening.
-        name: of the turn, for notes.
+        system: The system to start and measure.
+        plan: The workloads to run.
+        directory: An empty directory for node data.
+        results: Receives the measurements, and a note for each failure.
+        on_progress: Called with a status message before each step.
+        name: The name of the run, for use in messages.
     """
     try:
-        say(f"{name}: start")
-        began = time.monotonic()
+        on_progress(f"{name}: start")
+        started = time.monotonic()
         system.start(directory)
-        start_s = time.monotonic() - began
-        _note_command(system, results)
-        say(f"{name}: warm-up")
+        start_s = time.monotonic() - started
+        _record_command(system, results)
+        on_progress(f"{name}: warm-up")
         measure(system, WARM_UP, min(system.warm_up_s, plan.warm_up_s_max))
-        _loads(system, plan, results, say, name)
-        results.turns.append(Turn(system.name, start_s, disk_bytes(directory) / 1e6))
+        _run_loads(system, plan, results, on_progress, name)
+        results.runs.append(SystemRun(system.name, start_s, measure_disk_usage(directory) / 1e6))
         for kill in range(plan.kills if system.has_writes else 0):
-            say(f"{name}: kill -9 of the leader")
+            on_progress(f"{name}: kill -9 of the leader")
             leader = system.leader()
-            results.outages.append(Outage(system.name, system.outage() * 1e3))
+            results.outages.append(Outage(system.name, system.measure_outage() * 1e3))
             if kill + 1 < plan.kills:
                 system.restart(leader)
-    except TROUBLE as error:
-        results.notes.append(f"{name} was broken off: {error}")
+    except BENCHMARK_ERRORS as error:
+        results.notes.append(f"{name} failed: {error}")
     finally:
         system.stop()
 
 
-def _loads(system: System, plan: Plan, results: Results, say: Callable[[str], object], name: str) -> None:
-    smallest = min(load.value_bytes for load in plan.loads)
+def _run_loads(system: System, plan: Plan, results: Results, on_progress: Callable[[str], object], name: str) -> None:
+    min_value_bytes = min(load.value_bytes for load in plan.loads)
     for load in plan.loads:
-        is_able = {
-            "has_values": load.value_bytes == smallest, "has_batches": load.batch == 1, "has_reads": not load.reads,
+        exemptions = {
+            "has_values": load.value_bytes == min_value_bytes,
+            "has_batches": load.batch == 1,
+            "has_reads": not load.reads,
             "has_writes": load.reads == 10,
-        }  # fmt: skip
-        if not all(plain or getattr(system, ability) for ability, plain in is_able.items()):
+        }
+        if not all(is_exempt or getattr(system, capability) for capability, is_exempt in exemptions.items()):
             continue
-        say(f"{name}: {load}, {load.value_bytes} B")
+        on_progress(f"{name}: {load}, {load.value_bytes} B")
         try:
             results.measurements.append(measure(system, load, plan.seconds))
-        except LoadError as error:  # the system may well be able to bear the next one
+        except LoadError as error:  # The system may still handle the next workload.
             results.notes.append(f"{name}, {load} with {load.value_bytes} B: {error}")
 
 
-def _note_command(system: System, results: Results) -> None:
-    for i, subject in enumerate(results.subjects):
-        if subject.system == system.name and not subject.command:
-            results.subjects[i] = msgspec.structs.replace(subject, command=system.command())
+def _record_command(system: System, results: Results) -> None:
+    for i, info in enumerate(results.systems):
+        if info.system == system.name and not info.command:
+            results.systems[i] = msgspec.structs.replace(info, command=system.command())

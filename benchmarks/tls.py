@@ -1,6 +1,7 @@
-"""TLS for the load generator. The compiled loop cannot call Python's `ssl`, so it calls OpenSSL itself.
+"""TLS for the load generator, through direct OpenSSL calls because compiled code cannot use `ssl`.
 
-The generator shows its certificate and checks none: it speaks to nodes that it has started, on loopback.
+The generator presents a client certificate but does not verify the server. It connects only to nodes that it started on
+the loopback interface.
 """
 
 import ctypes
@@ -13,67 +14,68 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.compiled import c_function
+from benchmarks.compiled import declare_c_function
 
-_openssl = ctypes.CDLL(getattr(ssl._ssl, "__file__", None))  # type: ignore[attr-defined]  # the one that Python uses
+# Load the OpenSSL library that Python is linked against.
+_openssl = ctypes.CDLL(getattr(ssl._ssl, "__file__", None))  # type: ignore[attr-defined]
 
-ssl_read: Final = c_function(_openssl.SSL_read, c_int, c_void_p, c_void_p, c_int)
-ssl_write: Final = c_function(_openssl.SSL_write, c_int, c_void_p, c_void_p, c_int)
-ssl_error: Final = c_function(_openssl.SSL_get_error, c_int, c_void_p, c_int)
+ssl_read: Final = declare_c_function(_openssl.SSL_read, c_int, c_void_p, c_void_p, c_int)
+ssl_write: Final = declare_c_function(_openssl.SSL_write, c_int, c_void_p, c_void_p, c_int)
+ssl_error: Final = declare_c_function(_openssl.SSL_get_error, c_int, c_void_p, c_int)
 WANT_READ: Final = int(ssl.SSL_ERROR_WANT_READ)
 PEM: Final = 1
 
 
 @cache
-def _context(certificate: Path) -> int:
-    method = c_function(_openssl.TLS_client_method, c_void_p)()
-    context: int = c_function(_openssl.SSL_CTX_new, c_void_p, c_void_p)(method)
-    for use, *arguments in (
+def _create_context(certificate: Path) -> int:
+    method = declare_c_function(_openssl.TLS_client_method, c_void_p)()
+    context: int = declare_c_function(_openssl.SSL_CTX_new, c_void_p, c_void_p)(method)
+    for configure, *arguments in (
         (_openssl.SSL_CTX_use_certificate_file, os.fsencode(certificate), PEM),
         (_openssl.SSL_CTX_use_PrivateKey_file, os.fsencode(certificate.with_suffix(".key")), PEM),
-        (_openssl.SSL_CTX_set_alpn_protos, b"\x02h2", 3),  # etcd wants to hear it; our nodes do not look
+        (_openssl.SSL_CTX_set_alpn_protos, b"\x02h2", 3),  # etcd requires ALPN, and Paxos-Twisted ignores it.
     ):
-        c_function(use, c_int, c_void_p, c_char_p, c_int)(context, *arguments)
+        declare_c_function(configure, c_int, c_void_p, c_char_p, c_int)(context, *arguments)
     return context
 
 
 class EncryptedSocket(socket.socket):
-    """Takes the place of a connected socket, and shakes hands.
+    """A TLS socket that takes over a connected socket and performs the handshake on construction.
 
     Raises:
-        OSError: the connection has failed, or the other side was silent for longer than the socket's timeout.
+        OSError: The connection failed or timed out.
     """
 
     def __init__(self, plain: socket.socket, certificate: Path) -> None:
         timeout_s = plain.gettimeout()
         super().__init__(fileno=plain.detach())
         self.settimeout(timeout_s)
-        self.tls: int = c_function(_openssl.SSL_new, c_void_p, c_void_p)(_context(certificate))
-        """For `ssl_read` and `ssl_write`."""
-        c_function(_openssl.SSL_set_fd, c_int, c_void_p, c_int)(self.tls, self.fileno())
-        self._until_done(c_function(_openssl.SSL_connect, c_int, c_void_p))
+        self.tls: int = declare_c_function(_openssl.SSL_new, c_void_p, c_void_p)(_create_context(certificate))
+        """The OpenSSL `SSL *` handle, for `ssl_read` and `ssl_write`."""
+        declare_c_function(_openssl.SSL_set_fd, c_int, c_void_p, c_int)(self.tls, self.fileno())
+        self._call_blocking(declare_c_function(_openssl.SSL_connect, c_int, c_void_p))
 
     def sendall(self, data: Any, flags: int = 0) -> None:
-        """Send a few bytes."""
+        """Send `data`, which must fit in the socket's send buffer."""
         if data:
-            self._until_done(ssl_write, data, len(data))
+            self._call_blocking(ssl_write, data, len(data))
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        """What the next record holds."""
+        """Return up to `size` bytes of the next TLS record."""
         buffer = ctypes.create_string_buffer(size)
-        return ctypes.string_at(buffer, self._until_done(ssl_read, buffer, size))
+        return ctypes.string_at(buffer, self._call_blocking(ssl_read, buffer, size))
 
     def close(self) -> None:
-        """Close without a word."""
-        c_function(_openssl.SSL_free, None, c_void_p)(self.tls)
+        """Close the socket without sending a TLS close_notify alert."""
+        declare_c_function(_openssl.SSL_free, None, c_void_p)(self.tls)
         self.tls = 0
         super().close()
 
-    def _until_done(self, call: Any, *arguments: Any) -> int:
-        readable = select.poll()
-        readable.register(self, select.POLLIN)
+    def _call_blocking(self, call: Any, *arguments: Any) -> int:
+        poller = select.poll()
+        poller.register(self, select.POLLIN)
         _openssl.ERR_clear_error()
         while (count := int(call(self.tls, *arguments))) <= 0:
-            if ssl_error(self.tls, count) != WANT_READ or not readable.poll((self.gettimeout() or 0) * 1e3):
-                raise ConnectionError("the encrypted connection has failed")
+            if ssl_error(self.tls, count) != WANT_READ or not poller.poll((self.gettimeout() or 0) * 1e3):
+                raise ConnectionError("TLS connection failed")
         return count

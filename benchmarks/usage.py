@@ -1,4 +1,4 @@
-"""What processes have cost so far, as Linux counts it."""
+"""Resource usage of processes and directories on Linux."""
 
 import contextlib
 import os
@@ -6,45 +6,46 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-_TICKS = os.sysconf("SC_CLK_TCK")
-_PAGE = os.sysconf("SC_PAGE_SIZE")
+_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class Usage(NamedTuple):
-    """Sums over processes; all but `rss_bytes` only grow."""
+    """Resource usage summed over processes. All fields except `rss_bytes` are cumulative."""
 
     cpu_s: float
-    """User and system time of all threads, in steps of 10 ms."""
+    """User and system time of all threads, with a resolution of 10 ms."""
     written_bytes: int
-    """What went to the storage layer (whole pages, the file system's own writes not included); 0: not told."""
+    """Bytes sent to the storage layer, in whole pages and excluding file system overhead, or 0 if unavailable."""
     rss_bytes: int
-    """Resident memory; pages that processes share count once for each."""
+    """Resident memory. Shared pages are counted once per process."""
 
 
-def usage_of(pids: Iterable[int]) -> Usage:
-    """Of processes that live now.
+def read_usage(pids: Iterable[int]) -> Usage:
+    """Return the combined usage of running processes.
 
     Raises:
-        OSError: one of them does not.
+        OSError: A process does not exist.
     """
     cpu, written, rss = 0, 0, 0
     for pid in pids:
-        place = Path("/proc") / str(pid)
-        fields = (place / "stat").read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()
+        proc_dir = Path("/proc") / str(pid)
+        fields = (proc_dir / "stat").read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()
         cpu += int(fields[11]) + int(fields[12])
-        rss += int(fields[21]) * _PAGE
-        # Some containers keep this file to themselves.
+        rss += int(fields[21]) * _PAGE_BYTES
+        # Some containers deny access to this file.
         with contextlib.suppress(PermissionError):
-            lines = (place / "io").read_text(encoding="ascii").splitlines()
+            lines = (proc_dir / "io").read_text(encoding="ascii").splitlines()
             written += next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
-    return Usage(cpu / _TICKS, written, rss)
+    return Usage(cpu / _TICKS_PER_S, written, rss)
 
 
-def disk_bytes(directory: Path) -> int:
-    """What the files below a directory take on the disk, blocks reserved in advance included."""
+def measure_disk_usage(directory: Path) -> int:
+    """Return the disk usage of the files under `directory`, including preallocated blocks."""
     total = 0
-    for folder, _, names in os.walk(directory):
+    for parent, _, names in os.walk(directory):
         for name in names:
-            with contextlib.suppress(FileNotFoundError):  # logs are rotated, snapshots replaced
-                total += os.lstat(os.path.join(folder, name)).st_blocks * 512
+            # Log rotation and snapshots can delete files during the walk.
+            with contextlib.suppress(FileNotFoundError):
+                total += os.lstat(os.path.join(parent, name)).st_blocks * 512
     return total

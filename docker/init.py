@@ -14,7 +14,7 @@ import click
 import yaml
 
 from paxos_twisted.common.principal import OPERATOR
-from paxos_twisted.config.certificates import make_certificates
+from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.security.identity import IdentityError
 from paxos_twisted.storage.directory import create
@@ -54,8 +54,8 @@ def create_cluster(volumes: Path, prefix: str, engine: str, application: str) ->
 
 def copy_credentials(config: Config, name: str, destination: Path, key_mode: int = 0o600) -> None:
     """Copy one certificate and its key, along with the CA certificate and the revocation list."""
-    write_file(destination / f"{name}.key", (config.certs / f"{name}.key").read_bytes(), key_mode)
-    for source in (config.certs / f"{name}.crt", config.certs / "ca.crt", *config.certs.glob("ca.revoked")):
+    write_file(destination / f"{name}.key", (config.cert_dir / f"{name}.key").read_bytes(), key_mode)
+    for source in (config.cert_dir / f"{name}.crt", config.cert_dir / "ca.crt", *config.cert_dir.glob("ca.revoked")):
         write_file(destination / source.name, source.read_bytes())
 
 
@@ -98,7 +98,7 @@ def main(prefix: str, engine: str, application: str, volumes: Path) -> None:
                 f"the existing cluster uses {addresses}, but the prefix is {prefix}; "
                 "use the original prefix, or remove all volumes to start over"
             )
-        make_certificates(config, ["prometheus"])
+        ensure_certificates(config, ["prometheus"])
         distribute(config, volumes, prefix)
     except (ConfigError, IdentityError, OSError) as error:
         raise click.ClickException(str(error)) from error

@@ -1,9 +1,8 @@
-"""Make the pictures of the client programs: real programs in pseudo terminals, on a real cluster of this machine.
+"""Generate SVG screenshots of the client programs.
 
-`make pictures` draws all of them anew, `python docs/screenshots.py chat` some. Each scene starts a cluster in a
-temporary directory and lets people type. What a program writes goes through a terminal emulator (pyte); the characters
-and colours that stand on its screen at a chosen moment become an SVG file beside the page that shows it, in the colours
-of demo.svg. Needs the dependency groups dev and docs.
+Each scene starts a temporary cluster and drives real clients in pseudoterminals. Their output is rendered by the pyte
+terminal emulator. Run `make screenshots` for all scenes, or `python docs/screenshots.py chat` for one. Requires the dev
+and docs dependency groups.
 """
 
 import os
@@ -24,58 +23,58 @@ from rich.style import Style
 from rich.text import Text
 
 from paxos_twisted_lab.local.cluster import LocalCluster
-from paxos_twisted_lab.report.console_svg import save_picture
+from paxos_twisted_lab.report.console_svg import save_svg
 
 DOCS: Final = Path(__file__).parent
 
 COLUMNS: Final = 96
 ROWS: Final = 24
 BASE_PORT: Final = 7101
-"""The port of the documentation; when it is taken, the pictures show others."""
+"""The port used in the documentation. Other ports are chosen if it is in use."""
 
-PATIENCE_S: Final = 30.0
-QUIET_S: Final = 0.3
-"""A screen that has not changed for so long has been drawn to its end."""
+EXPECT_TIMEOUT_S: Final = 30.0
+SETTLE_S: Final = 0.3
+"""Time allowed for a program to finish redrawing."""
 
-COLOURS: Final = {"brown": "yellow", "brightbrown": "bright_yellow", "bfightmagenta": "bright_magenta"}
-"""Where pyte's names of colours are not those of rich."""
+COLOR_ALIASES: Final = {"brown": "yellow", "brightbrown": "bright_yellow", "bfightmagenta": "bright_magenta"}
+"""Color names that differ between pyte and Rich."""
 
 
 class Screen(pyte.Screen):  # type: ignore[misc]
-    """A terminal that keeps dim letters, too: as blinking ones, which pyte remembers and no program of ours has."""
+    """A pyte screen that stores the unsupported dim attribute as blink, which the clients never use."""
 
     def __init__(self, reply: Callable[[str], object]) -> None:
         super().__init__(COLUMNS, ROWS)
         self._reply = reply
 
     def select_graphic_rendition(self, *attributes: int, private: bool = False) -> None:
-        """Colours and styles from here on."""
+        """Apply an SGR sequence, translating dim to blink."""
         if private:
-            return  # a question about the keyboard, not a colour
-        if attributes[:1] not in {(38,), (48,)}:  # there a 2 is a part of a colour
+            return  # A keyboard mode query, not a style.
+        if attributes[:1] not in {(38,), (48,)}:  # In an extended color sequence, 2 does not mean dim.
             attributes = tuple(5 if number == 2 else number for number in attributes)
             if 22 in attributes:
                 attributes += (25,)
         super().select_graphic_rendition(*attributes)
 
     def write_process_input(self, data: str) -> None:
-        """The program has asked the terminal something, e.g. where the cursor is."""
+        """Reply to a terminal query, such as a request for the cursor position."""
         self._reply(data)
 
 
-class Person:
-    """Somebody in front of a program."""
+class TerminalSession:
+    """A client program running in an emulated terminal."""
 
     def __init__(self, cluster: LocalCluster, program: str, *arguments: str) -> None:
-        """`arguments` are what the title of the picture shows, too."""
+        """Start `program`. Its command line becomes the screenshot title."""
         self.title = " ".join([program, *arguments])
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "NO_COLOR"))}
-        home = tempfile.mkdtemp(dir=cluster.directory)  # nobody sees what others have typed
-        ours = {"TERM": "xterm-256color", "XDG_STATE_HOME": home, "PAXOS_CONFIG": str(cluster.config_path)}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "NO_COLOR"))}
+        home = tempfile.mkdtemp(dir=cluster.directory)  # Give each session its own input history.
+        overrides = {"TERM": "xterm-256color", "XDG_STATE_HOME": home, "PAXOS_CONFIG": str(cluster.config_path)}
         self._child: Any = pexpect.spawn(
             sys.executable,
             ["-c", f"from paxos_twisted_client.cli.{program} import main; main()", *arguments],
-            env=kept | ours,
+            env=inherited | overrides,
             dimensions=(ROWS, COLUMNS),
         )
         self._screen = Screen(self._child.send)
@@ -85,38 +84,38 @@ class Person:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._child.close(force=True)
 
     def type(self, text: str) -> None:
-        """Press keys."""
+        """Send keystrokes to the program."""
         self._child.send(text)
 
-    def say(self, line: str, then: str) -> None:
-        """Type a line; wait for the pattern that answers it."""
+    def send_line(self, line: str, expected: str) -> None:
+        """Enter a line and wait for the `expected` pattern."""
         self.type(f"{line}\r")
-        self.sees(then)
+        self.expect(expected)
 
-    def sees(self, pattern: str) -> None:
-        """Wait until it stands somewhere on the screen, and the screen is quiet.
+    def expect(self, pattern: str) -> None:
+        """Wait until `pattern` appears on the screen, then let the program finish drawing.
 
         Raises:
-            TimeoutError: it does not.
+            TimeoutError: The pattern did not appear.
         """
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + EXPECT_TIMEOUT_S
         while not re.search(pattern, "\n".join(self._screen.display)):
             if time.monotonic() > deadline:
                 screen = "\n".join(self._screen.display)
                 raise TimeoutError(f"{self.title} did not show {pattern!r}, but:\n{screen}")
-            self._read(QUIET_S)
-        self.watches(QUIET_S)
+            self._read(SETTLE_S)
+        self.read_for(SETTLE_S)
 
-    def watches(self, seconds: float) -> None:
-        """Look at the screen for a while."""
+    def read_for(self, seconds: float) -> None:
+        """Feed the program's output to the emulator for `seconds`."""
         deadline = time.monotonic() + seconds
-        while (left := deadline - time.monotonic()) > 0:
-            self._read(left)
+        while (remaining := deadline - time.monotonic()) > 0:
+            self._read(remaining)
 
     def _read(self, seconds: float) -> None:
         try:
@@ -126,19 +125,19 @@ class Person:
         except pexpect.EOF:
             time.sleep(seconds)
 
-    def picture(self, name: str) -> None:
-        """Save what stands on the screen as docs/`name`.svg, without the empty lines at its end."""
-        lines = [self._line(row) for row in range(ROWS)]
+    def save_screenshot(self, name: str) -> None:
+        """Save the screen as an SVG file, without trailing blank lines."""
+        lines = [self._render_line(row) for row in range(ROWS)]
         while lines and not lines[-1].plain.strip():
             lines.pop()
-        with Path(os.devnull).open("w", encoding="utf-8") as nowhere:
-            console = Console(file=nowhere, record=True, width=COLUMNS, highlight=False, force_terminal=True)
+        with Path(os.devnull).open("w", encoding="utf-8") as devnull:
+            console = Console(file=devnull, record=True, width=COLUMNS, highlight=False, force_terminal=True)
             for line in lines:
                 console.print(line, no_wrap=True, crop=True)
-            save_picture(console, DOCS / f"{name}.svg", self.title)
-        print(f"docs/{name}.svg")
+            save_svg(console, DOCS / "images" / f"{name}.svg", self.title)
+        print(f"docs/images/{name}.svg")
 
-    def _line(self, row: int) -> Text:
+    def _render_line(self, row: int) -> Text:
         line, cursor = Text(), self._screen.cursor
         for column in range(COLUMNS):
             cell = self._screen.buffer[row][column]
@@ -148,16 +147,16 @@ class Person:
 
 
 def _style(cell: Any, *, is_cursor: bool) -> Style:
-    def colour(name: str) -> str | None:
+    def convert_color(name: str) -> str | None:
         if name == "default":
             return None
         if re.fullmatch("[0-9a-f]{6}", name):
             return f"#{name}"
-        return COLOURS.get(name) or name.replace("bright", "bright_")
+        return COLOR_ALIASES.get(name) or name.replace("bright", "bright_")
 
     return Style(
-        color=colour(cell.fg),
-        bgcolor=colour(cell.bg),
+        color=convert_color(cell.fg),
+        bgcolor=convert_color(cell.bg),
         bold=cell.bold,
         dim=cell.blink,
         italic=cell.italics,
@@ -167,10 +166,10 @@ def _style(cell: Any, *, is_cursor: bool) -> Style:
 
 
 @contextmanager
-def running(application: str) -> Iterator[LocalCluster]:
-    """Three nodes that are ready, gone at the end."""
-    with tempfile.TemporaryDirectory(prefix="pictures-") as folder:
-        cluster = LocalCluster.create(Path(folder) / "local", application=application, base_port=BASE_PORT)
+def running_cluster(application: str) -> Iterator[LocalCluster]:
+    """Yield a temporary three-node cluster that is ready to serve."""
+    with tempfile.TemporaryDirectory(prefix="screenshots-") as directory:
+        cluster = LocalCluster.create(Path(directory) / "local", application=application, base_port=BASE_PORT)
         with cluster:
             cluster.start()
             cluster.wait_ready()
@@ -178,81 +177,83 @@ def running(application: str) -> Iterator[LocalCluster]:
             yield cluster
 
 
-# The scenes
+# Scenes
 
 
-def chat() -> None:
-    """Ann comes into a room where something has been said; a node dies; she is about to type."""
-    with running("chat") as cluster, ExitStack() as people:
-        bob = people.enter_context(Person(cluster, "chatclient", "--name", "bob"))
-        bob.sees("nobody has said anything")
-        bob.say("good morning", "bob: good morning")
-        bob.say("the talk about consensus begins at ten, room 4", "begins at ten")
-        cleo = people.enter_context(Person(cluster, "chatclient", "--name", "cleo"))
-        cleo.sees("begins at ten")
-        cleo.say("I keep a seat for ann", "cleo: I keep")
-        ann = people.enter_context(Person(cluster, "chatclient", "--name", "ann"))
-        ann.sees("I keep a seat")
-        ann.say("thank you! I am on the train", "ann: thank you")
-        bob.say("shall we see whether this chat survives its leader?", "ann: thank you.*(.|\n)*survives its leader")
-        ann.sees("survives its leader")
+def capture_chat() -> None:
+    """Capture a chat conversation that continues across a failover."""
+    with running_cluster("chat") as cluster, ExitStack() as sessions:
+        bob = sessions.enter_context(TerminalSession(cluster, "chatclient", "--name", "bob"))
+        bob.expect("no messages yet")
+        bob.send_line("good morning", "bob: good morning")
+        bob.send_line("the talk about consensus begins at ten, room 4", "begins at ten")
+        cleo = sessions.enter_context(TerminalSession(cluster, "chatclient", "--name", "cleo"))
+        cleo.expect("begins at ten")
+        cleo.send_line("I'll save a chair for ann", "cleo: I'll save")
+        ann = sessions.enter_context(TerminalSession(cluster, "chatclient", "--name", "ann"))
+        ann.expect("save a chair")
+        ann.send_line("thank you! I am on the train", "ann: thank you")
+        bob.send_line(
+            "shall we see whether this chat survives its leader?", "ann: thank you.*(.|\n)*survives its leader"
+        )
+        ann.expect("survives its leader")
         cluster.kill(cluster.leader())
-        ann.sees("looking for a node")
+        ann.expect("reconnecting")
         cluster.leader()
-        cleo.say("a node was killed just now, and here we are", "here we are")
-        ann.sees("here we are")
-        ann.say("nothing lost on my side", "ann: nothing lost")
-        ann.say("/who", "lately here")
+        cleo.send_line("a node was killed just now, and here we are", "here we are")
+        ann.expect("here we are")
+        ann.send_line("nothing lost on my side", "ann: nothing lost")
+        ann.send_line("/who", "recent authors")
         ann.type("see you at te")
-        ann.watches(QUIET_S)
-        ann.picture("chat-screen")
+        ann.read_for(SETTLE_S)
+        ann.save_screenshot("chat-screen")
 
 
-def auction() -> None:
-    """Ann and bob bid for a vase."""
-    with running("auction") as cluster, ExitStack() as people:
-        bob = people.enter_context(Person(cluster, "auctionclient", "--id", "bob", "--auction", "vase"))
-        ann = people.enter_context(Person(cluster, "auctionclient", "--id", "ann", "--auction", "vase"))
-        for one in (ann, bob):
-            one.sees("there is no auction")
-        bob.say("/start 15s", "the auction is open")
-        ann.sees("the auction is open")
-        ann.say("100", "success: 100")
-        bob.say("120", "success: 120")
-        ann.sees("120 by bob")
-        ann.say("110", "fail: 110")
-        ann.say("150", "success: 150")
-        ann.say("how does it stand?", "you lead")
+def capture_auction() -> None:
+    """Capture an auction with two bidders."""
+    with running_cluster("auction") as cluster, ExitStack() as sessions:
+        bob = sessions.enter_context(TerminalSession(cluster, "auctionclient", "--id", "bob", "--auction", "vase"))
+        ann = sessions.enter_context(TerminalSession(cluster, "auctionclient", "--id", "ann", "--auction", "vase"))
+        for session in (ann, bob):
+            session.expect("use /start")
+        bob.send_line("/start 15s", "the auction is open")
+        ann.expect("the auction is open")
+        ann.send_line("100", "success: 100")
+        bob.send_line("120", "success: 120")
+        ann.expect("120 by bob")
+        ann.send_line("110", "fail: 110")
+        ann.send_line("150", "success: 150")
+        ann.send_line("who is winning?", "you lead")
         ann.type("2")
-        ann.watches(QUIET_S)
-        ann.picture("auction-screen")
+        ann.read_for(SETTLE_S)
+        ann.save_screenshot("auction-screen")
 
 
-def bank() -> None:
-    """Transactions at the prompt of bankclient; a node dies between two of them."""
-    with running("bank") as cluster, Person(cluster, "bankclient") as ann:
-        ann.sees("bank>")
-        ann.say("deposit 17 100", "balance 100")
-        ann.say("w 17 250", "refused")
-        ann.say("", "account:")
-        ann.say("17", r"transaction \(")
-        ann.say("transfer", "to account:")
-        ann.say("4711", "amount:")
-        ann.say("30", "balance 30")
+def capture_bank() -> None:
+    """Capture an interactive `bankclient` session with a failover between two transactions."""
+    with running_cluster("bank") as cluster, TerminalSession(cluster, "bankclient") as ann:
+        ann.expect("bank>")
+        ann.send_line("deposit 17 100", "balance 100")
+        ann.send_line("w 17 250", "rejected")
+        ann.send_line("", "account:")
+        ann.send_line("17", r"transaction \(")
+        ann.send_line("transfer", "to account:")
+        ann.send_line("4711", "amount:")
+        ann.send_line("30", "balance 30")
         cluster.kill(cluster.leader())
-        ann.say("balance 17", r"balance 17(.|\n)*balance 70 +\(")
-        ann.say("status", "median")
-        ann.picture("bankclient-prompt")
+        ann.send_line("balance 17", r"balance 17(.|\n)*balance 70 +\(")
+        ann.send_line("status", "median")
+        ann.save_screenshot("bankclient-prompt")
 
 
-SCENES: Final[dict[str, Callable[[], None]]] = {"chat": chat, "auction": auction, "bank": bank}
+SCENES: Final[dict[str, Callable[[], None]]] = {"chat": capture_chat, "auction": capture_auction, "bank": capture_bank}
 
 
 def main(names: Sequence[str]) -> None:
-    """Draw the pictures of these scenes; of all, when none is named."""
+    """Capture the named scenes, or all scenes if none is named."""
     for name in names or tuple(SCENES):
         if name not in SCENES:
-            sys.exit(f"there is no scene {name!r}; there are {', '.join(SCENES)}")
+            sys.exit(f"unknown scene {name!r}; expected one of {', '.join(SCENES)}")
         SCENES[name]()
 
 

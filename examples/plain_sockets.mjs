@@ -1,29 +1,29 @@
-// A client on plain sockets, see docs/wire.md. Beside `paxoscluster up`, type: node plain_sockets.mjs
+// A standard-library client (see docs/wire.md). Run it with `node` in the directory where you ran `paxoscluster up`.
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "node:tls";
 
 const [ca, cert, key] = ["ca.crt", "operator.crt", "operator.key"].map((name) => readFileSync(`clusters/local/certs/${name}`));
-let client = Math.floor(Math.random() * 2 ** 53), birth;
+let client = Math.floor(Math.random() * 2 ** 53), sessionStart;
 
-async function ask(seq, operation) { // `seq` lets a repeated request take effect once
-  for (let turn = 0; turn < 300; turn++, await sleep(10)) { // one node after the other, until one answers
-    const node = connect({ host: "127.0.0.1", port: 7101 + (turn % 3), ca, cert, key });
-    node.setTimeout(1000, () => node.destroy(Error("silence")));
-    const say = (message) => node.write(JSON.stringify(message) + "\n");
-    say([100, 2, "local", "bank", client]); // ClientHello
+async function execute(seq, operation) { // The cluster uses `seq` to deduplicate retries.
+  for (let attempt = 0; attempt < 300; attempt++, await sleep(10)) { // Try each node until one returns a result.
+    const node = connect({ host: "127.0.0.1", port: 7101 + (attempt % 3), ca, cert, key });
+    node.setTimeout(1000, () => node.destroy(Error("timed out")));
+    const send = (message) => node.write(JSON.stringify(message) + "\n");
+    send([100, 2, "local", "bank", client]); // ClientHello
     try {
       for await (const line of createInterface(node)) {
         const message = JSON.parse(line);
-        if (message[0] === 101) say([1, client, (birth ??= message[4]), seq, seq, operation]); // ClientWelcome: Command
-        else if (message[0] === 2) return message[3]; // Answer
-        else if (message[0] === 104 && message[1] !== "full") return Promise.reject(Error(message[2])); // Rejected, for good
-        else if (![14, 16].includes(message[0])) break; // AnswerBundle, Members: be patient. All others: this node does not lead
+        if (message[0] === 101) send([1, client, (sessionStart ??= message[4]), seq, seq, operation]); // Command after ClientWelcome
+        else if (message[0] === 2) return message[3]; // OpReply
+        else if (message[0] === 104 && message[1] !== "full") return Promise.reject(Error(message[2])); // Permanent rejection
+        else if (![14, 16].includes(message[0])) break; // Skip keepalives and membership updates; otherwise try the next node.
       }
-    } catch { /* nobody is there */ } finally { node.destroy(); }
+    } catch { /* The node is unreachable. */ } finally { node.destroy(); }
   }
-  throw Error("nobody answers");
+  throw Error("no node replied");
 }
 
-console.log(await ask(1, [1, 17, 100])); // deposit 100 into account 17
+console.log(await execute(1, [1, 17, 100])); // deposit 100 into account 17

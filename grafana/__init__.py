@@ -1,13 +1,13 @@
-"""Dashboards of Paxos-Twisted, as code.
+"""Generator for the Grafana dashboards.
 
-    queries.py      what is asked of Prometheus
-    panel_types.py  kinds of panels, and how they look
-    layout.py       where panels are, and what all dashboards have in common
-    panels.py       each panel: a query, a look, a sentence
-    definitions.py  the dashboards: which panels tell their story, and in which order
-    sdk.py          the part of Grafana's SDK that is used
-    dashboards/     generated: `python -m grafana`
-    provisioning/   files that make a Grafana server show them
+    queries.py      PromQL queries
+    panel_types.py  visualization builders and colors
+    layout.py       grid layout, variables and annotations
+    panels.py       panel definitions
+    definitions.py  dashboard definitions
+    sdk.py          imports from the Grafana Foundation SDK
+    dashboards/     output of `python -m grafana`
+    provisioning/   Grafana provisioning files
 
-Build-time only: needs the dependency group `monitoring`, and no node imports it.
+This package is used only at build time and requires the `monitoring` dependency group.
 """

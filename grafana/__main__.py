@@ -1,29 +1,31 @@
-"""`python -m grafana` writes grafana/dashboards/Paxos/*.json. `python -m grafana counter.py` prints the dashboard of
-your own application."""
+"""Regenerate grafana/dashboards/Paxos/*.json.
+
+With an argument, as in `python -m grafana counter.py`, print a custom application's dashboard instead.
+"""
 
 import sys
 from pathlib import Path
 
-from grafana.definitions import PAGES, of_application
-from grafana.layout import FOLDER, written
-from paxos_twisted.apps.registry import find
+from grafana.definitions import DASHBOARDS, application_dashboard
+from grafana.layout import FOLDER, render_json
+from paxos_twisted.apps.registry import find_application
 
 HERE = Path(__file__).parent
 
 
-def generated() -> dict[Path, str]:
-    """The generated files and what belongs in them."""
-    return {HERE / "dashboards" / FOLDER / f"{page.name}.json": written(page) for page in PAGES}
+def render_files() -> dict[Path, str]:
+    """Return the contents of each generated file by path."""
+    return {HERE / "dashboards" / FOLDER / f"{dashboard.name}.json": render_json(dashboard) for dashboard in DASHBOARDS}
 
 
-def main(place: str | None = None) -> None:
-    """Write all, or print that of the application at `place`."""
-    if place is not None:
-        app = find(place)
-        assert app is not None, f"there is no application {place}"
-        print(written(of_application(app.state_machine())), end="")
+def main(app_spec: str | None = None) -> None:
+    """Write all dashboards, or print the dashboard for `app_spec`."""
+    if app_spec is not None:
+        app = find_application(app_spec)
+        assert app is not None, f"unknown application {app_spec}"
+        print(render_json(application_dashboard(app.state_machine())), end="")
         return
-    for path, text in generated().items():
+    for path, text in render_files().items():
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
 

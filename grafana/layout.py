@@ -1,7 +1,7 @@
-"""Where panels are, and what all dashboards have in common.
+"""Dashboard layout, and the variables and annotations shared by all dashboards.
 
-A page consists of sections, these of shelves, these of (width, panel). Shelves fill the page's 24 columns
-from left to right, so nothing can overlap, and the order in the source is the order on the page.
+A dashboard is a list of sections, each of which is a list of panel rows. Every row fills the 24-column grid from left
+to right, so panels never overlap and appear in source order.
 """
 
 import copy
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from grafana.panel_types import DATA_SOURCE, Panel
-from grafana.queries import CLIENT_STARTS, PHASE_STARTS, TAKE_OVERS
+from grafana.queries import CLIENT_STARTS, ELECTION_STARTS, PHASE_STARTS
 from grafana.sdk import JSONEncoder, build, model
 
 COLUMNS: Final = 24
@@ -20,68 +20,66 @@ FOLDER: Final = "Paxos"
 TAG: Final = "paxos"
 
 
-class Shelf(NamedTuple):
-    """Panels of one height, side by side, each with its width."""
+class PanelRow(NamedTuple):
+    """A row of (width, panel) pairs with a common height."""
 
     height: int
     panels: tuple[tuple[int, Panel], ...]
 
 
 class Section(NamedTuple):
-    """A heading and what stands below it."""
+    """A titled, collapsible group of panel rows."""
 
     title: str
-    shelves: tuple[Shelf, ...]
-    is_open: bool = True
-    """Else only its heading is seen, until somebody clicks on it."""
+    rows: tuple[PanelRow, ...]
+    is_expanded: bool = True
 
 
-def shelf(height: int, *panels: tuple[int, Panel]) -> Shelf:
-    """Panels side by side: (width, panel) …"""
-    return Shelf(height, panels)
+def panel_row(height: int, *panels: tuple[int, Panel]) -> PanelRow:
+    """Create a row from (width, panel) pairs."""
+    return PanelRow(height, panels)
 
 
-def section(title: str, *shelves: Shelf) -> Section:
-    """A heading, and shelves one below the other."""
-    return Section(title, shelves)
+def section(title: str, *rows: PanelRow) -> Section:
+    """Create a section that is expanded by default."""
+    return Section(title, rows)
 
 
-def more(title: str, *shelves: Shelf) -> Section:
-    """The same, closed: what one looks at only when the open sections have told where to look."""
-    return Section(title, shelves, is_open=False)
+def collapsed_section(title: str, *rows: PanelRow) -> Section:
+    """Create a section that is collapsed by default."""
+    return Section(title, rows, is_expanded=False)
 
 
-class Page(msgspec.Struct, frozen=True, kw_only=True):
-    """One dashboard."""
+class DashboardSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """The definition of one dashboard."""
 
     uid: str
-    """Fixed for ever: links and bookmarks name it."""
+    """The Grafana UID. Never change it, because links and bookmarks depend on it."""
     title: str
-    story: str
-    """What it tells, in one or two sentences."""
+    description: str
     sections: tuple[Section, ...]
     all_phases: bool = False
-    """Mark the beginning of each phase of a failover, not only that a node takes over."""
+    """Whether to annotate every failover phase, rather than only the start of phase 1."""
     client_phases: bool = False
-    """Mark the phases too that only clients see, if a bench shows them."""
+    """Whether to annotate the failover phases that benchmark clients report."""
 
     @property
     def name(self) -> str:
-        """Of its file."""
+        """The stem of the dashboard's file name."""
         return self.uid.removeprefix("paxos-")
 
 
-def dashboard(page: Page) -> model.Dashboard:
-    """The page as Grafana's model has it.
+def build_dashboard(spec: DashboardSpec) -> model.Dashboard:
+    """Convert a definition to Grafana's dashboard model.
 
     Raises:
-        ValueError: a shelf is not exactly as wide as the page.
+        ValueError: A row is not exactly `COLUMNS` wide.
     """
-    made = build.Dashboard(page.title).uid(page.uid).description(page.story).tags([TAG])
-    made.readonly().tooltip(model.DashboardCursorSync.CROSSHAIR).timezone("browser")
-    made.time("now-15m", "now").refresh("5s")
-    made.timepicker(build.TimePicker().refresh_intervals(["5s", "30s", "5m"]))
-    made.link(
+    builder = build.Dashboard(spec.title).uid(spec.uid).description(spec.description).tags([TAG])
+    builder.readonly().tooltip(model.DashboardCursorSync.CROSSHAIR).timezone("browser")
+    builder.time("now-15m", "now").refresh("5s")
+    builder.timepicker(build.TimePicker().refresh_intervals(["5s", "30s", "5m"]))
+    builder.link(
         build.DashboardLink("Paxos")
         .type(model.DashboardLinkType.DASHBOARDS)
         .tags([TAG])
@@ -89,50 +87,50 @@ def dashboard(page: Page) -> model.Dashboard:
         .keep_time(True)
     )
     for variable in _variables():
-        made.with_variable(variable)
-    made.annotation(_annotation(page.all_phases))
-    if page.client_phases:
-        made.annotation(_client_annotation())
-    result = made.build()
+        builder.with_variable(variable)
+    builder.annotation(_failover_annotation(spec.all_phases))
+    if spec.client_phases:
+        builder.annotation(_client_annotation())
+    result = builder.build()
     for link in result.links or ():
-        # The SDK puts every link into a menu; these are the way on, and belong where they are seen.
+        # The SDK hides links in a menu by default. Keep the navigation links visible.
         link.placement = None  # type: ignore[assignment]
-    result.panels = _placed(page)
+    result.panels = _lay_out_panels(spec)
     return result
 
 
-def written(page: Page) -> str:
-    """The JSON of the page, sorted, as it is committed. Each override is one line: there are hundreds."""
-    text = json.dumps(dashboard(page), cls=JSONEncoder, sort_keys=True, indent=2, ensure_ascii=False) + "\n"
-    return re.sub(r'(?ms)^( +)\{\n +"matcher".*?^\1\}', lambda found: re.sub(r"\n +", " ", found[0]), text)
+def render_json(spec: DashboardSpec) -> str:
+    """Render a dashboard as JSON with sorted keys, collapsing each field override to one line."""
+    text = json.dumps(build_dashboard(spec), cls=JSONEncoder, sort_keys=True, indent=2, ensure_ascii=False) + "\n"
+    return re.sub(r'(?ms)^( +)\{\n +"matcher".*?^\1\}', lambda match: re.sub(r"\n +", " ", match[0]), text)
 
 
-def _placed(page: Page) -> list[Panel | model.RowPanel]:
-    placed: list[Panel | model.RowPanel] = []
-    y = number = 0
-    for section in page.sections:
-        number += 1
-        heading = model.RowPanel(title=section.title, id_val=number, grid_pos=model.GridPos(h=1, w=COLUMNS, x=0, y=y))
-        heading.collapsed = not section.is_open
-        placed.append(heading)
+def _lay_out_panels(spec: DashboardSpec) -> list[Panel | model.RowPanel]:
+    panels: list[Panel | model.RowPanel] = []
+    y = panel_id = 0
+    for section in spec.sections:
+        panel_id += 1
+        heading = model.RowPanel(title=section.title, id_val=panel_id, grid_pos=model.GridPos(h=1, w=COLUMNS, x=0, y=y))
+        heading.collapsed = not section.is_expanded
+        panels.append(heading)
         y += 1
-        below = y
-        for shelf in section.shelves:
-            if sum(width for width, _ in shelf.panels) != COLUMNS:
-                titles = [panel.title for _, panel in shelf.panels]
-                raise ValueError(f"{page.title}: the shelf of {titles} is not {COLUMNS} columns wide")
+        row_y = y
+        for row in section.rows:
+            if sum(width for width, _ in row.panels) != COLUMNS:
+                titles = [panel.title for _, panel in row.panels]
+                raise ValueError(f"{spec.title}: the row with {titles} is not {COLUMNS} columns wide")
             x = 0
-            for width, panel in shelf.panels:
-                number += 1
-                here = copy.copy(panel)  # the same panel may stand on several pages
-                here.id_val = number
-                here.grid_pos = model.GridPos(h=shelf.height, w=width, x=x, y=below)
-                (placed if section.is_open else heading.panels).append(here)
+            for width, panel in row.panels:
+                panel_id += 1
+                positioned = copy.copy(panel)  # A panel may appear on several dashboards.
+                positioned.id_val = panel_id
+                positioned.grid_pos = model.GridPos(h=row.height, w=width, x=x, y=row_y)
+                (panels if section.is_expanded else heading.panels).append(positioned)
                 x += width
-            below += shelf.height
-        if section.is_open:
-            y = below
-    return placed
+            row_y += row.height
+        if section.is_expanded:
+            y = row_y
+    return panels
 
 
 def _variables() -> list[build.QueryVariable]:
@@ -147,17 +145,17 @@ def _variables() -> list[build.QueryVariable]:
     ]
 
 
-def _annotation(all_phases: bool) -> build.AnnotationQuery:
-    """Marks at the exact times that nodes report, whenever they were scraped."""
-    mark = build.AnnotationQuery().name("Failover phases" if all_phases else "Changes of leader")
-    mark.datasource(DATA_SOURCE).enable(True).icon_color("#8f6fc266").use_value_for_time(True).step("1s")
-    mark.expr(PHASE_STARTS if all_phases else TAKE_OVERS).tag_keys("phase")
+def _failover_annotation(all_phases: bool) -> build.AnnotationQuery:
+    """Build annotations at the timestamps that nodes report, independent of scrape times."""
+    annotation = build.AnnotationQuery().name("Failover phases" if all_phases else "Leader changes")
+    annotation.datasource(DATA_SOURCE).enable(True).icon_color("#8f6fc266").use_value_for_time(True).step("1s")
+    annotation.expr(PHASE_STARTS if all_phases else ELECTION_STARTS).tag_keys("phase")
     if all_phases:
-        return mark.title_format("{{phase}}").text_format("Node {{node}} begins this phase.")
-    return mark.title_format("Node {{node}} takes over").text_format("It begins phase 1 of its round.")
+        return annotation.title_format("{{phase}}").text_format("Node {{node}} started this phase.")
+    return annotation.title_format("Node {{node}} started an election").text_format("Start of Paxos phase 1.")
 
 
 def _client_annotation() -> build.AnnotationQuery:
-    mark = build.AnnotationQuery().name("Phases of clients").datasource(DATA_SOURCE).enable(True)
-    mark.icon_color("#e69f0066").use_value_for_time(True).step("1s").expr(CLIENT_STARTS).tag_keys("phase")
-    return mark.title_format("{{phase}}").text_format("Clients of the bench at {{instance}} begin this phase.")
+    annotation = build.AnnotationQuery().name("Client failover phases").datasource(DATA_SOURCE).enable(True)
+    annotation.icon_color("#e69f0066").use_value_for_time(True).step("1s").expr(CLIENT_STARTS).tag_keys("phase")
+    return annotation.title_format("{{phase}}").text_format("Benchmark clients at {{instance}} started this phase.")

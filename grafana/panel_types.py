@@ -1,9 +1,9 @@
-"""Kinds of panels. Each has a title, one sentence that says what it shows, a unit, and thresholds if any are known."""
+"""Builders for each Grafana visualization type, and the shared color scheme."""
 
 from collections.abc import Sequence
 from typing import Any, Final, Protocol, Self, TypeVar
 
-from grafana.queries import NODES, Query
+from grafana.queries import NODE_COLUMNS, Query
 from grafana.sdk import (
     bargauge,
     build,
@@ -22,26 +22,26 @@ from grafana.sdk import (
 from prometheus.recording import DEGRADED, DOWN, HEALTHY
 
 Panel = model.Panel
-Steps = Sequence[tuple[float | None, str]]
-"""Thresholds: from this value on (None: from the lowest) this colour."""
-Names = dict[int, tuple[str, str]]
-"""Text and colour of a value."""
+ThresholdSteps = Sequence[tuple[float | None, str]]
+"""Pairs of (lower bound, color). The base step has the bound None."""
+ValueLabels = dict[int, tuple[str, str]]
+"""The display text and color for each value."""
 
 DATA_SOURCE: Final = common.DataSourceRef(type_val="prometheus", uid="paxos-prometheus")
-"""The uid is fixed for ever: every panel names it."""
+"""The provisioned data source. Every panel refers to its UID, which must not change."""
 
-GOOD, WARN, BAD, PLAIN = "#009e73", "#e69f00", "#d55e00", "transparent"
-"""Okabe and Ito's, which people who see colours differently can tell apart."""
+GOOD, WARN, BAD, NEUTRAL = "#009e73", "#e69f00", "#d55e00", "transparent"
+"""Status colors from the colorblind-safe Okabe-Ito palette."""
 
-HEALTH_NAMES: Final[Names] = {DOWN: ("DOWN", BAD), DEGRADED: ("DEGRADED", WARN), HEALTHY: ("HEALTHY", GOOD)}
-UP_NAMES: Final[Names] = {0: ("down", BAD), 1: ("up", GOOD)}
-ROLE_NAMES: Final[Names] = {0: ("", PLAIN), 1: ("leads", "#0072b2")}
-NODE_COLOURS: Final = (
+HEALTH_NAMES: Final[ValueLabels] = {DOWN: ("DOWN", BAD), DEGRADED: ("DEGRADED", WARN), HEALTHY: ("HEALTHY", GOOD)}
+UP_NAMES: Final[ValueLabels] = {0: ("down", BAD), 1: ("up", GOOD)}
+ROLE_NAMES: Final[ValueLabels] = {0: ("", NEUTRAL), 1: ("leader", "#0072b2")}
+NODE_COLORS: Final = (
     "#3b8fd4", "#cc79a7", "#d9c02b", "#7fc4ee", "#8f6fc2", "#9a8f5a", "#2f5f9e", "#8c4a6d", "#e3dc9a",
 )  # fmt: skip
-"""Of the nodes, on every page; none of them means good or bad. Larger ids are shown as numbers."""
-LABEL_COLOURS: Final = {
-    "node {{node}}": {f"node {node}\\b": colour for node, colour in enumerate(NODE_COLOURS, 1)},
+"""Colors for nodes 1 to 9, distinct from the status colors. Higher IDs have no fixed color."""
+LABEL_COLORS: Final = {
+    "node {{node}}": {f"node {node}\\b": color for node, color in enumerate(NODE_COLORS, 1)},
     "{{outcome}}": {
         "ok$": GOOD,
         "(rejected|duplicate)$": "#8fb8a8",
@@ -61,23 +61,23 @@ LABEL_COLOURS: Final = {
     },
     "{{engine}}": {"multipaxos": "#3b8fd4", "epaxos": WARN, "primary-backup": "#8f6fc2"},
 }
-"""Lines that mean the same have one colour everywhere: how a legend begins -> how its lines' names begin -> colour."""
-LINE_COLOURS: Final = {
-    "50 of 100": "#7fc4ee",
-    "90 of 100": "#3b8fd4",
-    "99 of 100": "#8f6fc2",
-    "longest so far": "#7fc4ee",
-    "waits now": "#3b8fd4",
+"""Colors shared across dashboards, keyed by legend template prefix and then by series name pattern."""
+SERIES_COLORS: Final = {
+    "p50": "#7fc4ee",
+    "p90": "#3b8fd4",
+    "p99": "#8f6fc2",
+    "maximum wait": "#7fc4ee",
+    "current wait": "#3b8fd4",
 }
-"""The same for legends without a label. Other lines take a palette's colours."""
-NODE_NAMES: Final[Names] = {
-    -1: ("nobody", BAD),
-    **{node: (f"node {node}", colour) for node, colour in enumerate(NODE_COLOURS, 1)},
+"""Colors for series with a constant legend. Other series use Grafana's palette."""
+NODE_NAMES: Final[ValueLabels] = {
+    -1: ("none", BAD),
+    **{node: (f"node {node}", color) for node, color in enumerate(NODE_COLORS, 1)},
 }
 
 
-class _Look(Protocol):
-    """What the builders of all kinds of panels can do."""
+class _PanelBuilder(Protocol):
+    """The methods common to the SDK's panel builders."""
 
     def title(self, title: str, /) -> Self: ...
     def description(self, description: str, /) -> Self: ...
@@ -89,119 +89,123 @@ class _Look(Protocol):
     def build(self) -> Panel: ...
 
 
-L = TypeVar("L", bound=_Look)
+BuilderT = TypeVar("BuilderT", bound=_PanelBuilder)
 
 
-def number(
+def stat_panel(
     title: str,
     description: str,
     query: Query,
     *,
     unit: str = "none",
-    steps: Steps = ((None, PLAIN),),
-    names: Names | None = None,
-    idle: str = "idle",
+    steps: ThresholdSteps = ((None, NEUTRAL),),
+    names: ValueLabels | None = None,
+    no_value: str = "idle",
 ) -> Panel:
-    """One value, large, on the colour that says how good it is. `idle`: what stands there without one, on no colour."""
-    plain = len(steps) == 1 and not names
-    look = _dress(stat.Panel(), title, description, (query,), unit, steps, names)
-    look.color_mode(common.BigValueColorMode.NONE if plain else common.BigValueColorMode.BACKGROUND_SOLID)
-    look.graph_mode(common.BigValueGraphMode.NONE).justify_mode(common.BigValueJustifyMode.CENTER)
-    look.text_mode(common.BigValueTextMode.VALUE).orientation(common.VizOrientation.AUTO)
-    look.text(build_common.VizTextDisplayOptions().value_size(30))  # else a short word fills the panel
-    look.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value(idle)
-    nothing = model.DashboardSpecialValueMapOptions(
-        match=model.SpecialValueMatch.NULL_AND_NAN, result=model.ValueMappingResult(text=idle, color=PLAIN)
+    """Build a stat panel colored by threshold or value. It shows `no_value` when there is no data."""
+    is_uncolored = len(steps) == 1 and not names
+    builder = _configure_panel(stat.Panel(), title, description, (query,), unit, steps, names)
+    builder.color_mode(common.BigValueColorMode.NONE if is_uncolored else common.BigValueColorMode.BACKGROUND_SOLID)
+    builder.graph_mode(common.BigValueGraphMode.NONE).justify_mode(common.BigValueJustifyMode.CENTER)
+    builder.text_mode(common.BigValueTextMode.VALUE).orientation(common.VizOrientation.AUTO)
+    # Otherwise short text is scaled to fill the panel.
+    builder.text(build_common.VizTextDisplayOptions().value_size(30))
+    builder.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value(no_value)
+    null_mapping = model.DashboardSpecialValueMapOptions(
+        match=model.SpecialValueMatch.NULL_AND_NAN, result=model.ValueMappingResult(text=no_value, color=NEUTRAL)
     )
-    look.mappings([*mapping(names or {}), model.SpecialValueMap(options=nothing)])
-    return look.build()
+    builder.mappings([*value_mappings(names or {}), model.SpecialValueMap(options=null_mapping)])
+    return builder.build()
 
 
-def lines(
+def timeseries_panel(
     title: str,
     description: str,
     *queries: Query,
     unit: str,
-    steps: Steps = (),
+    steps: ThresholdSteps = (),
     stacked: bool = False,
     bars: bool = False,
-    steady: bool = False,
-    wide: bool = False,
-    idle: str = "",
+    stepped: bool = False,
+    log_scale: bool = False,
+    no_value: str = "",
 ) -> Panel:
-    """Values over time. Thresholds are dashed lines; `bars` is for events, `steady` for what changes in steps, `wide`
-    for what may be 1 or a million. `idle`: what stands there without lines."""
-    look = _dress(timeseries.Panel(), title, description, queries, unit, steps or ((None, GOOD),), None)
-    look.color_scheme(build.FieldColor().mode(model.FieldColorModeId.PALETTE_CLASSIC_BY_NAME))
+    """Build a time series panel with dashed threshold lines. It shows `no_value` when there is no data."""
+    builder = _configure_panel(timeseries.Panel(), title, description, queries, unit, steps or ((None, GOOD),), None)
+    builder.color_scheme(build.FieldColor().mode(model.FieldColorModeId.PALETTE_CLASSIC_BY_NAME))
     mode = common.GraphThresholdsStyleMode.DASHED if steps else common.GraphThresholdsStyleMode.OFF
-    look.thresholds_style(build_common.GraphThresholdsStyleConfig().mode(mode))
-    look.draw_style(common.GraphDrawStyle.BARS if bars else common.GraphDrawStyle.LINE)
-    if idle:
-        look.no_value(idle)
-    if steady:
-        look.line_interpolation(common.LineInterpolation.STEP_AFTER)
-    look.line_width(1).fill_opacity(60 if bars else 25 if stacked else 0)
-    look.show_points(common.VisibilityMode.NEVER).axis_soft_min(0)
+    builder.thresholds_style(build_common.GraphThresholdsStyleConfig().mode(mode))
+    builder.draw_style(common.GraphDrawStyle.BARS if bars else common.GraphDrawStyle.LINE)
+    if no_value:
+        builder.no_value(no_value)
+    if stepped:
+        builder.line_interpolation(common.LineInterpolation.STEP_AFTER)
+    builder.line_width(1).fill_opacity(60 if bars else 25 if stacked else 0)
+    builder.show_points(common.VisibilityMode.NEVER).axis_soft_min(0)
     if unit == "short":
-        look.axis_soft_max(4)  # else the axis jumps between 0 and 1 with each event
-    if wide:
+        builder.axis_soft_max(4)  # Keep the axis from rescaling on single events.
+    if log_scale:
         scale = build_common.ScaleDistributionConfig().type(common.ScaleDistribution.SYMLOG).log(10)
-        look.scale_distribution(scale.linear_threshold(1)).min(0)
-    for name, colour in {name: colour for query in queries for name, colour in _colours(query.legend).items()}.items():
-        fixed = {"mode": "fixed", "fixedColor": colour}
-        look.override_by_regexp(f"/^{name}/", [model.DynamicConfigValue("color", fixed)])
-    # A gap of a few scrapes is what a crash looks like: it is not bridged.
-    look.span_nulls(False)
+        builder.scale_distribution(scale.linear_threshold(1)).min(0)
+    for name, color in {
+        name: color for query in queries for name, color in _series_colors(query.legend).items()
+    }.items():
+        fixed = {"mode": "fixed", "fixedColor": color}
+        builder.override_by_regexp(f"/^{name}/", [model.DynamicConfigValue("color", fixed)])
+    # Do not connect across gaps, because they indicate a crash.
+    builder.span_nulls(False)
     if stacked or bars:
-        look.stacking(build_common.StackingConfig().mode(common.StackingMode.NORMAL))
+        builder.stacking(build_common.StackingConfig().mode(common.StackingMode.NORMAL))
     legend = build_common.VizLegendOptions().show_legend(True).display_mode(common.LegendDisplayMode.LIST)
-    look.legend(legend.placement(common.LegendPlacement.BOTTOM).calcs([]))
-    look.tooltip(_tooltip())
-    return look.build()
+    builder.legend(legend.placement(common.LegendPlacement.BOTTOM).calcs([]))
+    builder.tooltip(_tooltip())
+    return builder.build()
 
 
-def lanes(title: str, description: str, *queries: Query, names: Names) -> Panel:
-    """A lane for each series; its colour is the state."""
-    look = _dress(statetimeline.Panel(), title, description, queries, "none", ((None, PLAIN),), names)
-    look.color_scheme(build.FieldColor().mode(model.FieldColorModeId.THRESHOLDS))
-    look.show_value(common.VisibilityMode.AUTO).merge_values(True).row_height(0.85).fill_opacity(80).line_width(0)
-    look.legend(
+def state_timeline_panel(title: str, description: str, *queries: Query, names: ValueLabels) -> Panel:
+    """Build a state timeline with one row per series."""
+    builder = _configure_panel(statetimeline.Panel(), title, description, queries, "none", ((None, NEUTRAL),), names)
+    builder.color_scheme(build.FieldColor().mode(model.FieldColorModeId.THRESHOLDS))
+    builder.show_value(common.VisibilityMode.AUTO).merge_values(True).row_height(0.85).fill_opacity(80).line_width(0)
+    builder.legend(
         build_common.VizLegendOptions()
         .show_legend(False)
         .display_mode(common.LegendDisplayMode.LIST)
         .placement(common.LegendPlacement.BOTTOM)
         .calcs([])
     )
-    look.tooltip(_tooltip())
-    return look.build()
+    builder.tooltip(_tooltip())
+    return builder.build()
 
 
-def parts(title: str, description: str, *queries: Query, unit: str, steps: Steps) -> Panel:
-    """A few values of one whole next to each other, as bars."""
-    look = _dress(bargauge.Panel(), title, description, queries, unit, steps, None)
-    look.orientation(common.VizOrientation.HORIZONTAL).display_mode(common.BarGaugeDisplayMode.BASIC)
-    look.show_unfilled(False).value_mode(common.BarGaugeValueMode.COLOR).min(0)
-    look.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value("not measured")
-    return look.build()
+def bar_gauge_panel(title: str, description: str, *queries: Query, unit: str, steps: ThresholdSteps) -> Panel:
+    """Build a horizontal bar gauge with one bar per query."""
+    builder = _configure_panel(bargauge.Panel(), title, description, queries, unit, steps, None)
+    builder.orientation(common.VizOrientation.HORIZONTAL).display_mode(common.BarGaugeDisplayMode.BASIC)
+    builder.show_unfilled(False).value_mode(common.BarGaugeValueMode.COLOR).min(0)
+    builder.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value("not measured")
+    return builder.build()
 
 
-def heat(title: str, description: str, query: Query, *, unit: str) -> Panel:
-    """How often values fell into each bucket of a histogram, over time."""
-    look = _dress(heatmap.Panel(), title, description, (query,), unit, ((None, GOOD),), None)
-    look.calculate(False).cell_gap(1).show_legend()
-    look.y_axis(heatmap.YAxisConfig().unit(unit))
-    colours = heatmap.HeatmapColorOptions().mode(heatmap_model.HeatmapColorMode.SCHEME).scheme("Blues")
-    look.color(colours.steps(8).exponent(0.4))
-    return look.build()
+def heatmap_panel(title: str, description: str, query: Query, *, unit: str) -> Panel:
+    """Build a heatmap of histogram buckets over time."""
+    builder = _configure_panel(heatmap.Panel(), title, description, (query,), unit, ((None, GOOD),), None)
+    builder.calculate(False).cell_gap(1).show_legend()
+    builder.y_axis(heatmap.YAxisConfig().unit(unit))
+    colors = heatmap.HeatmapColorOptions().mode(heatmap_model.HeatmapColorMode.SCHEME).scheme("Blues")
+    builder.color(colors.steps(8).exponent(0.4))
+    return builder.build()
 
 
-def nodes(title: str, description: str) -> Panel:
-    """A row for each node, a column for each of `queries.NODES`."""
-    look = _dress(table.Panel(), title, description, [query for _, _, query in NODES], "none", ((None, PLAIN),), None)
-    look.show_header(True).cell_height(common.TableCellHeight.SM).min_width(70)
-    names = {f"Value #{chr(ord('A') + index)}": column for index, (column, _, _) in enumerate(NODES)}
-    look.with_transformation(model.DataTransformerConfig(id_val="merge", options={}))
-    look.with_transformation(
+def node_table_panel(title: str, description: str) -> Panel:
+    """Build a table with one row per node and the columns in `queries.NODE_COLUMNS`."""
+    builder = _configure_panel(
+        table.Panel(), title, description, [query for _, _, query in NODE_COLUMNS], "none", ((None, NEUTRAL),), None
+    )
+    builder.show_header(True).cell_height(common.TableCellHeight.SM).min_width(70)
+    names = {f"Value #{chr(ord('A') + index)}": column for index, (column, _, _) in enumerate(NODE_COLUMNS)}
+    builder.with_transformation(model.DataTransformerConfig(id_val="merge", options={}))
+    builder.with_transformation(
         model.DataTransformerConfig(
             id_val="organize",
             options={
@@ -211,21 +215,21 @@ def nodes(title: str, description: str) -> Panel:
             },
         )
     )
-    for column, unit, _ in NODES:
+    for column, unit, _ in NODE_COLUMNS:
         if unit == "bool":
-            _colour_cells(look, column, UP_NAMES if column == "up" else ROLE_NAMES)
+            _color_cells(builder, column, UP_NAMES if column == "up" else ROLE_NAMES)
         else:
             width = 120 if unit == "dateTimeFromNow" else 90
-            wanted = {"unit": unit, "custom.minWidth": width}
-            look.override_by_name(column, [model.DynamicConfigValue(*pair) for pair in wanted.items()])
-    return look.build()
+            properties = {"unit": unit, "custom.minWidth": width}
+            builder.override_by_name(column, [model.DynamicConfigValue(*pair) for pair in properties.items()])
+    return builder.build()
 
 
-def alerts(title: str, description: str, query: Query) -> Panel:
-    """The alerts that fire, and since when."""
-    look = _dress(table.Panel(), title, description, (query,), "none", ((None, PLAIN),), None)
-    look.show_header(True).cell_height(common.TableCellHeight.SM).no_value("no alert fires")
-    look.with_transformation(
+def alert_table_panel(title: str, description: str, query: Query) -> Panel:
+    """Build a table of firing alerts and their start times."""
+    builder = _configure_panel(table.Panel(), title, description, (query,), "none", ((None, NEUTRAL),), None)
+    builder.show_header(True).cell_height(common.TableCellHeight.SM).no_value("no firing alerts")
+    builder.with_transformation(
         model.DataTransformerConfig(
             id_val="organize",
             options={
@@ -235,94 +239,103 @@ def alerts(title: str, description: str, query: Query) -> Panel:
             },
         )
     )
-    look.override_by_name("node", [model.DynamicConfigValue("noValue", "–")])  # of alerts about the whole cluster
-    look.override_by_name("since", [model.DynamicConfigValue("unit", "dateTimeFromNow")])
-    for column, width in (("severity", 80), ("node", 55), ("since", 130)):  # the rest is for the name
-        look.override_by_name(column, [model.DynamicConfigValue("custom.width", width)])
-    colours = {"critical": BAD, "warning": WARN, "info": "blue"}
-    values = {name: model.ValueMappingResult(color=colour, text=name) for name, colour in colours.items()}
-    look.override_by_name(
+    # Cluster-wide alerts have no node label.
+    builder.override_by_name("node", [model.DynamicConfigValue("noValue", "–")])
+    builder.override_by_name("since", [model.DynamicConfigValue("unit", "dateTimeFromNow")])
+    # The alert name takes the remaining width.
+    for column, width in (("severity", 80), ("node", 55), ("since", 130)):
+        builder.override_by_name(column, [model.DynamicConfigValue("custom.width", width)])
+    colors = {"critical": BAD, "warning": WARN, "info": "blue"}
+    values = {name: model.ValueMappingResult(color=color, text=name) for name, color in colors.items()}
+    builder.override_by_name(
         "severity",
         [
             model.DynamicConfigValue("mappings", [model.ValueMap(options=values)]),
             model.DynamicConfigValue("custom.cellOptions", {"type": "color-background", "mode": "basic"}),
         ],
     )
-    return look.build()
+    return builder.build()
 
 
-def events(title: str, description: str, query: Query, sentences: dict[str, str]) -> Panel:
-    """What happened last, newest first. `sentences`: what each phase means, said of a node."""
-    look = _dress(table.Panel(), title, description, (query,), "none", ((None, PLAIN),), None)
-    look.show_header(True).cell_height(common.TableCellHeight.SM).no_value("nothing yet")
-    look.with_transformation(
+def event_table_panel(title: str, description: str, query: Query, phase_labels: dict[str, str]) -> Panel:
+    """Build a table of failover phases, newest first, described by `phase_labels`."""
+    builder = _configure_panel(table.Panel(), title, description, (query,), "none", ((None, NEUTRAL),), None)
+    builder.show_header(True).cell_height(common.TableCellHeight.SM).no_value("no events")
+    builder.with_transformation(
         model.DataTransformerConfig(
             id_val="organize",
             options={
                 "excludeByName": {"Time": True},
                 "indexByName": {"Value": 0, "node": 1, "phase": 2},
-                "renameByName": {"Value": "when", "phase": "what it did"},
+                "renameByName": {"Value": "timestamp", "phase": "event"},
             },
         )
     )
-    newest = {"fields": {}, "sort": [{"field": "when", "desc": True}]}
-    look.with_transformation(model.DataTransformerConfig(id_val="sortBy", options=newest))
+    sort_options = {"fields": {}, "sort": [{"field": "timestamp", "desc": True}]}
+    builder.with_transformation(model.DataTransformerConfig(id_val="sortBy", options=sort_options))
     width = "custom.width"
-    look.override_by_name(
-        "when", [model.DynamicConfigValue("unit", "time:MMM D, HH:mm:ss.SSS"), model.DynamicConfigValue(width, 170)]
+    builder.override_by_name(
+        "timestamp",
+        [model.DynamicConfigValue("unit", "time:MMM D, HH:mm:ss.SSS"), model.DynamicConfigValue(width, 170)],
     )
-    look.override_by_name("node", [model.DynamicConfigValue(width, 60)])
-    values = {phase: model.ValueMappingResult(text=sentence) for phase, sentence in sentences.items()}
-    look.override_by_name("what it did", [model.DynamicConfigValue("mappings", [model.ValueMap(options=values)])])
-    return look.build()
+    builder.override_by_name("node", [model.DynamicConfigValue(width, 60)])
+    values = {phase: model.ValueMappingResult(text=label) for phase, label in phase_labels.items()}
+    builder.override_by_name("event", [model.DynamicConfigValue("mappings", [model.ValueMap(options=values)])])
+    return builder.build()
 
 
-def mapping(names: Names) -> list[Any]:
-    """Values shown as words."""
+def value_mappings(names: ValueLabels) -> list[Any]:
+    """Convert value labels to Grafana value mappings."""
     return [
         model.ValueMap(
             options={
-                str(value): model.ValueMappingResult(text=word, color=colour, index=index)
-                for index, (value, (word, colour)) in enumerate(names.items())
+                str(value): model.ValueMappingResult(text=label, color=color, index=index)
+                for index, (value, (label, color)) in enumerate(names.items())
             }
         )
     ]
 
 
-def _dress(
-    look: L, title: str, description: str, queries: Sequence[Query], unit: str, steps: Steps, names: Names | None
-) -> L:
-    """What all kinds of panels have."""
-    look.title(title).description(description).datasource(DATA_SOURCE).unit(unit)
-    thresholds = [model.Threshold(value=value, color=colour) for value, colour in steps]
-    look.thresholds(build.ThresholdsConfig().mode(model.ThresholdsMode.ABSOLUTE).steps(thresholds))
+def _configure_panel(
+    builder: BuilderT,
+    title: str,
+    description: str,
+    queries: Sequence[Query],
+    unit: str,
+    steps: ThresholdSteps,
+    names: ValueLabels | None,
+) -> BuilderT:
+    """Apply the settings common to all panel types."""
+    builder.title(title).description(description).datasource(DATA_SOURCE).unit(unit)
+    thresholds = [model.Threshold(value=value, color=color) for value, color in steps]
+    builder.thresholds(build.ThresholdsConfig().mode(model.ThresholdsMode.ABSOLUTE).steps(thresholds))
     if names is not None:
-        look.mappings(mapping(names))
+        builder.mappings(value_mappings(names))
     for index, query in enumerate(queries):
-        look.with_target(_target(query, chr(ord("A") + index), is_heat=isinstance(look, heatmap.Panel)))
-    return look
+        builder.with_target(_build_target(query, chr(ord("A") + index), is_heatmap=isinstance(builder, heatmap.Panel)))
+    return builder
 
 
-def _target(query: Query, ref: str, *, is_heat: bool) -> prometheus.Dataquery:
+def _build_target(query: Query, ref: str, *, is_heatmap: bool) -> prometheus.Dataquery:
     target = prometheus.Dataquery().expr(query.expr).legend_format(query.legend).ref_id(ref).datasource(DATA_SOURCE)
     target.editor_mode(prometheus_model.QueryEditorMode.CODE)
-    kinds = prometheus_model.PromQueryFormat
-    target.format(kinds.TABLE if query.rows else kinds.HEATMAP if is_heat else kinds.TIME_SERIES)
-    return target.instant() if query.now else target.range()
+    formats = prometheus_model.PromQueryFormat
+    target.format(formats.TABLE if query.is_table else formats.HEATMAP if is_heatmap else formats.TIME_SERIES)
+    return target.instant() if query.is_instant else target.range()
 
 
-def _colours(legend: str) -> dict[str, str]:
-    """Of the lines that a query with this legend can have."""
-    if legend in LINE_COLOURS:
-        return {legend: LINE_COLOURS[legend]}
-    return next((colours for start, colours in LABEL_COLOURS.items() if legend.startswith(start)), {})
+def _series_colors(legend: str) -> dict[str, str]:
+    """Return the fixed colors for the series that a legend template can produce."""
+    if legend in SERIES_COLORS:
+        return {legend: SERIES_COLORS[legend]}
+    return next((colors for prefix, colors in LABEL_COLORS.items() if legend.startswith(prefix)), {})
 
 
-def _colour_cells(look: table.Panel, column: str, names: Names) -> None:
-    look.override_by_name(
+def _color_cells(builder: table.Panel, column: str, names: ValueLabels) -> None:
+    builder.override_by_name(
         column,
         [
-            model.DynamicConfigValue("mappings", mapping(names)),
+            model.DynamicConfigValue("mappings", value_mappings(names)),
             model.DynamicConfigValue("custom.cellOptions", {"type": "color-background", "mode": "basic"}),
         ],
     )

@@ -1,4 +1,4 @@
-"""Every panel: what is asked, how it looks, and one sentence that says what it shows."""
+"""Panel definitions: the title, description, queries and visualization of each panel."""
 
 from typing import Final
 
@@ -11,18 +11,18 @@ from grafana.panel_types import (
     UP_NAMES,
     WARN,
     Panel,
-    Steps,
-    alerts,
-    events,
-    heat,
-    lanes,
-    lines,
-    nodes,
-    number,
-    parts,
+    ThresholdSteps,
+    alert_table_panel,
+    bar_gauge_panel,
+    event_table_panel,
+    heatmap_panel,
+    node_table_panel,
+    stat_panel,
+    state_timeline_panel,
+    timeseries_panel,
 )
 from paxos_twisted.common.limits import LIMITS
-from paxos_twisted.statemachine.application import Number
+from paxos_twisted.statemachine.application import MetricSpec
 from prometheus.thresholds import (
     DISK_FREE_BYTES,
     FAILOVER_CRASH_S,
@@ -30,511 +30,535 @@ from prometheus.thresholds import (
     FSYNC_S,
     LAG_SLOTS,
     LATENCY_S,
-    LEADER_CHANGES_SPARE,
-    REACTOR_S,
+    LEADER_CHANGES_MARGIN,
+    REACTOR_LAG_S,
     SCRAPE_TIMEOUT_S,
 )
 
-AGO: Final = "dateTimeFromNow"
+RELATIVE_TIME: Final = "dateTimeFromNow"
 
 
-def up_to(limit: float, colour: str = BAD) -> Steps:
-    """Good below the limit."""
-    return ((None, GOOD), (limit, colour))
+def upper_limit(limit: float, color: str = BAD) -> ThresholdSteps:
+    """Return threshold steps that change from good to `color` at `limit`."""
+    return ((None, GOOD), (limit, color))
 
 
-NONE: Final = up_to(1)
-"""Good if 0."""
+ZERO_EXPECTED: Final = upper_limit(1)
+"""Thresholds for a count that should be zero."""
 
-GAP: Final[Steps] = ((None, GOOD), (FAILOVER_CRASH_S, WARN), (FAILOVER_POWER_CUT_S, BAD))
-"""What a failover may take after the death of a process, and of a machine."""
+OUTAGE_STEPS: Final[ThresholdSteps] = ((None, GOOD), (FAILOVER_CRASH_S, WARN), (FAILOVER_POWER_CUT_S, BAD))
+"""The outage targets for a process crash and for a host failure."""
 
-# Now
+# Current status
 
-HEALTH = number(
+HEALTH = stat_panel(
     "Health",
-    "HEALTHY: all nodes are up; DEGRADED: clients are served but a node is missing; DOWN: no leader or no quorum.",
+    "HEALTHY: all nodes are up; DEGRADED: the cluster is available but a node is down; DOWN: no leader or quorum.",
     q.HEALTH_NOW,
     names=HEALTH_NAMES,
 )
-HEALTH_SINCE = number("State since", "When the cluster got into this state of health.", q.HEALTH_SINCE_NOW, unit=AGO)
-LEADER = number("Leader", "The node that leads, by its own word.", q.LEADER_NOW, names=NODE_NAMES)
-LEADER_SINCE = number(
-    "Leads since", "When this node took the lead, or when the last leader was lost.", q.LEADER_SINCE_NOW, unit=AGO
+HEALTH_SINCE = stat_panel(
+    "Health changed", "Time of the last change in cluster health.", q.HEALTH_SINCE_NOW, unit=RELATIVE_TIME
 )
-NODES_MISSING = number(
-    "Nodes down", "Members of the cluster that are down or cut off.", q.NODES_MISSING, steps=up_to(1, WARN)
+LEADER = stat_panel("Leader", "The node that reports being the leader.", q.LEADER_NOW, names=NODE_NAMES)
+LEADER_SINCE = stat_panel(
+    "Leader since",
+    "Time at which the current leader was elected or the last one was lost.",
+    q.LEADER_SINCE_NOW,
+    unit=RELATIVE_TIME,
 )
-ALERTS = number("Alerts", "How many alerts fire; the table below names them.", q.ALERTS_FIRING, steps=NONE)
-HEALTH_OVER_TIME = lanes(
+NODES_MISSING = stat_panel(
+    "Nodes down", "Number of members that are down or partitioned.", q.NODES_MISSING, steps=upper_limit(1, WARN)
+)
+ALERTS = stat_panel(
+    "Alerts", "Number of firing alerts, which are listed in the table below.", q.ALERTS_FIRING, steps=ZERO_EXPECTED
+)
+HEALTH_OVER_TIME = state_timeline_panel(
     "Health over time",
-    "When the cluster was healthy, degraded or down.",
+    "Periods during which the cluster was healthy, degraded or down.",
     q.HEALTH_OVER_TIME,
     names=HEALTH_NAMES,
 )
-FOLLOWED = lanes(
-    "Whom each node follows",
-    "One lane a node, the colour is its leader: lanes of one colour agree, and a failover is where all change.",
-    q.FOLLOWED,
+KNOWN_LEADER = state_timeline_panel(
+    "Leader seen by each node",
+    "One row per node, colored by its current leader; all rows change color during a failover.",
+    q.KNOWN_LEADER,
     names=NODE_NAMES,
 )
-ALERTS_FIRING = alerts("Alerts that fire", "Each has a section in the runbooks that says what to do.", q.ALERTS_SINCE)
+ALERTS_FIRING = alert_table_panel(
+    "Firing alerts", "Alerts that are currently firing; each has a runbook.", q.ALERTS_SINCE
+)
 
 # Clients
 
-REPLIES = lines(
+REPLIES = timeseries_panel(
     "Replies by outcome",
-    "Requests per second by how they ended (rejected: the bank said no); a gap is a time without replies.",
+    "Requests per second by outcome, where rejected means declined by the application; a gap means no replies.",
     q.REQUESTS_BY_OUTCOME,
     unit="reqps",
     stacked=True,
 )
-LATENCY = lines(
-    "Time to answer",
-    "From a request's arrival to its answer, at the node that answered; above the line the alert fires.",
+LATENCY = timeseries_panel(
+    "Request latency",
+    "Server-side time from request arrival to reply; the dashed line is the alert threshold.",
     *q.LATENCY,
     unit="s",
-    steps=up_to(LATENCY_S),
+    steps=upper_limit(LATENCY_S),
 )
-LATENCY_CELLS = heat(
-    "Time to answer, all of it",
-    "How many requests took how long; a failover is a cell high up.",
+LATENCY_HEATMAP = heatmap_panel(
+    "Request latency distribution",
+    "Requests per latency bucket; failovers appear as high outliers.",
     q.LATENCY_BUCKETS,
     unit="s",
 )
-LATENCY_BY_OP = lines(
-    "Time to answer by operation",
-    "The time within which 99 of 100 requests of each operation were answered.",
+LATENCY_BY_OP = timeseries_panel(
+    "p99 latency by operation",
+    "The 99th percentile of request latency for each operation.",
     q.LATENCY_BY_OP,
     unit="s",
-    steps=up_to(LATENCY_S),
+    steps=upper_limit(LATENCY_S),
 )
-WAITING = lines(
-    "Commands that wait",
-    "Commands that wait at a node or are proposed and not decided; beyond the line clients are not read.",
-    q.PROPOSALS_OPEN,
+PENDING_PROPOSALS = timeseries_panel(
+    "Pending proposals",
+    "Commands that are queued or proposed but not decided; above the dashed line, the node applies backpressure.",
+    q.PENDING_PROPOSALS,
     unit="short",
-    steps=up_to(LIMITS.proposals // 2, WARN),
+    steps=upper_limit(LIMITS.proposals // 2, WARN),
 )
-ANSWERS_NOW = number(
-    "Answers",
-    "Requests per second that were answered; a refusal by the bank is an answer.",
-    q.ANSWERED_NOW,
+THROUGHPUT_NOW = stat_panel(
+    "Throughput",
+    "Completed requests per second, including those declined by the application.",
+    q.THROUGHPUT_NOW,
     unit="reqps",
 )
-ANSWERED_SHARE = number(
-    "Answered",
-    "Share of the requests of five minutes that were answered where they arrived.",
-    q.ANSWERED_SHARE,
+SUCCESS_RATIO = stat_panel(
+    "Success rate",
+    "Fraction of requests in the last five minutes that the receiving node completed.",
+    q.SUCCESS_RATIO,
     unit="percentunit",
     steps=((None, BAD), (0.95, WARN), (0.99, GOOD)),
 )
-LATENCY_NOW = number(
+LATENCY_NOW = stat_panel(
     "p99 latency",
-    "The time within which 99 of 100 requests of the last minute were answered.",
+    "The 99th percentile of request latency over the last minute.",
     q.LATENCY_P99_NOW,
     unit="s",
-    steps=up_to(LATENCY_S),
+    steps=upper_limit(LATENCY_S),
 )
-BENCH_RTT = lines(
-    "Round trips of a bench",
-    "From a request to its answer as clients see it, retries included; a bench shows it with --metrics-port.",
+BENCH_RTT = timeseries_panel(
+    "Benchmark latency",
+    "Client-side latency including retries, exported by benchmarks run with --metrics-port.",
     *q.BENCH_RTT,
     unit="s",
-    steps=up_to(LATENCY_S),
-    idle="no bench runs",
+    steps=upper_limit(LATENCY_S),
+    no_value="no benchmark running",
 )
-BENCH_OUTCOMES = lines(
-    "What a bench got",
-    "Requests of a bench per second, by how they ended.",
+BENCH_OUTCOMES = timeseries_panel(
+    "Benchmark outcomes",
+    "Benchmark requests per second by outcome.",
     q.BENCH_OUTCOMES,
     unit="reqps",
     stacked=True,
-    idle="no bench runs",
+    no_value="no benchmark running",
 )
-BENCH_WAITING = lines(
-    "Waits of clients",
-    "How long the client of a bench has waited that waits longest, and the longest wait so far.",
+BENCH_WAITING = timeseries_panel(
+    "Client wait time",
+    "Longest current wait for a reply among benchmark clients, and the maximum so far.",
     *q.BENCH_WAITING,
     unit="s",
-    steps=GAP,
-    idle="no bench runs",
+    steps=OUTAGE_STEPS,
+    no_value="no benchmark running",
 )
-BENCH_LONGEST = number(
-    "Longest wait of a client",
-    "The longest time without an answer that a client of the bench has seen so far.",
-    q.BENCH_LONGEST,
+BENCH_LONGEST_WAIT = stat_panel(
+    "Longest client wait",
+    "Longest time that any benchmark client has gone without a reply.",
+    q.BENCH_LONGEST_WAIT,
     unit="s",
-    steps=GAP,
+    steps=OUTAGE_STEPS,
 )
-BENCH_RECONNECTS = lines(
-    "Why clients left a node",
-    "Times that clients of a bench left a node or did not reach it, by cause.",
+BENCH_RECONNECTS = timeseries_panel(
+    "Client reconnects",
+    "Disconnects and failed connection attempts of benchmark clients, by cause.",
     q.BENCH_RECONNECTS,
     unit="short",
     bars=True,
-    idle="no bench runs",
+    no_value="no benchmark running",
 )
-BY_OP = lines(
-    "Requests by operation", "Requests per second by what was asked.", q.REQUESTS_BY_OP, unit="reqps", stacked=True
+REQUESTS_BY_OP = timeseries_panel(
+    "Requests by operation", "Requests per second by operation type.", q.REQUESTS_BY_OP, unit="reqps", stacked=True
 )
-BY_NODE = lines(
-    "Requests at each node",
-    "Requests per second that reached each node; all belong at the leader, and move when it changes.",
+REQUESTS_BY_NODE = timeseries_panel(
+    "Requests by node",
+    "Requests per second received by each node; with a leader-based engine, traffic follows the leader.",
     q.REQUESTS_BY_NODE,
     unit="reqps",
 )
-REDIRECTS = lines(
-    "Sent to the leader",
-    "Clients per second that came to another node and were sent to the leader.",
+REDIRECTS = timeseries_panel(
+    "Redirects",
+    "Redirects to the leader per second.",
     q.REDIRECTS,
     unit="ops",
 )
-UNSERVED = lines(
-    "Requests without an answer",
-    "Requests per second that a node did not answer but sent elsewhere, or back.",
+REQUESTS_UNSERVED = timeseries_panel(
+    "Unserved requests",
+    "Requests per second that were redirected or failed, by outcome.",
     q.REQUESTS_UNSERVED,
     unit="reqps",
     bars=True,
 )
-CONNECTIONS = lines("Connections", "Open connections of clients.", q.CONNECTIONS, unit="short")
-SESSIONS = lines(
-    "Sessions", "Client sessions in the replicated state; silent ones go in the end.", q.SESSIONS, unit="short"
+CONNECTIONS = timeseries_panel("Connections", "Number of open client connections.", q.CONNECTIONS, unit="short")
+SESSIONS = timeseries_panel(
+    "Sessions", "Client sessions in the replicated state; idle sessions eventually expire.", q.SESSIONS, unit="short"
 )
 
-# The log
+# Replicated log
 
-APPLIED = lines(
+APPLIED = timeseries_panel(
     "Slots applied",
-    "Slots per second that each node applied; the lines of healthy nodes lie on each other.",
+    "Slots applied per second by each node; the series of healthy nodes overlap.",
     q.APPLIED,
     unit="ops",
-    wide=True,
+    log_scale=True,
 )
-BEHIND = lines(
-    "Slots behind",
-    "How far each node is behind the furthest one; nodes are scraped at different moments, which adds a little.",
-    q.BEHIND,
+REPLICA_LAG = timeseries_panel(
+    "Replica lag",
+    "Slots by which each node trails the most advanced node; staggered scrapes add some apparent lag.",
+    q.REPLICA_LAG,
     unit="short",
-    steps=up_to(LAG_SLOTS, WARN),
-    wide=True,
+    steps=upper_limit(LAG_SLOTS, WARN),
+    log_scale=True,
 )
-KEPT = lines(
-    "Slots kept in the log",
-    "Applied slots that the log still holds for followers that lag a little.",
-    q.LOG_KEPT,
+RETAINED_SLOTS = timeseries_panel(
+    "Retained log slots",
+    "Applied slots that remain in the log so that lagging followers can catch up.",
+    q.RETAINED_SLOTS,
     unit="short",
 )
 
-COMMIT = lines(
-    "Commits",
-    "From a command's arrival at a node to its decision: 99 of 100 take less.",
-    q.COMMIT,
+COMMIT_LATENCY = timeseries_panel(
+    "p99 commit latency",
+    "The 99th percentile of the time from a command's arrival to its decision.",
+    q.COMMIT_LATENCY,
     unit="s",
-    steps=up_to(LATENCY_S),
+    steps=upper_limit(LATENCY_S),
 )
-APPLY = lines(
-    "Applying",
-    "The time within which 99 of 100 runs of commands were applied.",
-    q.APPLY,
+APPLY_LATENCY = timeseries_panel(
+    "p99 apply latency",
+    "The 99th percentile of the time to apply a batch of commands.",
+    q.APPLY_LATENCY,
     unit="s",
-    steps=up_to(LATENCY_S),
+    steps=upper_limit(LATENCY_S),
 )
-BUFFERED = lines(
-    "Decided above a hole",
-    "Slots that are decided and wait for one below them; some come and go when messages are lost.",
+BUFFERED = timeseries_panel(
+    "Buffered decisions",
+    "Decided slots that are blocked by a gap in the log; message loss causes brief spikes.",
     q.BUFFERED,
     unit="short",
 )
-MISMATCHES = number(
-    "States that differ", "Times that a peer had another state after the same slot; never.", q.MISMATCHES, steps=NONE
+MISMATCHES = stat_panel(
+    "State hash mismatches",
+    "Times that a peer had a different state hash for the same slot; must be zero.",
+    q.MISMATCHES,
+    steps=ZERO_EXPECTED,
 )
 
 # Failover
 
-TAKEN_OVER = number("Last take-over", "When a node last began phase 1.", q.TAKEN_OVER, unit=AGO)
-TOOK = number(
-    "It took",
-    "All phases at the node that leads now, without the time that clients needed to find it.",
+LAST_ELECTION = stat_panel(
+    "Last election", "Time at which a node last started phase 1.", q.LAST_ELECTION, unit=RELATIVE_TIME
+)
+FAILOVER_DURATION = stat_panel(
+    "Failover duration",
+    "Sum of the current leader's failover phases, excluding client reconnection.",
     q.PHASES_TOTAL,
     unit="s",
-    steps=GAP,
+    steps=OUTAGE_STEPS,
 )
-PHASES = parts(
-    "Its anatomy",
-    "Each phase at the present leader, and the two that only clients see, by a bench; 0 is a phase that did not occur.",
+PHASES = bar_gauge_panel(
+    "Failover breakdown",
+    "Duration of each phase at the current leader and at benchmark clients; 0 means that the phase did not occur.",
     *q.PHASES_NOW,
     unit="s",
-    steps=GAP,
+    steps=OUTAGE_STEPS,
 )
-CHANGES_NOW = number(
-    "Changes in 10 min",
-    "Changes of leader as the node saw them that saw most; a rolling restart causes at most one a node.",
+CHANGES_NOW = stat_panel(
+    "Leader changes (10 min)",
+    "Highest number of leader changes seen by any node; a rolling restart causes at most one per node.",
     q.CHANGES_NOW,
-    steps=up_to(3 + LEADER_CHANGES_SPARE + 1, WARN),
+    steps=upper_limit(3 + LEADER_CHANGES_MARGIN + 1, WARN),
 )
-EVENTS = events(
-    "What happened",
-    "The last time that each node began a phase of a failover, newest first.",
+EVENTS = event_table_panel(
+    "Failover timeline",
+    "Most recent start of each failover phase on each node, newest first.",
     q.EVENTS,
     {
-        "detect": "misses its leader",
-        "elect": "suspects it, and looks for the next",
-        "phase1": "runs for leader, and asks for promises",
-        "fill": "has a majority, and decides what was open",
-        "first_commit": "leads, and decides the first new command",
+        "detect": "lost contact with the leader",
+        "elect": "suspected the leader and started an election",
+        "phase1": "started phase 1 (Prepare)",
+        "fill": "reached a quorum and began recovering undecided slots",
+        "first_commit": "became ready to commit new commands",
     },
 )
-CAUSES = lines(
-    "Changes of leader",
-    "Times that nodes began to follow another leader, by what made them do so.",
+CHANGES_BY_CAUSE = timeseries_panel(
+    "Leader changes",
+    "Leader changes observed by the nodes, by cause.",
     q.CHANGES_BY_CAUSE,
     unit="short",
     bars=True,
 )
-PHASES_OVER_TIME = lines(
-    "Phases of the leader",
-    "How long the node that leads needed for each phase when it took over.",
+PHASES_OVER_TIME = timeseries_panel(
+    "Failover phase history",
+    "Duration of each phase in the failover that elected the current leader.",
     *q.PHASES_OVER_TIME,
     unit="s",
     stacked=True,
-    steady=True,
-    steps=GAP,
+    stepped=True,
+    steps=OUTAGE_STEPS,
 )
 
-# Links
+# Peer network
 
-LINKS = lanes(
-    "Links",
-    "Whether each node has a link to each other node; a crash cuts all links of one node.",
+LINKS = state_timeline_panel(
+    "Peer connections",
+    "Connection state of each pair of nodes; a crash drops all of one node's connections.",
     q.LINKS,
     names=UP_NAMES,
 )
-PEER_RTT = lines(
-    "Round trips between nodes",
-    "The time within which 99 of 100 round trips of each link were made, as TCP measures them.",
+PEER_RTT = timeseries_panel(
+    "p99 peer round-trip time",
+    "The 99th percentile of TCP round-trip time for each peer connection.",
     q.PEER_RTT,
     unit="s",
 )
-TRAFFIC = lines(
-    "Traffic", "Bytes per second that each node sent to the others and received from them.", q.BYTES, unit="binBps"
-)
-DROPPED = lines("Messages dropped", "Messages per second that were not sent on, by reason.", q.DROPPED, unit="ops")
-MESSAGES = lines(
+TRAFFIC = timeseries_panel("Traffic", "Bytes per second sent to and received from peers.", q.BYTES, unit="binBps")
+DROPPED = timeseries_panel("Messages dropped", "Peer messages dropped per second, by reason.", q.DROPPED, unit="ops")
+MESSAGES = timeseries_panel(
     "Messages sent",
-    "Messages per second between nodes by type, over the chosen nodes.",
+    "Peer messages sent per second by the selected nodes, by type.",
     q.MESSAGES,
     unit="ops",
     stacked=True,
 )
-REJECTED = lines(
+REJECTED = timeseries_panel(
     "Connections rejected",
-    "Connections of clients and nodes per second closed because of what came over them, or because it did not come.",
+    "Client and peer connections closed per second for invalid input or timeouts, by reason.",
     q.REJECTED,
     unit="ops",
 )
 
-# Inside a node
+# Node internals
 
-NODES = nodes("Nodes", "Where each node stands now; a node that does not answer has empty cells.")
-WAL_ERRORS = number("Failed writes", "Writes to the log that failed; each stops its node.", q.WAL_ERRORS, steps=NONE)
-REACTOR = lines(
-    "Reactor lag",
-    "How late the reactor calls what was due, 99 of 100 times in a minute; above the line the alert fires.",
-    q.REACTOR,
-    unit="s",
-    steps=up_to(REACTOR_S, WARN),
+NODES = node_table_panel("Nodes", "Current status of each node; unreachable nodes have empty cells.")
+WAL_ERRORS = stat_panel(
+    "Failed writes", "Number of failed log writes, each of which stops the node.", q.WAL_ERRORS, steps=ZERO_EXPECTED
 )
-REACTOR_CELLS = heat(
-    "Reactor lag, all of it",
-    "How often the reactor was how late; a single long stall is a lonely cell high up.",
+REACTOR_LAG = timeseries_panel(
+    "Reactor lag",
+    "The 99th percentile of timer delay over one minute; the dashed line is the alert threshold.",
+    q.REACTOR_LAG,
+    unit="s",
+    steps=upper_limit(REACTOR_LAG_S, WARN),
+)
+REACTOR_HEATMAP = heatmap_panel(
+    "Reactor lag distribution",
+    "Timer delay samples per bucket; a long stall appears as a high outlier.",
     q.REACTOR_BUCKETS,
     unit="s",
 )
-HEARTBEATS = lines(
-    "Late heartbeats",
-    "How late heartbeats left; as late as the detector's delay, and the others suspect this node.",
+HEARTBEATS = timeseries_panel(
+    "Heartbeat delay",
+    "The 99th percentile of heartbeat send delay; at the failure detector timeout, peers suspect the node.",
     q.HEARTBEATS,
     unit="s",
-    steps=up_to(REACTOR_S, WARN),
+    steps=upper_limit(REACTOR_LAG_S, WARN),
 )
-SNAPSHOTS = lines(
-    "Time for a snapshot",
-    "From the beginning of a snapshot until it is durable, mean of five minutes.",
+SNAPSHOTS = timeseries_panel(
+    "Snapshot duration",
+    "Time from the start of a snapshot until it is durable, averaged over five minutes.",
     q.SNAPSHOTS,
     unit="s",
 )
-CPU = lines(
+CPU = timeseries_panel(
     "CPU",
-    "Share of one core that each node uses; one thread does most of the work, so 100 % is full.",
+    "CPU usage as a fraction of one core; a node is mostly single-threaded and saturates at 100%.",
     q.CPU,
     unit="percentunit",
-    steps=up_to(1, WARN),
+    steps=upper_limit(1, WARN),
 )
-FSYNC = lines(
-    "Durable commits",
-    "How long a group of writes took until it was on disk, 99 of 100 in a minute; above the line the alert fires.",
+FSYNC = timeseries_panel(
+    "p99 fsync latency",
+    "The 99th percentile of group commit duration over one minute; the dashed line is the alert threshold.",
     q.FSYNC,
     unit="s",
-    steps=up_to(FSYNC_S, WARN),
+    steps=upper_limit(FSYNC_S, WARN),
 )
-COMMITS = lines("Commits per second", "Durable commits, each of all writes that had gathered.", q.COMMITS, unit="ops")
-WRITE_QUEUE = lines(
-    "Waiting for the disk",
-    "Bytes of records that wait for the disk; from half of the line on the node takes no more commands.",
+COMMITS = timeseries_panel(
+    "Group commits", "Group commits per second, each of which syncs all queued writes.", q.COMMITS, unit="ops"
+)
+WRITE_QUEUE = timeseries_panel(
+    "Write queue",
+    "Bytes queued for the disk; the node stops accepting commands at half of the dashed limit.",
     q.WRITE_QUEUE,
     unit="bytes",
-    steps=up_to(LIMITS.writes_queued_bytes),
+    steps=upper_limit(LIMITS.writes_queued_bytes),
 )
-WAL_SIZE = lines("Size of the log", "Bytes of the log and its snapshots on disk.", q.WAL_SIZE, unit="bytes")
-SINCE_SNAPSHOT = lines(
-    "Slots since the snapshot",
-    "Slots applied since the newest durable snapshot; a restart applies them again.",
+WAL_SIZE = timeseries_panel("Log size", "Disk space used by the log and snapshots.", q.WAL_SIZE, unit="bytes")
+SINCE_SNAPSHOT = timeseries_panel(
+    "Slots since last snapshot",
+    "Slots applied since the latest durable snapshot, which a restart must replay.",
     q.SINCE_SNAPSHOT,
     unit="short",
 )
-DISK_FREE = lines(
-    "Space left",
-    "Free bytes where the data directory is; below the line the alert fires.",
+DISK_FREE = timeseries_panel(
+    "Free disk space",
+    "Free space on the data directory's file system; the dashed line is the alert threshold.",
     q.DISK_FREE,
     unit="bytes",
     steps=((None, BAD), (DISK_FREE_BYTES, GOOD)),
 )
-MEMORY = lines("Memory", "Bytes of each process in memory.", q.MEMORY, unit="bytes")
-GARBAGE = lines(
+MEMORY = timeseries_panel("Memory", "Resident memory of each node process.", q.MEMORY, unit="bytes")
+GC_RATE = timeseries_panel(
     "Garbage collections",
-    "Runs of Python's garbage collector per second; the hot path should cause hardly any.",
-    q.GARBAGE,
+    "Python garbage collections per second, which should be rare on the hot path.",
+    q.GC_RATE,
     unit="ops",
 )
-FILES = lines("Open files", "File descriptors in use: connections and the log.", q.FILES, unit="short")
-
-# Engines side by side
-
-SIDE_ANSWERS = lines(
-    "Answers", "Answered requests per second of each cluster, by the engine that it runs.", q.SIDE_ANSWERS, unit="reqps"
+OPEN_FILES = timeseries_panel(
+    "Open files", "Open file descriptors, including sockets and log files.", q.OPEN_FILES, unit="short"
 )
-SIDE_HALF = lines(
-    "Half of all answers within", "The median time from a request's arrival to its answer.", q.SIDE_HALF, unit="s"
+
+# Engine comparison
+
+ENGINE_THROUGHPUT = timeseries_panel(
+    "Throughput", "Completed requests per second, by cluster and engine.", q.ENGINE_THROUGHPUT, unit="reqps"
 )
-SIDE_P99 = lines(
-    "99 of 100 answers within",
-    "The time within which 99 of 100 requests were answered, at the node that answered.",
-    q.SIDE_P99,
+ENGINE_P50 = timeseries_panel("p50 latency", "Median server-side request latency.", q.ENGINE_P50, unit="s")
+ENGINE_P99 = timeseries_panel(
+    "p99 latency",
+    "The 99th percentile of server-side request latency.",
+    q.ENGINE_P99,
     unit="s",
-    steps=up_to(LATENCY_S),
+    steps=upper_limit(LATENCY_S),
 )
-SIDE_COMMIT = lines(
-    "99 of 100 commits within", "From a command's arrival at a node to its decision.", q.SIDE_COMMIT, unit="s"
+ENGINE_COMMIT_P99 = timeseries_panel(
+    "p99 commit latency", "Time from a command's arrival at a node to its decision.", q.ENGINE_COMMIT_P99, unit="s"
 )
-SIDE_MESSAGES = lines(
-    "Messages per answer",
-    "Messages between nodes for each answered request, heartbeats too.",
-    q.SIDE_MESSAGES,
+ENGINE_MESSAGES = timeseries_panel(
+    "Messages per request",
+    "Peer messages per completed request, including heartbeats.",
+    q.ENGINE_MESSAGES,
     unit="short",
 )
-SIDE_BYTES = lines(
-    "Bytes per answer", "Bytes that nodes sent to each other for each answered request.", q.SIDE_BYTES, unit="bytes"
+ENGINE_BYTES = timeseries_panel(
+    "Bytes per request", "Peer traffic per completed request.", q.ENGINE_BYTES, unit="bytes"
 )
-SIDE_CPU = lines(
-    "CPU per answer", "Processor time of all nodes together for each answered request.", q.SIDE_CPU, unit="s"
+ENGINE_CPU = timeseries_panel(
+    "CPU per request", "Total CPU time of all nodes per completed request.", q.ENGINE_CPU, unit="s"
 )
-SIDE_FSYNCS = lines(
-    "Durable commits per answer",
-    "Groups of writes that all nodes together brought to disk for each answered request; below 1 they share.",
-    q.SIDE_FSYNCS,
+ENGINE_FSYNCS = timeseries_panel(
+    "Group commits per request",
+    "Group commits on all nodes per completed request; lower values mean more batching.",
+    q.ENGINE_FSYNCS,
     unit="short",
 )
-SIDE_BUSIEST = lines(
-    "Share of the busiest node",
-    "Requests that arrived at the node that got most; near 1 with a leader, near 1/n without.",
-    q.SIDE_BUSIEST,
+ENGINE_LOAD_SKEW = timeseries_panel(
+    "Load on the busiest node",
+    "Fraction of requests received by the busiest node; near 1 with a leader and near 1/n without.",
+    q.ENGINE_LOAD_SKEW,
     unit="percentunit",
 )
-EPAXOS_COMMITS = lines(
-    "Commits by path", "Instances decided per second on the fast and slow path, and by recoveries.", q.EPAXOS_COMMITS,
+EPAXOS_COMMITS = timeseries_panel(
+    "Commits by path", "Instances committed per second by fast path, slow path or recovery.", q.EPAXOS_COMMITS,
     unit="ops", stacked=True,
 )  # fmt: skip
-EPAXOS_FAST = lines(
-    "Share of the fast path",
-    "Instances that took one round trip; conflicts and lost replicas take it away.",
+EPAXOS_FAST = timeseries_panel(
+    "Fast path ratio",
+    "Fraction of instances committed in one round trip; conflicts and replica failures reduce it.",
     q.EPAXOS_FAST,
     unit="percentunit",
 )
-EPAXOS_BATCHES = lines(
+EPAXOS_BATCHES = timeseries_panel(
     "Commands per instance",
-    "Commands that were ordered together; more under load, and the messages are shared.",
+    "Mean batch size, which grows under load and amortizes the message cost.",
     q.EPAXOS_BATCHES,
     unit="short",
 )
-EPAXOS_GRAPH = lines(
-    "Instances known", "Instances that wait and that are kept, at the node that has most.", q.EPAXOS_GRAPH, unit="short"
+EPAXOS_GRAPH = timeseries_panel(
+    "Instances by state", "Highest number of pending and retained instances on any node.", q.EPAXOS_GRAPH, unit="short"
 )
-EPAXOS_COMPONENTS = lines(
-    "Size of components",
-    "Instances that depend on each other in a circle and are executed as one, 99 of 100.",
+EPAXOS_COMPONENTS = timeseries_panel(
+    "p99 component size",
+    "The 99th percentile of the size of strongly connected components in the dependency graph.",
     q.EPAXOS_COMPONENTS,
     unit="short",
 )
-EPAXOS_LAG = lines(
-    "From commit to execution",
-    "How long own instances waited for what they depend on, 99 of 100.",
+EPAXOS_LAG = timeseries_panel(
+    "p99 execution lag",
+    "The 99th percentile of the time that committed local instances wait for their dependencies.",
     q.EPAXOS_LAG,
     unit="s",
 )
-EPAXOS_TROUBLE = lines(
-    "Recoveries and repetitions",
-    "Recoveries, commands proposed again, and chosen replicas that were silent, per second.",
-    *q.EPAXOS_TROUBLE,
+EPAXOS_RECOVERIES = timeseries_panel(
+    "Recoveries and retries",
+    "Recoveries, reproposals and thrifty fallbacks per second.",
+    *q.EPAXOS_RECOVERIES,
     unit="ops",
 )
-VIEW_EPOCH = lines(
-    "View", "The newest view that each node knows; each change is a new one.", q.VIEW_EPOCH, unit="none", steady=True
+VIEW_NUMBER = timeseries_panel(
+    "View number",
+    "Latest view number known to each node; every view change increases it.",
+    q.VIEW_NUMBER,
+    unit="none",
+    stepped=True,
 )
-VIEW_BACKUPS = lines(
+VIEW_BACKUPS = timeseries_panel(
     "Backups",
-    "Nodes that have everything that is committed, besides the primary.",
+    "Number of in-sync backups, excluding the primary.",
     q.VIEW_BACKUPS,
     unit="short",
-    steady=True,
+    stepped=True,
 )
-BACKUP_LAG = lines(
-    "Backups behind",
-    "Slots that the primary has given out and a backup has not acknowledged.",
-    q.BACKUP_LAG,
+REPLICATION_LAG = timeseries_panel(
+    "Replication lag",
+    "Slots that the primary has assigned but each backup has not yet acknowledged.",
+    q.REPLICATION_LAG,
     unit="short",
 )
 
 # Applications
 
 
-def of_number(application: str, told: Number) -> Panel:
-    """A metric that an application has of its own."""
-    title = told.name.removeprefix(f"{application}_").removesuffix("_total").removesuffix("_timestamp_seconds")
-    title, query = title.replace("_", " ").capitalize(), q.of_number(told)
-    if query.now:
-        return number(title, told.meaning, query, unit=AGO)
-    is_counter = told.name.endswith("_total")
-    return lines(title, told.meaning, query, unit="ops" if is_counter else "short", steady=not is_counter)
+def application_metric_panel(application: str, metric: MetricSpec) -> Panel:
+    """Build the panel for an application-defined metric."""
+    title = metric.name.removeprefix(f"{application}_").removesuffix("_total").removesuffix("_timestamp_seconds")
+    title, query = title.replace("_", " ").capitalize(), q.application_query(metric)
+    if query.is_instant:
+        return stat_panel(title, metric.description, query, unit=RELATIVE_TIME)
+    is_counter = metric.name.endswith("_total")
+    return timeseries_panel(
+        title, metric.description, query, unit="ops" if is_counter else "short", stepped=not is_counter
+    )
 
 
-FOLLOWERS = lines("Followers", "Rooms or auctions that clients follow at each node.", q.FOLLOWERS, unit="short")
-FEED_EVENTS = lines(
-    "Events to followers", "Events per second that each node sent to followers.", q.FEED_EVENTS, unit="ops"
+SUBSCRIPTIONS = timeseries_panel(
+    "Active subscriptions", "Client subscriptions on each node.", q.SUBSCRIPTIONS, unit="short"
+)
+SUBSCRIPTION_EVENTS = timeseries_panel(
+    "Subscription events", "Events per second that each node sent to subscribers.", q.SUBSCRIPTION_EVENTS, unit="ops"
 )
 
 # Scrapes
 
-SCRAPES = lanes(
+SCRAPES = state_timeline_panel(
     "Scrapes",
-    "Whether each node answered Prometheus; while it did not, its other numbers are missing.",
+    "Scrape status of each node; other panels have no data for a node while its scrapes fail.",
     q.UP,
     names=UP_NAMES,
 )
-SCRAPE_TIME = lines(
-    "Time to scrape",
-    "How long a node took to show its metrics; at the line the scrape is given up.",
+SCRAPE_TIME = timeseries_panel(
+    "Scrape duration",
+    "Time taken to scrape each node; the dashed line is the scrape timeout.",
     q.SCRAPE_S,
     unit="s",
-    steps=up_to(SCRAPE_TIMEOUT_S),
+    steps=upper_limit(SCRAPE_TIMEOUT_S),
 )

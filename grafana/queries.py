@@ -1,7 +1,7 @@
-"""What the dashboards ask of Prometheus.
+"""PromQL queries for the dashboards.
 
-`$cluster` and `$node` are the dashboards' variables; `$__rate_interval` is at least four scrapes.
-Gauges of slots belong to one node and are never added up.
+`$cluster` and `$node` are dashboard variables, and `$__rate_interval` spans at least four scrapes. Slot gauges are per
+node and must never be summed.
 """
 
 from collections.abc import Sequence
@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.statemachine.application import Number
+from paxos_twisted.statemachine.application import MetricSpec
 from prometheus.recording import (
     FSYNC_P99,
     HEALTH,
@@ -28,314 +28,326 @@ from prometheus.recording import (
 from prometheus.rules import compact
 from prometheus.thresholds import JOB
 
-C: Final = 'cluster="$cluster"'
-N: Final = 'cluster="$cluster", node=~"$node"'
+CLUSTER: Final = 'cluster="$cluster"'
+NODES: Final = 'cluster="$cluster", node=~"$node"'
 RATE: Final = "$__rate_interval"
-NODE: Final = "node {{node}}"
+NODE_LEGEND: Final = "node {{node}}"
 
 
 class Query(msgspec.Struct, frozen=True):
-    """One expression."""
+    """A PromQL expression with its legend and display options."""
 
     expr: str
     legend: str
-    now: bool = False
-    """Only the newest value is wanted."""
+    is_instant: bool = False
+    """Whether to evaluate the expression only at the end of the time range."""
     empty_when: str = ""
-    """Why it may rightly give no data; everything else must. [issue: every panel has data during a crash test]"""
-    rows: bool = False
-    """The answer is a table with a column for each label."""
+    """The condition under which an empty result is expected. Tests require data from all other queries."""
+    is_table: bool = False
+    """Whether to format the result as a table with one column per label."""
 
 
-def now(expr: str, legend: str, empty_when: str = "") -> Query:
-    """An expression of which only the newest value is shown."""
-    return Query(expr, legend, now=True, empty_when=empty_when)
+def instant(expr: str, legend: str, empty_when: str = "") -> Query:
+    """Build an instant query."""
+    return Query(expr, legend, is_instant=True, empty_when=empty_when)
 
 
-def rows(expr: str, empty_when: str = "") -> Query:
-    """An expression whose newest values fill a table."""
-    return Query(compact(expr), "{{node}}", now=True, empty_when=empty_when, rows=True)
+def table_query(expr: str, empty_when: str = "") -> Query:
+    """Build an instant query in table format."""
+    return Query(compact(expr), "{{node}}", is_instant=True, empty_when=empty_when, is_table=True)
 
 
-def worst(selector: str, legend: str, by: str = "cluster") -> Query:
-    """What is "up" or "well" as a lane. In a long view a second without service must not vanish between two points."""
+def interval_minimum(selector: str, legend: str, by: str = "cluster") -> Query:
+    """Build a query for the minimum in each step, so that brief outages stay visible in long ranges."""
     return Query(f"min by ({by}) (min_over_time({selector}[$__interval]) or {selector})", legend)
 
 
-def rate(counter: str, by: str, legend: str, *, where: str = "", above_0: bool = False) -> Query:
-    """A counter per second, added up by labels."""
-    selector = ", ".join(filter(None, (N, where)))
-    return Query(f"sum by ({by}) (rate({counter}{{{selector}}}[{RATE}]))" + (" > 0" if above_0 else ""), legend)
+def rate(counter: str, by: str, legend: str, *, matchers: str = "", hide_zero: bool = False) -> Query:
+    """Build a query for a counter's per-second rate, summed by the given labels."""
+    selector = ", ".join(filter(None, (NODES, matchers)))
+    return Query(f"sum by ({by}) (rate({counter}{{{selector}}}[{RATE}]))" + (" > 0" if hide_zero else ""), legend)
 
 
-def quantile(share: float, histogram: str, by: str, legend: str, where: str = N) -> Query:
-    """A quantile of a histogram over the last few scrapes."""
-    levels = f"{by}, le" if by else "le"
+def quantile(fraction: float, histogram: str, by: str, legend: str, matchers: str = NODES) -> Query:
+    """Build a query for a histogram quantile over the rate interval."""
+    labels = f"{by}, le" if by else "le"
     return Query(
-        f"histogram_quantile({share:g}, sum by ({levels}) (rate({histogram}_bucket{{{where}}}[{RATE}])))", legend
+        f"histogram_quantile({fraction:g}, sum by ({labels}) (rate({histogram}_bucket{{{matchers}}}[{RATE}])))", legend
     )
 
 
-def gauge(metric: str, legend: str = NODE) -> Query:
-    """A gauge of each node."""
-    return Query(f"max by (node) ({metric}{{{N}}})", legend)
+def gauge(metric: str, legend: str = NODE_LEGEND) -> Query:
+    """Build a query for a gauge on each selected node."""
+    return Query(f"max by (node) ({metric}{{{NODES}}})", legend)
 
 
-def counted(counter: str, by: str, legend: str) -> Query:
-    """How often something happened lately, in whole numbers."""
-    return Query(f"sum by ({by}) (round(increase({counter}{{{N}}}[{RATE}])))", legend)
+def event_count(counter: str, by: str, legend: str) -> Query:
+    """Build a query for a counter's increase over the rate interval, rounded to an integer."""
+    return Query(f"sum by ({by}) (round(increase({counter}{{{NODES}}}[{RATE}])))", legend)
 
 
-# Now
+# Current status
 
-HEALTH_NOW: Final = now(f"{HEALTH}{{{C}}}", "health")
-HEALTH_OVER_TIME: Final = worst(f"{HEALTH}{{{C}}}", "health")
-HEALTH_SINCE_NOW: Final = now(f"{HEALTH_SINCE}{{{C}}} * 1000", "since")
-LEADER_NOW: Final = now(f"{LEADER}{{{C}}}", "leader")
-LEADER_SINCE_NOW: Final = now(f"{LEADER_SINCE}{{{C}}} * 1000", "since")
-NODES_MISSING: Final = now(f"{MEMBERS}{{{C}}} - {NODES_UP}{{{C}}}", "missing")
-ALERTS_FIRING: Final = now(f'count(ALERTS{{{C}, alertstate="firing"}}) or vector(0)', "alerts")
-ALERTS_SINCE: Final = rows(
-    f"max by (alertname, node, severity) (ALERTS_FOR_STATE{{{C}}} and ignoring (alertstate) "
-    f'ALERTS{{{C}, alertstate="firing"}}) * 1000',
-    empty_when="no alert fires",
+HEALTH_NOW: Final = instant(f"{HEALTH}{{{CLUSTER}}}", "health")
+HEALTH_OVER_TIME: Final = interval_minimum(f"{HEALTH}{{{CLUSTER}}}", "health")
+HEALTH_SINCE_NOW: Final = instant(f"{HEALTH_SINCE}{{{CLUSTER}}} * 1000", "since")
+LEADER_NOW: Final = instant(f"{LEADER}{{{CLUSTER}}}", "leader")
+LEADER_SINCE_NOW: Final = instant(f"{LEADER_SINCE}{{{CLUSTER}}} * 1000", "since")
+NODES_MISSING: Final = instant(f"{MEMBERS}{{{CLUSTER}}} - {NODES_UP}{{{CLUSTER}}}", "missing")
+ALERTS_FIRING: Final = instant(f'count(ALERTS{{{CLUSTER}, alertstate="firing"}}) or vector(0)', "alerts")
+ALERTS_SINCE: Final = table_query(
+    f"max by (alertname, node, severity) (ALERTS_FOR_STATE{{{CLUSTER}}} and ignoring (alertstate) "
+    f'ALERTS{{{CLUSTER}, alertstate="firing"}}) * 1000',
+    empty_when="no alert is firing",
 )
-CHANGES_NOW: Final = now(f"{LEADER_CHANGES}{{{C}}}", "changes")
-FOLLOWED: Final = gauge("paxos_known_leader_id")
+CHANGES_NOW: Final = instant(f"{LEADER_CHANGES}{{{CLUSTER}}}", "changes")
+KNOWN_LEADER: Final = gauge("paxos_known_leader_id")
 
 # Clients
 
-REQUESTS_BY_OUTCOME: Final = rate("paxos_client_requests_total", "outcome", "{{outcome}}", above_0=True)
-REQUESTS_BY_OP: Final = rate("paxos_client_requests_total", "op", "{{op}}", above_0=True)
-REQUESTS_BY_NODE: Final = rate("paxos_client_requests_total", "node", NODE)
+REQUESTS_BY_OUTCOME: Final = rate("paxos_client_requests_total", "outcome", "{{outcome}}", hide_zero=True)
+REQUESTS_BY_OP: Final = rate("paxos_client_requests_total", "op", "{{op}}", hide_zero=True)
+REQUESTS_BY_NODE: Final = rate("paxos_client_requests_total", "node", NODE_LEGEND)
 SERVED: Final = 'outcome=~"ok|rejected|duplicate"'
-"""What a client takes for an answer; the bank's "not enough funds" is one."""
+"""The outcomes that count as completed, including application rejections such as insufficient funds."""
 REQUESTS_UNSERVED: Final = rate(
-    "paxos_client_requests_total", "outcome", "{{outcome}}", where='outcome!~"ok|rejected|duplicate"'
+    "paxos_client_requests_total", "outcome", "{{outcome}}", matchers='outcome!~"ok|rejected|duplicate"'
 )
-ANSWERED_NOW: Final = now(f"sum(rate(paxos_client_requests_total{{{C}, {SERVED}}}[{RATE}]))", "answers")
-ANSWERED_SHARE: Final = now(
-    f"sum(increase(paxos_client_requests_total{{{C}, {SERVED}}}[5m])) / "
-    f"sum(increase(paxos_client_requests_total{{{C}}}[5m]))",
-    "answered",
+THROUGHPUT_NOW: Final = instant(f"sum(rate(paxos_client_requests_total{{{CLUSTER}, {SERVED}}}[{RATE}]))", "throughput")
+SUCCESS_RATIO: Final = instant(
+    f"sum(increase(paxos_client_requests_total{{{CLUSTER}, {SERVED}}}[5m])) / "
+    f"sum(increase(paxos_client_requests_total{{{CLUSTER}}}[5m]))",
+    "success rate",
 )
 LATENCY: Final = tuple(
-    quantile(share, "paxos_client_request_duration_seconds", "", f"{share * 100:g} of 100")
-    for share in (0.5, 0.9, 0.99)
+    quantile(fraction, "paxos_client_request_duration_seconds", "", f"p{fraction * 100:g}")
+    for fraction in (0.5, 0.9, 0.99)
 )
-LATENCY_P99_NOW: Final = now(f"{LATENCY_P99}{{{C}}}", "99 of 100")
+LATENCY_P99_NOW: Final = instant(f"{LATENCY_P99}{{{CLUSTER}}}", "p99")
 LATENCY_BY_OP: Final = quantile(0.99, "paxos_client_request_duration_seconds", "op", "{{op}}")
 LATENCY_BUCKETS: Final = Query(
-    f"sum by (le) (increase(paxos_client_request_duration_seconds_bucket{{{N}}}[{RATE}]))", "{{le}}"
+    f"sum by (le) (increase(paxos_client_request_duration_seconds_bucket{{{NODES}}}[{RATE}]))", "{{le}}"
 )
-REDIRECTS: Final = rate("paxos_client_redirects_total", "when", "at each {{when}}")
+REDIRECTS: Final = rate("paxos_client_redirects_total", "when", "on {{when}}")
 CONNECTIONS: Final = gauge("paxos_client_connections")
 REJECTED: Final = rate("paxos_connections_rejected_total", "reason", "{{reason}}")
-PROPOSALS_OPEN: Final = gauge("paxos_proposals_open")
+PENDING_PROPOSALS: Final = gauge("paxos_proposals_pending")
 SESSIONS: Final = gauge("paxos_sessions")
 
-# Clients' own view
+# Client-side metrics
 
 BENCH_RTT: Final = tuple(
-    quantile(share, "bankclient_request_duration_seconds", "", f"{share * 100:g} of 100", where=C)
-    for share in (0.5, 0.9, 0.99)
+    quantile(fraction, "bankclient_request_duration_seconds", "", f"p{fraction * 100:g}", matchers=CLUSTER)
+    for fraction in (0.5, 0.9, 0.99)
 )
-BENCH_OUTCOMES: Final = Query(f"sum by (outcome) (rate(bankclient_requests_total{{{C}}}[{RATE}])) > 0", "{{outcome}}")
+BENCH_OUTCOMES: Final = Query(
+    f"sum by (outcome) (rate(bankclient_requests_total{{{CLUSTER}}}[{RATE}])) > 0", "{{outcome}}"
+)
 BENCH_WAITING: Final = (
-    Query(f"max(bankclient_waiting_seconds{{{C}}})", "waits now"),
-    Query(f"max(bankclient_longest_gap_seconds{{{C}}})", "longest so far"),
+    Query(f"max(bankclient_waiting_seconds{{{CLUSTER}}})", "current wait"),
+    Query(f"max(bankclient_longest_gap_seconds{{{CLUSTER}}})", "maximum wait"),
 )
-BENCH_LONGEST: Final = now(f"max(bankclient_longest_gap_seconds{{{C}}})", "longest wait")
+BENCH_LONGEST_WAIT: Final = instant(f"max(bankclient_longest_gap_seconds{{{CLUSTER}}})", "longest wait")
 BENCH_RECONNECTS: Final = Query(
-    f"sum by (cause) (round(increase(bankclient_reconnects_total{{{C}}}[{RATE}])))", "{{cause}}"
+    f"sum by (cause) (round(increase(bankclient_reconnects_total{{{CLUSTER}}}[{RATE}])))", "{{cause}}"
 )
 
-# The log
+# Replicated log
 
-COMMIT: Final = quantile(0.99, "paxos_commit_duration_seconds", "node", NODE)
-APPLY: Final = quantile(0.99, "paxos_apply_duration_seconds", "node", NODE)
+COMMIT_LATENCY: Final = quantile(0.99, "paxos_commit_duration_seconds", "node", NODE_LEGEND)
+APPLY_LATENCY: Final = quantile(0.99, "paxos_apply_duration_seconds", "node", NODE_LEGEND)
 BUFFERED: Final = gauge("paxos_buffered_decisions")
-MISMATCHES: Final = now(f"sum(paxos_state_hash_mismatches_total{{{N}}})", "differences")
-APPLIED: Final = rate("paxos_slots_decided_total", "node", NODE)
-BEHIND: Final = Query(f"{LAG}{{{N}}}", NODE)
-LOG_KEPT: Final = Query(
-    f"max by (node) (paxos_applied_slot{{{N}}}) - max by (node) (paxos_log_first_slot{{{N}}})", NODE
+MISMATCHES: Final = instant(f"sum(paxos_state_hash_mismatches_total{{{NODES}}})", "mismatches")
+APPLIED: Final = rate("paxos_slots_decided_total", "node", NODE_LEGEND)
+REPLICA_LAG: Final = Query(f"{LAG}{{{NODES}}}", NODE_LEGEND)
+RETAINED_SLOTS: Final = Query(
+    f"max by (node) (paxos_applied_slot{{{NODES}}}) - max by (node) (paxos_log_first_slot{{{NODES}}})", NODE_LEGEND
 )
 SINCE_SNAPSHOT: Final = Query(
-    f"max by (node) (paxos_applied_slot{{{N}}}) - max by (node) (paxos_snapshot_slot{{{N}}})", NODE
+    f"max by (node) (paxos_applied_slot{{{NODES}}}) - max by (node) (paxos_snapshot_slot{{{NODES}}})", NODE_LEGEND
 )
 
 # Failover
 
 PHASES: Final = ("detect", "elect", "phase1", "fill", "first_commit")
-"""Phases of nodes in their order."""
+"""Server-side failover phases, in order."""
 
 CLIENT_PHASES: Final = ("client_timeout", "reconnect")
-"""What comes between filling and the first commit, as only a client can see it: by a bench with --metrics-port."""
+"""Client-side phases between `fill` and `first_commit`, exported by benchmarks with --metrics-port."""
 
-_LEADS: Final = f"and on (cluster, node) paxos_is_leader{{{C}}} == 1"
-
-
-def phase_now(phase: str) -> Query:
-    """How long a phase took when the present leader took over."""
-    return now(f'max(paxos_failover_phase_seconds{{{C}, phase="{phase}"}} {_LEADS})', phase)
+_LEADER_ONLY: Final = f"and on (cluster, node) paxos_is_leader{{{CLUSTER}}} == 1"
 
 
-def client_phase_now(phase: str) -> Query:
-    """How long the clients of a bench were in a phase when they last looked for the leader."""
-    return now(f'max(bankclient_failover_phase_seconds{{{C}, phase="{phase}"}})', phase)
+def phase_duration(phase: str) -> Query:
+    """Build a query for the duration of a phase in the current leader's failover."""
+    return instant(f'max(paxos_failover_phase_seconds{{{CLUSTER}, phase="{phase}"}} {_LEADER_ONLY})', phase)
+
+
+def client_phase_duration(phase: str) -> Query:
+    """Build a query for the duration of a phase in the benchmark clients' last failover."""
+    return instant(f'max(bankclient_failover_phase_seconds{{{CLUSTER}, phase="{phase}"}})', phase)
 
 
 PHASES_NOW: Final = (
-    *(phase_now(phase) for phase in PHASES[:-1]),
-    *(client_phase_now(phase) for phase in CLIENT_PHASES),
-    phase_now(PHASES[-1]),
+    *(phase_duration(phase) for phase in PHASES[:-1]),
+    *(client_phase_duration(phase) for phase in CLIENT_PHASES),
+    phase_duration(PHASES[-1]),
 )
-PHASES_TOTAL: Final = now(
-    f'sum(paxos_failover_phase_seconds{{{C}, phase=~"{"|".join(PHASES)}"}} {_LEADS})', "all phases"
+PHASES_TOTAL: Final = instant(
+    f'sum(paxos_failover_phase_seconds{{{CLUSTER}, phase=~"{"|".join(PHASES)}"}} {_LEADER_ONLY})', "all phases"
 )
 PHASES_OVER_TIME: Final = tuple(
-    Query(f'max(paxos_failover_phase_seconds{{{N}, phase="{phase}"}} {_LEADS})', phase) for phase in PHASES
+    Query(f'max(paxos_failover_phase_seconds{{{NODES}, phase="{phase}"}} {_LEADER_ONLY})', phase) for phase in PHASES
 )
-TAKEN_OVER: Final = now(
-    f'max(paxos_failover_phase_start_timestamp_seconds{{{C}, phase="phase1"}}) * 1000', "last phase 1"
+LAST_ELECTION: Final = instant(
+    f'max(paxos_failover_phase_start_timestamp_seconds{{{CLUSTER}, phase="phase1"}}) * 1000', "last phase 1"
 )
-PHASE_STARTS: Final = f"paxos_failover_phase_start_timestamp_seconds{{{C}}} * 1000 > 0"
-"""In milliseconds, as annotations want them."""
-EVENTS: Final = rows(f"max by (node, phase) (paxos_failover_phase_start_timestamp_seconds{{{C}}}) * 1000 > 0")
-TAKE_OVERS: Final = f'paxos_failover_phase_start_timestamp_seconds{{{C}, phase="phase1"}} * 1000 > 0'
-CLIENT_STARTS: Final = f"bankclient_failover_phase_start_timestamp_seconds{{{C}}} * 1000 > 0"
-CHANGES_BY_CAUSE: Final = counted("paxos_leader_changes_total", "cause", "{{cause}}")
+PHASE_STARTS: Final = f"paxos_failover_phase_start_timestamp_seconds{{{CLUSTER}}} * 1000 > 0"
+"""Phase start times in milliseconds, the unit that Grafana annotations require."""
+EVENTS: Final = table_query(
+    f"max by (node, phase) (paxos_failover_phase_start_timestamp_seconds{{{CLUSTER}}}) * 1000 > 0"
+)
+ELECTION_STARTS: Final = f'paxos_failover_phase_start_timestamp_seconds{{{CLUSTER}, phase="phase1"}} * 1000 > 0'
+CLIENT_STARTS: Final = f"bankclient_failover_phase_start_timestamp_seconds{{{CLUSTER}}} * 1000 > 0"
+CHANGES_BY_CAUSE: Final = event_count("paxos_leader_changes_total", "cause", "{{cause}}")
 
 # Peers
 
-LINKS: Final = worst(f"paxos_peer_up{{{N}}}", "{{node}} to {{peer}}", "node, peer")
+LINKS: Final = interval_minimum(f"paxos_peer_up{{{NODES}}}", "{{node}} to {{peer}}", "node, peer")
 PEER_RTT: Final = quantile(0.99, "paxos_peer_rtt_seconds", "node, peer", "{{node}} to {{peer}}")
 BYTES: Final = rate("paxos_network_bytes_total", "node, direction", "node {{node}} {{direction}}")
-MESSAGES: Final = rate("paxos_messages_sent_total", "type", "{{type}}", above_0=True)
+MESSAGES: Final = rate("paxos_messages_sent_total", "type", "{{type}}", hide_zero=True)
 DROPPED: Final = rate("paxos_messages_dropped_total", "reason", "{{reason}}")
 
-# Inside a node
+# Node internals
 
-REACTOR: Final = Query(f"{REACTOR_P99}{{{N}}}", NODE)
-REACTOR_BUCKETS: Final = Query(f"sum by (le) (increase(paxos_reactor_lag_seconds_bucket{{{N}}}[{RATE}]))", "{{le}}")
-HEARTBEATS: Final = quantile(0.99, "paxos_heartbeat_lateness_seconds", "node", NODE)
+REACTOR_LAG: Final = Query(f"{REACTOR_P99}{{{NODES}}}", NODE_LEGEND)
+REACTOR_BUCKETS: Final = Query(f"sum by (le) (increase(paxos_reactor_lag_seconds_bucket{{{NODES}}}[{RATE}]))", "{{le}}")
+HEARTBEATS: Final = quantile(0.99, "paxos_heartbeat_lateness_seconds", "node", NODE_LEGEND)
 SNAPSHOTS: Final = Query(
-    f"sum by (node) (increase(paxos_snapshot_duration_seconds_sum{{{N}}}[5m])) / "
-    f"sum by (node) (increase(paxos_snapshot_duration_seconds_count{{{N}}}[5m]) > 0)",
-    NODE,
+    f"sum by (node) (increase(paxos_snapshot_duration_seconds_sum{{{NODES}}}[5m])) / "
+    f"sum by (node) (increase(paxos_snapshot_duration_seconds_count{{{NODES}}}[5m]) > 0)",
+    NODE_LEGEND,
     empty_when="no snapshot was taken in five minutes",
 )
-FSYNC: Final = Query(f"{FSYNC_P99}{{{N}}}", NODE)
-COMMITS: Final = rate("paxos_wal_fsync_duration_seconds_count", "node", NODE)
+FSYNC: Final = Query(f"{FSYNC_P99}{{{NODES}}}", NODE_LEGEND)
+COMMITS: Final = rate("paxos_wal_fsync_duration_seconds_count", "node", NODE_LEGEND)
 WRITE_QUEUE: Final = gauge("paxos_write_queue_bytes")
 WAL_SIZE: Final = gauge("paxos_wal_size_bytes")
 DISK_FREE: Final = gauge("paxos_disk_free_bytes")
-WAL_ERRORS: Final = now(f"sum(paxos_wal_errors_total{{{N}}})", "errors")
-CPU: Final = Query(f'rate(process_cpu_seconds_total{{{N}, job="{JOB}"}}[{RATE}])', NODE)
-MEMORY: Final = Query(f'process_resident_memory_bytes{{{N}, job="{JOB}"}}', NODE)
-FILES: Final = Query(f'process_open_fds{{{N}, job="{JOB}"}}', NODE)
-GARBAGE: Final = Query(f'sum by (node) (rate(python_gc_collections_total{{{N}, job="{JOB}"}}[{RATE}]))', NODE)
-
-NODES: Final[Sequence[tuple[str, str, Query]]] = (
-    ("up", "bool", rows(f"max by (node) ({NODE_UP}{{{N}}})")),
-    ("leads", "bool", rows(f"max by (node) (paxos_is_leader{{{N}}})")),
-    ("follows node", "none", rows(f"max by (node) (paxos_known_leader_id{{{N}}})")),
-    ("applied slot", "none", rows(f"max by (node) (paxos_applied_slot{{{N}}})")),
-    ("slots behind", "none", rows(f"max by (node) ({LAG}{{{N}}})")),
-    ("clients", "none", rows(f"max by (node) (paxos_client_connections{{{N}}})")),
-    ("space left", "bytes", rows(f"max by (node) (paxos_disk_free_bytes{{{N}}})")),
-    ("started", "dateTimeFromNow", rows(f'max by (node) (process_start_time_seconds{{{N}, job="{JOB}"}}) * 1000')),
+WAL_ERRORS: Final = instant(f"sum(paxos_wal_errors_total{{{NODES}}})", "errors")
+CPU: Final = Query(f'rate(process_cpu_seconds_total{{{NODES}, job="{JOB}"}}[{RATE}])', NODE_LEGEND)
+MEMORY: Final = Query(f'process_resident_memory_bytes{{{NODES}, job="{JOB}"}}', NODE_LEGEND)
+OPEN_FILES: Final = Query(f'process_open_fds{{{NODES}, job="{JOB}"}}', NODE_LEGEND)
+GC_RATE: Final = Query(
+    f'sum by (node) (rate(python_gc_collections_total{{{NODES}, job="{JOB}"}}[{RATE}]))', NODE_LEGEND
 )
-"""Columns of the table of nodes: title, unit, query."""
 
-# Engines side by side: of all clusters that Prometheus knows, so that two of them can be compared
+NODE_COLUMNS: Final[Sequence[tuple[str, str, Query]]] = (
+    ("up", "bool", table_query(f"max by (node) ({NODE_UP}{{{NODES}}})")),
+    ("role", "bool", table_query(f"max by (node) (paxos_is_leader{{{NODES}}})")),
+    ("leader ID", "none", table_query(f"max by (node) (paxos_known_leader_id{{{NODES}}})")),
+    ("applied slot", "none", table_query(f"max by (node) (paxos_applied_slot{{{NODES}}})")),
+    ("lag (slots)", "none", table_query(f"max by (node) ({LAG}{{{NODES}}})")),
+    ("clients", "none", table_query(f"max by (node) (paxos_client_connections{{{NODES}}})")),
+    ("free space", "bytes", table_query(f"max by (node) (paxos_disk_free_bytes{{{NODES}}})")),
+    (
+        "started",
+        "dateTimeFromNow",
+        table_query(f'max by (node) (process_start_time_seconds{{{NODES}, job="{JOB}"}}) * 1000'),
+    ),
+)
+"""The (title, unit, query) of each column in the node table."""
+
+# Engine comparison. These queries cover all monitored clusters.
 
 _ENGINE: Final = "* on (cluster, node) group_left (engine) paxos_node_info"
-_SIDES: Final = "{{engine}} ({{cluster}})"
+_ENGINE_LEGEND: Final = "{{engine}} ({{cluster}})"
 _OTHER_ENGINE: Final = "no cluster runs this engine"
-_ANSWERED: Final = f"sum by (cluster, engine) (rate(paxos_client_requests_total{{{SERVED}}}[{RATE}]) {_ENGINE})"
+_THROUGHPUT: Final = f"sum by (cluster, engine) (rate(paxos_client_requests_total{{{SERVED}}}[{RATE}]) {_ENGINE})"
 
 
-def side_quantile(share: float, histogram: str) -> Query:
-    """A quantile of a histogram for each engine."""
+def engine_quantile(fraction: float, histogram: str) -> Query:
+    """Build a query for a histogram quantile by cluster and engine."""
     rates = f"sum by (cluster, engine, le) (rate({histogram}_bucket[{RATE}]) {_ENGINE})"
-    return Query(f"histogram_quantile({share:g}, {rates})", _SIDES)
+    return Query(f"histogram_quantile({fraction:g}, {rates})", _ENGINE_LEGEND)
 
 
-def side_per_answer(counter: str, where: str = "") -> Query:
-    """How much of a counter each answer costs, over all nodes of a cluster."""
-    spent = f"sum by (cluster, engine) (rate({counter}{where}[{RATE}]) {_ENGINE})"
-    return Query(f"{spent} / ({_ANSWERED} >= 3)", _SIDES)  # with fewer, heartbeats would be all that one sees
+def cost_per_request(counter: str, matchers: str = "") -> Query:
+    """Build a query for a counter's cluster-wide increase per completed request."""
+    total = f"sum by (cluster, engine) (rate({counter}{matchers}[{RATE}]) {_ENGINE})"
+    return Query(f"{total} / ({_THROUGHPUT} >= 3)", _ENGINE_LEGEND)  # At lower request rates, heartbeats dominate.
 
 
-SIDE_ANSWERS: Final = Query(_ANSWERED, _SIDES)
-SIDE_HALF: Final = side_quantile(0.5, "paxos_client_request_duration_seconds")
-SIDE_P99: Final = side_quantile(0.99, "paxos_client_request_duration_seconds")
-SIDE_COMMIT: Final = side_quantile(0.99, "paxos_commit_duration_seconds")
-SIDE_MESSAGES: Final = side_per_answer("paxos_messages_sent_total")
-SIDE_BYTES: Final = side_per_answer("paxos_network_bytes_total", '{direction="sent"}')
-SIDE_CPU: Final = side_per_answer("process_cpu_seconds_total", f'{{job="{JOB}"}}')
-SIDE_FSYNCS: Final = side_per_answer("paxos_wal_fsync_duration_seconds_count")
-SIDE_BUSIEST: Final = Query(
+ENGINE_THROUGHPUT: Final = Query(_THROUGHPUT, _ENGINE_LEGEND)
+ENGINE_P50: Final = engine_quantile(0.5, "paxos_client_request_duration_seconds")
+ENGINE_P99: Final = engine_quantile(0.99, "paxos_client_request_duration_seconds")
+ENGINE_COMMIT_P99: Final = engine_quantile(0.99, "paxos_commit_duration_seconds")
+ENGINE_MESSAGES: Final = cost_per_request("paxos_messages_sent_total")
+ENGINE_BYTES: Final = cost_per_request("paxos_network_bytes_total", '{direction="sent"}')
+ENGINE_CPU: Final = cost_per_request("process_cpu_seconds_total", f'{{job="{JOB}"}}')
+ENGINE_FSYNCS: Final = cost_per_request("paxos_wal_fsync_duration_seconds_count")
+ENGINE_LOAD_SKEW: Final = Query(
     f"max by (cluster, engine) (sum by (cluster, node, engine) (rate(paxos_client_requests_total[{RATE}]) {_ENGINE})) "
     f"/ (sum by (cluster, engine) (rate(paxos_client_requests_total[{RATE}]) {_ENGINE}) > 0)",
-    _SIDES,
+    _ENGINE_LEGEND,
 )
 
 
-def of_engine(expr: str, legend: str) -> Query:
-    """What only one engine has."""
+def engine_query(expr: str, legend: str) -> Query:
+    """Build a query that returns data for only one engine."""
     return Query(expr, legend, empty_when=_OTHER_ENGINE)
 
 
-EPAXOS_COMMITS: Final = of_engine(f"sum by (path) (rate(paxos_epaxos_commits_total{{{N}}}[{RATE}]))", "{{path}}")
-EPAXOS_FAST: Final = of_engine(
-    f'sum(rate(paxos_epaxos_commits_total{{{N}, path="fast"}}[{RATE}])) '
-    f"/ (sum(rate(paxos_epaxos_commits_total{{{N}}}[{RATE}])) > 0)",
+EPAXOS_COMMITS: Final = engine_query(f"sum by (path) (rate(paxos_epaxos_commits_total{{{NODES}}}[{RATE}]))", "{{path}}")
+EPAXOS_FAST: Final = engine_query(
+    f'sum(rate(paxos_epaxos_commits_total{{{NODES}, path="fast"}}[{RATE}])) '
+    f"/ (sum(rate(paxos_epaxos_commits_total{{{NODES}}}[{RATE}])) > 0)",
     "fast",
 )
-EPAXOS_BATCHES: Final = of_engine(
-    f'sum(rate(paxos_slots_decided_total{{{N}, kind="command"}}[{RATE}])) '
-    f"/ (sum(rate(paxos_epaxos_instances_executed_total{{{N}}}[{RATE}])) > 0)",
+EPAXOS_BATCHES: Final = engine_query(
+    f'sum(rate(paxos_slots_decided_total{{{NODES}, kind="command"}}[{RATE}])) '
+    f"/ (sum(rate(paxos_epaxos_instances_executed_total{{{NODES}}}[{RATE}])) > 0)",
     "commands",
 )
-EPAXOS_GRAPH: Final = of_engine(f"max by (state) (paxos_epaxos_instances{{{N}}})", "{{state}}")
-EPAXOS_COMPONENTS: Final = of_engine(
-    f"histogram_quantile(0.99, sum by (le) (rate(paxos_epaxos_component_size_bucket{{{N}}}[{RATE}])))", "99 of 100"
+EPAXOS_GRAPH: Final = engine_query(f"max by (state) (paxos_epaxos_instances{{{NODES}}})", "{{state}}")
+EPAXOS_COMPONENTS: Final = engine_query(
+    f"histogram_quantile(0.99, sum by (le) (rate(paxos_epaxos_component_size_bucket{{{NODES}}}[{RATE}])))", "p99"
 )
-EPAXOS_LAG: Final = of_engine(
-    f"histogram_quantile(0.99, sum by (node, le) (rate(paxos_epaxos_execution_lag_seconds_bucket{{{N}}}[{RATE}])))",
-    NODE,
+EPAXOS_LAG: Final = engine_query(
+    f"histogram_quantile(0.99, sum by (node, le) (rate(paxos_epaxos_execution_lag_seconds_bucket{{{NODES}}}[{RATE}])))",
+    NODE_LEGEND,
 )
-EPAXOS_TROUBLE: Final = (
-    of_engine(f"sum(rate(paxos_epaxos_recoveries_total{{{N}}}[{RATE}]))", "recoveries"),
-    of_engine(f"sum(rate(paxos_epaxos_thrifty_fallbacks_total{{{N}}}[{RATE}]))", "thrifty fallbacks"),
-    of_engine(f"sum(rate(paxos_epaxos_proposed_again_total{{{N}}}[{RATE}]))", "proposed again"),
+EPAXOS_RECOVERIES: Final = (
+    engine_query(f"sum(rate(paxos_epaxos_recoveries_total{{{NODES}}}[{RATE}]))", "recoveries"),
+    engine_query(f"sum(rate(paxos_epaxos_thrifty_fallbacks_total{{{NODES}}}[{RATE}]))", "thrifty fallbacks"),
+    engine_query(f"sum(rate(paxos_epaxos_reproposals_total{{{NODES}}}[{RATE}]))", "reproposals"),
 )
-VIEW_EPOCH: Final = of_engine(f"max by (node) (paxos_view_epoch{{{N}}})", NODE)
-VIEW_BACKUPS: Final = of_engine(f"max(paxos_view_backups{{{C}}})", "backups")
-BACKUP_LAG: Final = of_engine(f"max by (peer) (paxos_backup_lag_slots{{{C}}})", "backup {{peer}}")
+VIEW_NUMBER: Final = engine_query(f"max by (node) (paxos_view_number{{{NODES}}})", NODE_LEGEND)
+VIEW_BACKUPS: Final = engine_query(f"max(paxos_view_backups{{{CLUSTER}}})", "backups")
+REPLICATION_LAG: Final = engine_query(f"max by (peer) (paxos_replication_lag_slots{{{CLUSTER}}})", "backup {{peer}}")
 
 # Applications
 
 
-def of_number(number: Number) -> Query:
-    """What only one application has: of a counter how fast it grows, else what each node shows."""
-    name, reason = number.name, "the cluster runs another application"
+def application_query(metric: MetricSpec) -> Query:
+    """Build the query for an application metric: a counter's rate, a timestamp or a gauge's value."""
+    name, reason = metric.name, "the cluster runs another application"
     if name.endswith("_timestamp_seconds"):
-        return now(f"max({name}{{{C}}} > 0) * 1000", "when", empty_when=reason)
-    is_counter, label = name.endswith("_total"), number.label or "node"
-    value = f"rate({name}{{{N}}}[{RATE}])" if is_counter else f"{name}{{{N}}}"
-    return Query(f"max by ({label}) ({value})", f"{{{{{label}}}}}" if number.label else NODE, empty_when=reason)
+        return instant(f"max({name}{{{CLUSTER}}} > 0) * 1000", "timestamp", empty_when=reason)
+    is_counter, label = name.endswith("_total"), metric.label or "node"
+    value = f"rate({name}{{{NODES}}}[{RATE}])" if is_counter else f"{name}{{{NODES}}}"
+    return Query(f"max by ({label}) ({value})", f"{{{{{label}}}}}" if metric.label else NODE_LEGEND, empty_when=reason)
 
 
-OF_NUMBERS: Final = tuple(of_number(number) for app in APPLICATIONS.values() for number in app.state_machine().numbers)
-"""No panel names these. The tests find them here, and learn when each may be empty."""
-FOLLOWERS: Final = gauge("paxos_feed_followers")
-FEED_EVENTS: Final = rate("paxos_feed_events_total", "node", NODE)
+APPLICATION_QUERIES: Final = tuple(
+    application_query(metric) for app in APPLICATIONS.values() for metric in app.state_machine().metrics
+)
+"""The application metric queries, listed so that tests can look up their `empty_when` conditions."""
+SUBSCRIPTIONS: Final = gauge("paxos_subscriptions")
+SUBSCRIPTION_EVENTS: Final = rate("paxos_subscription_events_total", "node", NODE_LEGEND)
 
 # Scrapes
 
-UP: Final = worst(f'up{{{N}, job="{JOB}"}}', NODE, "node")
-SCRAPE_S: Final = Query(f'max by (node) (scrape_duration_seconds{{{N}, job="{JOB}"}})', NODE)
+UP: Final = interval_minimum(f'up{{{NODES}, job="{JOB}"}}', NODE_LEGEND, "node")
+SCRAPE_S: Final = Query(f'max by (node) (scrape_duration_seconds{{{NODES}, job="{JOB}"}})', NODE_LEGEND)

@@ -1,14 +1,13 @@
-"""The part of Grafana's SDK that the dashboards use.
+"""Re-exports from the Grafana Foundation SDK.
 
-The package index holds an older line of the SDK whose version numbers sort above all later ones, so pyproject.toml pins
-the version exactly.
+An older release series on PyPI has higher version numbers, so pyproject.toml pins an exact version.
 """
 
 import warnings
 
 with warnings.catch_warnings():
-    # On import the builders warn that dashboards of the v2 model are preferred. Provisioning from files is safest with
-    # the classic one.
+    # The builders emit a deprecation warning in favor of the v2 schema, but file provisioning is most reliable with the
+    # classic schema.
     warnings.simplefilter("ignore", DeprecationWarning)
     from grafana_foundation_sdk.builders import (
         bargauge,

@@ -1,3 +1,3 @@
-"""Run, watch and break a replicated state machine."""
+"""State machine replication on Twisted, with tools for observability and fault injection."""
 
 __version__ = "0.2.0"

@@ -1,12 +1,13 @@
-"""Scraping, recording rules and alerts of Paxos-Twisted, as code.
+"""Prometheus configuration, and the generator for its recording and alerting rules.
 
-    thresholds.py   numbers that rules, their texts and dashboards share
-    recording.py    recording rules: what is asked for more than once
-    alerts.py       alert rules: when somebody should look, and what they read
-    rules.py        what a rule is, and its YAML
-    servers.py      a real Prometheus and a real Alertmanager with all of this
-    rules/*.yml     generated: `python -m prometheus`
-    prometheus.yml  alertmanager.yml   configuration, the same everywhere; machines are named in targets/ only
+    thresholds.py     thresholds shared by rules and dashboards
+    recording.py      recording rules
+    alerts.py         alerting rules
+    rules.py          rule types and YAML rendering
+    servers.py        Prometheus and Alertmanager processes for tests
+    rules/*.yml       output of `python -m prometheus`
+    prometheus.yml    server configuration; hosts are listed only in targets/
+    alertmanager.yml  Alertmanager configuration
 
-Build-time only: no part of the wheel, and no node imports it.
+This package is used only at build time and is not included in the wheel.
 """

@@ -2,21 +2,21 @@
 
 from pathlib import Path
 
-from prometheus.alerts import ALERTS, RUNBOOKS
-from prometheus.recording import RECORDINGS
+from prometheus.alerts import ALERTS, RUNBOOK_URL
+from prometheus.recording import RECORDING_RULES
 from prometheus.rules import alerts_yaml, recording_yaml
 
-FOLDER = Path(__file__).parent / "rules"
+RULES_DIR = Path(__file__).parent / "rules"
 
 
-def generated() -> dict[Path, str]:
-    """The generated files and what belongs in them."""
+def render_files() -> dict[Path, str]:
+    """Return the contents of each generated file by path."""
     return {
-        FOLDER / "paxos-recording.yml": recording_yaml("paxos-recording", RECORDINGS, "recording.py"),
-        FOLDER / "paxos-alerts.yml": alerts_yaml("paxos-alerts", ALERTS, RUNBOOKS, "alerts.py"),
+        RULES_DIR / "paxos-recording.yml": recording_yaml("paxos-recording", RECORDING_RULES, "recording.py"),
+        RULES_DIR / "paxos-alerts.yml": alerts_yaml("paxos-alerts", ALERTS, RUNBOOK_URL, "alerts.py"),
     }
 
 
 if __name__ == "__main__":
-    for path, text in generated().items():
+    for path, text in render_files().items():
         path.write_text(text, encoding="utf-8")

@@ -4,7 +4,7 @@
 global:
   scrape_interval: 1s # a failover takes less than a second
   scrape_timeout: 900ms
-  evaluation_interval: 1s # what rules/paxos-recording.yml relies on
+  evaluation_interval: 1s # required by rules/paxos-recording.yml
 
 rule_files:
   - rules/*.yml

@@ -1,16 +1,16 @@
-"""Recording rules: what alerts and dashboards ask for more than once, and what only a rule can remember.
+"""Recording rules for shared expressions and for state that must persist between evaluations.
 
-Nodes are told apart by the target labels `cluster` and `node`, see prometheus_sd.py. Slots and leaders of several nodes
-are compared with `max`, never added.
+The `cluster` and `node` target labels identify a node; see prometheus_sd.py. Slot numbers and leader IDs are aggregated
+with `max`, never summed.
 """
 
 from typing import Final
 
-from prometheus.rules import Recording
-from prometheus.thresholds import EVALUATION_S, JOB
+from prometheus.rules import RecordingRule
+from prometheus.thresholds import EVALUATION_INTERVAL_S, JOB
 
 SEEN_BY_PEERS: Final = 'label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")'
-"""1 if some node has a link to the node, 0 if none has: nodes that discovery has forgotten are in it too."""
+"""1 if any peer is connected to the node, otherwise 0. It includes nodes missing from service discovery."""
 
 NODE_UP: Final = "node:paxos_up:min"
 LAG: Final = "node:paxos_applied_slot:lag"
@@ -23,32 +23,35 @@ LEADER_SINCE: Final = "cluster:paxos_known_leader_id:changed_timestamp_seconds"
 HEALTH: Final = "cluster:paxos_health:state"
 HEALTH_SINCE: Final = "cluster:paxos_health:changed_timestamp_seconds"
 DECIDED: Final = "cluster:paxos_decided_slot:max"
-PROPOSALS: Final = "cluster:paxos_proposals_open:sum"
+PROPOSALS: Final = "cluster:paxos_proposals_pending:sum"
 LEADER_CHANGES: Final = "cluster:paxos_leader_changes:increase10m_max"
 LATENCY_P99: Final = "cluster:paxos_client_request_duration_seconds:p99_1m"
 
 DOWN, DEGRADED, HEALTHY = 0, 1, 2
-"""Values of HEALTH: clients are not served; they are, but nodes are missing; all is well."""
+"""Values of `HEALTH`: unavailable, available with some nodes down, and available with all nodes up."""
 
 
-def _changed(series: str) -> str:
-    """When the series got its present value. A rule that reads its own last value: it survives a restart of Prometheus
-    of up to five minutes, and begins with the first value seen."""
+def _last_change_time(series: str) -> str:
+    """Return an expression for the time at which `series` last changed.
+
+    The rule reads its own previous value, so it survives Prometheus downtime of up to five minutes. Initially it yields
+    the time of the first sample.
+    """
     return f"""
-(timestamp({series}) and {series} != {series} offset {EVALUATION_S}s)
+(timestamp({series}) and {series} != {series} offset {EVALUATION_INTERVAL_S}s)
 or {series.rpartition(":")[0]}:changed_timestamp_seconds
 or timestamp({series})"""
 
 
-def _p99(histogram: str, level: str) -> str:
-    return f"histogram_quantile(0.99, sum by ({level}, le) (rate({histogram}_bucket[1m])))"
+def _p99(histogram: str, labels: str) -> str:
+    return f"histogram_quantile(0.99, sum by ({labels}, le) (rate({histogram}_bucket[1m])))"
 
 
-_LEADING: Final = "(paxos_round and on (cluster, node) paxos_is_leader == 1)"
-"""Rounds of nodes that say that they lead. A leader that was frozen says so for a moment after it was replaced."""
+_LEADER_ROUNDS: Final = "(paxos_round and on (cluster, node) paxos_is_leader == 1)"
+"""The rounds of nodes that claim leadership. A paused leader briefly does so after being replaced."""
 
-NODES: Final = (
-    Recording(
+NODE_RULES: Final = (
+    RecordingRule(
         name=NODE_UP,
         labels=("cluster", "node"),
         expr=f"""
@@ -57,9 +60,9 @@ min by (cluster, node) (
   or
   {SEEN_BY_PEERS}
 )""",
-        meaning="1 if the node answers scrapes and some other node has a link to it, else 0.",
+        description="1 if the node can be scraped and a peer is connected to it, otherwise 0.",
     ),
-    Recording(
+    RecordingRule(
         name=LAG,
         labels=("cluster", "node"),
         expr="""
@@ -67,97 +70,97 @@ clamp_min(
   max by (cluster) (paxos_decided_slot) - on (cluster) group_right () max by (cluster, node) (paxos_applied_slot),
   0
 )""",
-        meaning="Slots that the furthest node has decided and this one has not applied.",
+        description="Slots decided by the most advanced node but not yet applied by this node.",
     ),
-    Recording(
+    RecordingRule(
         name=FSYNC_P99,
         labels=("cluster", "node"),
         expr=_p99("paxos_wal_fsync_duration_seconds", "cluster, node"),
-        meaning="99 of 100 durable commits of the last minute took at most so long.",
+        description="99th percentile of group commit duration over the last minute.",
     ),
-    Recording(
+    RecordingRule(
         name=REACTOR_P99,
         labels=("cluster", "node"),
         expr=_p99("paxos_reactor_lag_seconds", "cluster, node"),
-        meaning="99 of 100 probes of the last minute found the reactor at most so late.",
+        description="99th percentile of reactor lag over the last minute.",
     ),
 )
 
-CLUSTERS: Final = (
-    Recording(
+CLUSTER_RULES: Final = (
+    RecordingRule(
         name=MEMBERS,
         labels=("cluster",),
         expr=f"""
 (1 + max by (cluster) (count by (cluster, node) (paxos_peer_up)))
 or
 count by (cluster) (up{{job="{JOB}"}})""",
-        meaning="Nodes of the cluster by the nodes' own configuration; by that of Prometheus when no node answers.",
+        description="Cluster size as reported by the nodes, or the number of targets if none is reachable.",
     ),
-    Recording(
+    RecordingRule(
         name=NODES_UP,
         labels=("cluster",),
         expr=f"sum by (cluster) ({NODE_UP})",
-        meaning="Nodes that are up.",
+        description="Number of nodes that are up.",
     ),
-    Recording(
+    RecordingRule(
         name=LEADER,
         labels=("cluster",),
         expr=f"""
 max by (cluster) (
   paxos_known_leader_id and on (cluster, node)
-  {_LEADING}
+  {_LEADER_ROUNDS}
   == on (cluster) group_left ()
-  max by (cluster) {_LEADING}
+  max by (cluster) {_LEADER_ROUNDS}
 )
 or
 max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
-        meaning="Id of the node that leads, by its own word, in the highest round if there are two; -1 if none does.",
+        description="ID of the node that claims leadership in the highest round, or -1 if there is none.",
     ),
-    Recording(
+    RecordingRule(
         name=HEALTH,
         labels=("cluster",),
         expr=f"""
 ({LEADER} >= bool 0)
 * ({NODES_UP} > bool {MEMBERS} / 2)
 * (1 + ({NODES_UP} >= bool {MEMBERS}))""",
-        meaning="2: healthy; 1: degraded, it serves but a node is missing; 0: down, no leader or no quorum.",
+        description="2: healthy; 1: degraded (available, but a node is down); 0: down (no leader or no quorum).",
     ),
-    Recording(
+    RecordingRule(
         name=HEALTH_SINCE,
         labels=("cluster",),
-        expr=_changed(HEALTH),
-        meaning="When the cluster got into its present state of health.",
+        expr=_last_change_time(HEALTH),
+        description="Time of the last change in cluster health.",
     ),
-    Recording(
+    RecordingRule(
         name=LEADER_SINCE,
         labels=("cluster",),
-        expr=_changed(LEADER),
-        meaning="Since when this node leads, or none does.",
+        expr=_last_change_time(LEADER),
+        description="Time at which the leader last changed or was lost.",
     ),
-    Recording(
+    RecordingRule(
         name=DECIDED,
         labels=("cluster",),
         expr="max by (cluster) (paxos_decided_slot)",
-        meaning="The furthest decided slot.",
+        description="Highest decided slot.",
     ),
-    Recording(
+    RecordingRule(
         name=PROPOSALS,
         labels=("cluster",),
-        expr="sum by (cluster) (paxos_proposals_open)",
-        meaning="Commands of clients that wait to be decided.",
+        expr="sum by (cluster) (paxos_proposals_pending)",
+        description="Number of client commands awaiting a decision.",
     ),
-    Recording(
+    RecordingRule(
         name=LEADER_CHANGES,
         labels=("cluster",),
         expr="max by (cluster) (sum by (cluster, node) (round(increase(paxos_leader_changes_total[10m]))))",
-        meaning="Leader changes of the last ten minutes, as the node saw them that saw most.",
+        description="Highest number of leader changes seen by any node in the last ten minutes.",
     ),
-    Recording(
+    RecordingRule(
         name=LATENCY_P99,
         labels=("cluster",),
         expr=_p99("paxos_client_request_duration_seconds", "cluster"),
-        meaning="99 of 100 requests of the last minute were answered within this time, at the node that answered.",
+        description="99th percentile of server-side request latency over the last minute.",
     ),
 )
 
-RECORDINGS: Final = NODES + CLUSTERS
+RECORDING_RULES: Final = NODE_RULES + CLUSTER_RULES

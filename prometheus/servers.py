@@ -1,4 +1,4 @@
-"""A real Prometheus and a real Alertmanager with the project's own configuration, for tests."""
+"""Test helpers that run Prometheus and Alertmanager with the project's configuration."""
 
 import json
 import math
@@ -14,181 +14,183 @@ from urllib.error import URLError
 from urllib.parse import urlencode
 from urllib.request import Request, urlopen
 
-from paxos_twisted.cli.prometheus_sd import pages_of, targets_text
+from paxos_twisted.cli.prometheus_sd import configured_targets, render_targets
 from paxos_twisted.config.config import Config
-from paxos_twisted_lab.local.ports import free_ports
+from paxos_twisted_lab.local.ports import allocate_ports
 
 HERE: Final = Path(__file__).parent
 
-READY_S: Final = 20.0
-CALL_S: Final = 10.0
-POLL_S: Final = 0.2
+STARTUP_TIMEOUT_S: Final = 20.0
+REQUEST_TIMEOUT_S: Final = 10.0
+POLL_INTERVAL_S: Final = 0.2
 
 PROGRAMS: Final = {
     "prometheus": ("prometheus",),
     "prometheus-alertmanager": ("prometheus-alertmanager", "alertmanager"),
 }
-"""Debian package, and the names under which its program may be installed."""
+"""The possible executable names for each Debian package."""
 
 
-class MissingProgram(Exception):
-    """A program is not installed. The text says what to do."""
+class MissingProgramError(Exception):
+    """A required program is not installed."""
 
 
-class NotInTime(AssertionError):
-    """What was waited for did not come."""
+class WaitTimeoutError(AssertionError):
+    """An awaited condition did not become true."""
 
 
-def program(package: str) -> str:
-    """Where the program of a Debian package is.
+def find_program(package: str) -> str:
+    """Return the path of a Debian package's executable.
 
     Raises:
-        MissingProgram: nowhere.
+        MissingProgramError: The program is not installed.
     """
     for name in PROGRAMS[package]:
-        if found := shutil.which(name):
-            return found
-    raise MissingProgram(f"{PROGRAMS[package][-1]} is not installed (Debian: apt-get install {package})")
+        if path := shutil.which(name):
+            return path
+    raise MissingProgramError(f"{PROGRAMS[package][-1]} is not installed (Debian: apt-get install {package})")
 
 
-def until(is_true: Callable[[], bool], timeout_s: float, what: str) -> None:
-    """Wait for something that other processes bring about.
+def wait_until(condition: Callable[[], bool], timeout_s: float, description: str) -> None:
+    """Poll until `condition` returns true.
 
     Raises:
-        NotInTime: it did not come.
+        WaitTimeoutError: `timeout_s` elapsed first.
     """
     deadline = time.monotonic() + timeout_s
-    while not is_true():
+    while not condition():
         if time.monotonic() >= deadline:
-            raise NotInTime(f"not within {timeout_s:g} s: {what}")
-        time.sleep(POLL_S)
+            raise WaitTimeoutError(f"timed out after {timeout_s:g} s waiting for: {description}")
+        time.sleep(POLL_INTERVAL_S)
 
 
-class Prometheus:
-    """Its API, and the folder of its targets."""
+class PrometheusClient:
+    """Access to a test Prometheus server's HTTP API and target files."""
 
-    def __init__(self, port: int, folder: Path) -> None:
+    def __init__(self, port: int, directory: Path) -> None:
         self.address = f"http://127.0.0.1:{port}"
-        self._targets = folder / "targets"
+        self._targets = directory / "targets"
 
     def set_targets(self, name: str, text: str) -> None:
-        """Scrape what a file of targets names. Prometheus notices by itself."""
+        """Atomically replace a target file, which Prometheus reloads automatically."""
         path = self._targets / f"{name}.yml"
-        unfinished = path.with_suffix(".new")
-        unfinished.write_text(text, encoding="utf-8")
-        unfinished.replace(path)
+        temp_path = path.with_suffix(".new")
+        temp_path.write_text(text, encoding="utf-8")
+        temp_path.replace(path)
 
     def get(self, path: str, **parameters: object) -> Any:
-        """The `data` of an answer.
+        """Call an API endpoint and return the `data` field of the response.
 
         Raises:
-            URLError: it does not answer, or does not accept the question.
+            URLError: The server is unreachable or rejected the request.
         """
         body = urlencode(parameters, doseq=True).encode()
         request = Request(f"{self.address}/api/v1/{path}", data=body if parameters else None)
-        with urlopen(request, timeout=CALL_S) as answer:
-            return json.load(answer)["data"]
+        with urlopen(request, timeout=REQUEST_TIMEOUT_S) as response:
+            return json.load(response)["data"]
 
-    def now(self, expr: str) -> list[tuple[dict[str, str], float]]:
-        """Labels and value of each series of an expression."""
-        return [(one["metric"], float(one["value"][1])) for one in self.get("query", query=expr)["result"]]
+    def query(self, expr: str) -> list[tuple[dict[str, str], float]]:
+        """Run an instant query and return the labels and value of each series."""
+        return [(series["metric"], float(series["value"][1])) for series in self.get("query", query=expr)["result"]]
 
-    def numbers(self, expr: str, start: float, end: float) -> int:
-        """How many numbers an expression gives between two times, second by second. NaN is none."""
-        found = self.get("query_range", query=expr, start=start, end=end, step=1)["result"]
-        return sum(not math.isnan(float(value)) for one in found for _, value in one["values"])
+    def count_samples(self, expr: str, start: float, end: float) -> int:
+        """Count the non-NaN samples of `expr` between two Unix times, at one-second resolution."""
+        result = self.get("query_range", query=expr, start=start, end=end, step=1)["result"]
+        return sum(not math.isnan(float(value)) for series in result for _, value in series["values"])
 
     def wait(self, expr: str, timeout_s: float) -> None:
-        """Wait until an expression gives something.
+        """Wait until `expr` returns at least one series.
 
         Raises:
-            NotInTime: it did not.
+            WaitTimeoutError: `timeout_s` elapsed first.
         """
-        until(lambda: bool(self.now(expr)), timeout_s, expr)
+        wait_until(lambda: bool(self.query(expr)), timeout_s, expr)
 
 
-class Alertmanager:
-    """Its API."""
+class AlertmanagerClient:
+    """Access to a test Alertmanager's HTTP API."""
 
     def __init__(self, port: int) -> None:
         self.address = f"http://127.0.0.1:{port}"
 
     def alerts(self) -> list[dict[str, Any]]:
-        """What it knows to be firing: labels, annotations, and `status.state`, active or suppressed.
+        """Return the firing alerts, each with labels, annotations and a `status.state` of active or suppressed.
 
         Raises:
-            URLError: it does not answer.
+            URLError: The server is unreachable.
         """
-        with urlopen(f"{self.address}/api/v2/alerts", timeout=CALL_S) as answer:
-            found: list[dict[str, Any]] = json.load(answer)
-            return found
+        with urlopen(f"{self.address}/api/v2/alerts", timeout=REQUEST_TIMEOUT_S) as response:
+            result: list[dict[str, Any]] = json.load(response)
+            return result
 
 
 @contextmanager
-def prometheus(
-    folder: Path, targets: Mapping[str, str], hold: str | None = None, certs: Path | None = None
-) -> Iterator[Prometheus]:
-    """Prometheus, with prometheus/prometheus.yml as it is, scraping these targets (file name -> text).
+def run_prometheus(
+    directory: Path, targets: Mapping[str, str], for_duration: str | None = None, cert_dir: Path | None = None
+) -> Iterator[PrometheusClient]:
+    """Run Prometheus with the project's configuration and rules.
 
     Args:
-        hold: let alerts fire after so long at the latest, e.g. "2s". None: as the rules say.
-        certs: the folder with its certificate. None: it scrapes in clear text.
+        directory: The directory for configuration, data and logs.
+        targets: The contents of each target file, by name.
+        for_duration: A replacement for every alert's `for` duration, such as "2s".
+        cert_dir: The directory with Prometheus's certificate, or None to scrape without TLS.
 
     Raises:
-        MissingProgram: it is not installed.
+        MissingProgramError: Prometheus is not installed.
     """
-    command = [program("prometheus")]
-    shutil.copytree(HERE / "rules", folder / "rules")
+    command = [find_program("prometheus")]
+    shutil.copytree(HERE / "rules", directory / "rules")
     settings = (HERE / "prometheus.yml").read_text("utf-8")
-    if certs is None:
+    if cert_dir is None:
         settings = re.sub(r".* # TLS\n", "", settings)
     else:
-        (folder / "certs").symlink_to(certs)
-    (folder / "prometheus.yml").write_text(settings, encoding="utf-8")
-    if hold is not None:
-        for path in (folder / "rules").glob("*.yml"):
-            path.write_text(re.sub(r"\bfor: \d+\w+", f"for: {hold}", path.read_text("utf-8")), encoding="utf-8")
-    (folder / "targets").mkdir()
-    (port,) = free_ports(1)
-    api = Prometheus(port, folder)
+        (directory / "certs").symlink_to(cert_dir)
+    (directory / "prometheus.yml").write_text(settings, encoding="utf-8")
+    if for_duration is not None:
+        for path in (directory / "rules").glob("*.yml"):
+            path.write_text(re.sub(r"\bfor: \d+\w+", f"for: {for_duration}", path.read_text("utf-8")), encoding="utf-8")
+    (directory / "targets").mkdir()
+    (port,) = allocate_ports(1)
+    api = PrometheusClient(port, directory)
     for name, text in targets.items():
         api.set_targets(name, text)
     command += [
-        f"--config.file={folder / 'prometheus.yml'}",
-        f"--storage.tsdb.path={folder / 'data'}",
+        f"--config.file={directory / 'prometheus.yml'}",
+        f"--storage.tsdb.path={directory / 'data'}",
         f"--web.listen-address=127.0.0.1:{port}",
         "--log.level=warn",
     ]
-    with _running(command, folder / "prometheus.log", lambda: api.get("status/runtimeinfo")):
+    with _run_server(command, directory / "prometheus.log", lambda: api.get("status/runtimeinfo")):
         yield api
 
 
 @contextmanager
-def alertmanager(folder: Path) -> Iterator[Alertmanager]:
-    """Alertmanager, with prometheus/alertmanager.yml as it is.
+def run_alertmanager(directory: Path) -> Iterator[AlertmanagerClient]:
+    """Run Alertmanager with the project's configuration.
 
     Raises:
-        MissingProgram: it is not installed.
+        MissingProgramError: Alertmanager is not installed.
     """
-    (port,) = free_ports(1)
-    api = Alertmanager(port)
+    (port,) = allocate_ports(1)
+    api = AlertmanagerClient(port)
     command = [
-        program("prometheus-alertmanager"),
+        find_program("prometheus-alertmanager"),
         f"--config.file={HERE / 'alertmanager.yml'}",
-        f"--storage.path={folder / 'data'}",
+        f"--storage.path={directory / 'data'}",
         f"--web.listen-address=127.0.0.1:{port}",
         "--cluster.listen-address=",
         "--log.level=warn",
     ]
-    with _running(command, folder / "alertmanager.log", api.alerts):
+    with _run_server(command, directory / "alertmanager.log", api.alerts):
         yield api
 
 
 @contextmanager
-def _running(command: list[str], log: Path, ask: Callable[[], object]) -> Iterator[None]:
-    def answers() -> bool:
+def _run_server(command: list[str], log: Path, probe: Callable[[], object]) -> Iterator[None]:
+    def is_ready() -> bool:
         try:
-            ask()
+            probe()
         except (URLError, ConnectionError, TimeoutError):
             return False
         return True
@@ -198,14 +200,14 @@ def _running(command: list[str], log: Path, ask: Callable[[], object]) -> Iterat
         subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output) as process,
     ):
         try:
-            until(lambda: process.poll() is not None or answers(), READY_S, f"{command[0]} answers")
+            wait_until(lambda: process.poll() is not None or is_ready(), STARTUP_TIMEOUT_S, f"{command[0]} startup")
             if process.poll() is not None:
-                raise NotInTime(f"{command[0]} has ended: {log.read_text(encoding='utf-8')}")
+                raise WaitTimeoutError(f"{command[0]} exited: {log.read_text(encoding='utf-8')}")
             yield
         finally:
             process.kill()
 
 
-def targets(config: Config) -> str:
-    """The nodes of a configuration, as a file for `file_sd_configs`."""
-    return targets_text(config.shared.cluster, pages_of(config))
+def render_node_targets(config: Config) -> str:
+    """Render the configured nodes as a `file_sd_configs` file."""
+    return render_targets(config.shared.cluster, configured_targets(config))

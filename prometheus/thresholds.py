@@ -1,7 +1,6 @@
-"""Numbers that alert expressions, their texts, runbooks and the lines in dashboards share.
+"""Thresholds shared by alerts, runbooks and dashboards.
 
-Times that are compared with quantiles are bucket bounds of the histograms, so that they are measured and not
-interpolated.
+Latency thresholds coincide with histogram bucket bounds, so that alerts do not depend on interpolation.
 """
 
 from typing import Final
@@ -10,56 +9,58 @@ from paxos_twisted.common.limits import DISK_RESERVE_BYTES
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.observability.buckets import COMMIT_BOUNDS
 from paxos_twisted.observability.metrics import FSYNC_BOUNDS, LAG_BOUNDS
-from paxos_twisted.security.identity import WARN_S
+from paxos_twisted.security.identity import EXPIRY_WARNING_S
 
 JOB: Final = "paxosnode"
 """The scrape job of the nodes."""
 
-MACHINES: Final = "machine"
-"""The scrape job of the machines (node-exporter), where there is one."""
+HOST_JOB: Final = "machine"
+"""The optional node-exporter scrape job."""
 
-EVALUATION_S: Final = 1
-"""Between two scrapes, and between two evaluations: a failover takes less than a second."""
+EVALUATION_INTERVAL_S: Final = 1
+"""The scrape and rule evaluation interval. It is short because a failover takes under a second."""
 
 SCRAPE_TIMEOUT_S: Final = 0.9
-"""A node that has not answered by then counts as down for that scrape."""
+"""The time after which a scrape fails and the node is reported as down."""
 
 LATENCY_S: Final = 0.1
-"""The 99th percentile of answers to clients; twenty times what a healthy cluster on one switch needs."""
+"""The p99 request latency threshold, about 20 times that of a healthy cluster on a LAN."""
 
 FSYNC_S: Final = 0.1
-"""The 99th percentile of durable commits; a tenth of the time after which a node calls its disk slow."""
+"""The p99 group commit latency threshold, one tenth of the default `disk_slow` timeout."""
 
-REACTOR_S: Final = 0.1
-"""The 99th percentile of how late the reactor is: as long as the time between two heartbeats."""
+REACTOR_LAG_S: Final = 0.1
+"""The p99 reactor lag threshold, equal to the default heartbeat interval."""
 
 LAG_SLOTS: Final = 50_000
-"""Slots behind the furthest node: half of what lies between two snapshots. Scrapes are up to a second apart, so a busy
-cluster (10 000 commands a second) seems to lag by a fifth of this."""
+"""The replica lag threshold, half of the default snapshot interval.
 
-LEADER_CHANGES_SPARE: Final = 1
-"""Leader changes in ten minutes beyond one for each node, which is what a rolling restart may cause."""
+Scrapes are staggered by up to a second, so at 10,000 commands per second the apparent lag is a fifth of this.
+"""
+
+LEADER_CHANGES_MARGIN: Final = 1
+"""Leader changes allowed in ten minutes, beyond the one per node that a rolling restart may cause."""
 
 DISK_FREE_BYTES: Final = 16 * DISK_RESERVE_BYTES
-"""1 GiB. With little more than DISK_RESERVE_BYTES on a majority's disks only reads and deletes are taken."""
+"""The free space threshold (1 GiB). Near `DISK_RESERVE_BYTES`, nodes accept only reads and deletes."""
 
-CERTIFICATE_S: Final = WARN_S
-"""A month: as soon as programs warn their users."""
+CERTIFICATE_WARNING_S: Final = EXPIRY_WARNING_S
+"""Alert a month before expiry, when the programs also start to warn."""
 BACKUP_AGE_S: Final = 2 * 86_400
-"""The timer of ansible/backup.yml makes one each day."""
+"""The maximum age of the latest backup. ansible/backup.yml schedules one per day."""
 
-TRIAL_AGE_S: Final = 8 * 86_400
-"""Another one restores the newest each week."""
+VERIFICATION_AGE_S: Final = 8 * 86_400
+"""The maximum age of the last successful test restore, which runs weekly."""
 
 CLOCK_SKEW_S: Final = 0.5
-"""From the median of the cluster's machines. Safety and timers do not depend on it; times in logs and reports do."""
+"""The maximum offset from the cluster's median clock. Skew affects timestamps, not safety or timers."""
 
 FAILOVER_CRASH_S: Final = 0.15
-"""What a failover may take when the leader's process dies: its sockets tell the others at once."""
+"""The failover time target for a process crash, which peers detect at once from closed sockets."""
 
 FAILOVER_POWER_CUT_S: Final = (Settings().delay_ms + 300) / 1000
-"""What it may take when the leader's machine dies: nobody tells, so the failure detector's delay comes first."""
+"""The failover time target for a host failure, which includes the failure detector timeout."""
 
 assert LATENCY_S in COMMIT_BOUNDS
 assert FSYNC_S in FSYNC_BOUNDS
-assert REACTOR_S in LAG_BOUNDS
+assert REACTOR_LAG_S in LAG_BOUNDS

@@ -1,4 +1,4 @@
-"""Running our programs as people do, and clusters for several tests."""
+"""Helpers that run the console scripts as subprocesses."""
 
 import os
 import subprocess
@@ -7,43 +7,45 @@ from pathlib import Path
 
 from tests import relaxed_timeouts
 
-PATIENCE_S = 240.0
-"""For one command on a busy machine."""
+COMMAND_TIMEOUT_S = 240.0
+"""The timeout for one command, generous enough for a busy host."""
 
 
 def start(
-    program: str, *words: object, cwd: Path | None = None, env: Mapping[str, str] | None = None
+    program: str, *args: object, cwd: Path | None = None, env: Mapping[str, str] | None = None
 ) -> "subprocess.Popen[str]":
-    """Start one of our programs with pipes, as its console script would. `env` is added to the environment."""
-    clean = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
+    """Start a console script with piped standard streams. `env` extends the environment."""
+    base_env = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
     return subprocess.Popen(
-        [*relaxed_timeouts.program(program), *map(str, words)],
+        [*relaxed_timeouts.program_argv(program), *map(str, args)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        env=clean | {"COLUMNS": "120"} | dict(env or {}),
+        env=base_env | {"COLUMNS": "120"} | dict(env or {}),
         cwd=cwd,
     )
 
 
 def run(
-    program: str, *words: object, text: str = "", cwd: Path | None = None, env: Mapping[str, str] | None = None
+    program: str, *args: object, text: str = "", cwd: Path | None = None, env: Mapping[str, str] | None = None
 ) -> "subprocess.CompletedProcess[str]":
-    """Run one of our programs to its end. `text` goes to its stdin."""
-    process = start(program, *words, cwd=cwd, env=env)
+    """Run a console script to completion, with `text` as its standard input."""
+    process = start(program, *args, cwd=cwd, env=env)
     try:
-        out, err = process.communicate(text, timeout=PATIENCE_S)
+        out, err = process.communicate(text, timeout=COMMAND_TIMEOUT_S)
     finally:
         process.kill()
         process.wait()
     return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 
 
-def succeed(
-    program: str, *words: object, text: str = "", cwd: Path | None = None, env: Mapping[str, str] | None = None
+def check_output(
+    program: str, *args: object, text: str = "", cwd: Path | None = None, env: Mapping[str, str] | None = None
 ) -> str:
-    """Run one of our programs, which must end with exit code 0, and return what it printed on stdout."""
-    done = run(program, *words, text=text, cwd=cwd, env=env)
-    assert done.returncode == 0, f"{program} {words} ended with {done.returncode}:\n{done.stdout}\n{done.stderr}"
-    return done.stdout
+    """Run a console script, assert that it succeeds and return its standard output."""
+    result = run(program, *args, text=text, cwd=cwd, env=env)
+    assert result.returncode == 0, (
+        f"{program} {args} exited with {result.returncode}:\n{result.stdout}\n{result.stderr}"
+    )
+    return result.stdout

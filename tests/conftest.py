@@ -16,24 +16,24 @@ from hypothesis import HealthCheck, settings
 
 from paxos_twisted.common.process import GC_THRESHOLD
 
-gc.set_threshold(GC_THRESHOLD)  # as in our programs
+gc.set_threshold(GC_THRESHOLD)  # Match the production programs.
 
 settings.register_profile("local", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("ci", settings.get_profile("local"), derandomize=True, print_blob=True)
 settings.load_profile("ci" if os.environ.get("CI") else "local")
 
-# A shell starts background jobs with SIGINT ignored, and what we start inherits that: ctrl-C could not be tested.
+# Background jobs start with SIGINT ignored. Child processes would inherit that, breaking the Ctrl-C tests.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-MARK = "PAXOS_TEST_RUN"
-"""Environment variable that every process started by this one inherits, also when it detaches itself later."""
+RUN_ID_VARIABLE = "PAXOS_TEST_RUN"
+"""The environment variable that identifies this run's descendants, even after they detach."""
 
-ENDING_S = 30.0
-"""The helpers of a browser, and the nodes of a program that was killed, end a moment after it."""
+EXIT_GRACE_S = 30.0
+"""Time allowed for browser helpers and orphaned nodes to exit after their parent."""
 
-os.environ[MARK] = uuid.uuid4().hex
+os.environ[RUN_ID_VARIABLE] = uuid.uuid4().hex
 
-# Each worker has ports of its own where programs would take those that people remember.
+# Give each xdist worker its own range of default ports.
 os.environ["PAXOS_BASE_PORT"] = str(7900 + 200 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
 
 
@@ -95,16 +95,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_collection_finish() -> None:
-    """Thousands of tests and all their modules stay to the end: nobody need look for garbage among them."""
+    """Exclude collected tests and modules from garbage collection, since they live for the whole run."""
     gc.freeze()
 
 
-def descendants() -> dict[int, str]:
-    """Living processes that were started from this one: process id -> command line."""
+def find_descendants() -> dict[int, str]:
+    """Return the command line of each live descendant process, by PID."""
     return {
         process.pid: " ".join(process.info["cmdline"] or ())
         for process in psutil.process_iter(["environ", "cmdline"])
-        if process.pid != os.getpid() and (process.info["environ"] or {}).get(MARK) == os.environ[MARK]
+        if process.pid != os.getpid()
+        and (process.info["environ"] or {}).get(RUN_ID_VARIABLE) == os.environ[RUN_ID_VARIABLE]
     }
 
 
@@ -115,16 +116,16 @@ def posix_only(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _no_process_is_left() -> Iterator[None]:
-    """Fail the last test of a module after which a process started by it still runs, and end that process."""
-    before = descendants()
+def _check_process_leaks() -> Iterator[None]:
+    """Kill processes leaked by a test module, and fail its last test."""
+    before = find_descendants()
     yield
-    deadline = time.monotonic() + ENDING_S
-    while left := {pid: command for pid, command in descendants().items() if pid not in before}:
+    deadline = time.monotonic() + EXIT_GRACE_S
+    while leaked := {pid: command for pid, command in find_descendants().items() if pid not in before}:
         if time.monotonic() > deadline:
             break
         time.sleep(0.05)
-    for pid in left:
+    for pid in leaked:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
-    assert not left, f"processes were left behind: {left}"
+    assert not leaked, f"leaked processes: {leaked}"

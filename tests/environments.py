@@ -1,5 +1,4 @@
-"""Virtual environments as `pip install` would make them, without any download: of all that is installed here, they see
-what a project requires, and what that requires in turn."""
+"""Offline virtual environments that contain only a wheel and its transitive dependencies."""
 
 import re
 import subprocess
@@ -13,41 +12,43 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 
-def build(project: Path, folder: Path) -> Path:
-    """The wheel of a project."""
-    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(folder)]
-    subprocess.run(build, cwd=project, stdin=subprocess.DEVNULL, capture_output=True, check=True)
-    (wheel,) = folder.glob("*.whl")
+def build_wheel(project: Path, directory: Path) -> Path:
+    """Build the project's wheel in `directory` and return its path."""
+    command = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(directory)]
+    subprocess.run(command, cwd=project, stdin=subprocess.DEVNULL, capture_output=True, check=True)
+    (wheel,) = directory.glob("*.whl")
     return wheel
 
 
-def install(wheel: Path, home: Path) -> Path:
-    """A new environment with a wheel and what it requires. Returns its Python."""
-    venv.create(home, symlinks=True)
-    (packages,) = home.glob("lib/python3*/site-packages")
+def install_wheel(wheel: Path, venv_dir: Path) -> Path:
+    """Create an environment with the wheel and symlinks to its dependencies. Return its interpreter."""
+    venv.create(venv_dir, symlinks=True)
+    (packages,) = venv_dir.glob("lib/python3*/site-packages")
     with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(home / "wheel")
-        (about,) = (name for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
-        required = re.findall(r"^Requires-Dist: (.*)", archive.read(about).decode(), re.MULTILINE)
-    (packages / "wheel.pth").write_text(f"{home / 'wheel'}\n")
-    for found in _all_of(required):
-        for file in distribution(found).files or ():
-            place = packages / file.parts[0]
-            if file.parts[0] not in ("..", "__pycache__") and not place.exists():
-                place.symlink_to(distribution(found).locate_file(file.parts[0]))
-    return home / "bin" / "python"
+        archive.extractall(venv_dir / "wheel")
+        (metadata_path,) = (name for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
+        required = re.findall(r"^Requires-Dist: (.*)", archive.read(metadata_path).decode(), re.MULTILINE)
+    (packages / "wheel.pth").write_text(f"{venv_dir / 'wheel'}\n")
+    for dependency in _resolve_dependencies(required):
+        for file in distribution(dependency).files or ():
+            link = packages / file.parts[0]
+            if file.parts[0] not in ("..", "__pycache__") and not link.exists():
+                link.symlink_to(distribution(dependency).locate_file(file.parts[0]))
+    return venv_dir / "bin" / "python"
 
 
-def _all_of(required: Iterable[str]) -> set[str]:
-    """The names of what these requirements need, and of what that needs."""
+def _resolve_dependencies(required: Iterable[str]) -> set[str]:
+    """Return the names of the required distributions and their transitive dependencies."""
     seen: set[tuple[str, str]] = set()
-    open_ones = [(Requirement(text), "") for text in required]
-    while open_ones:
-        requirement, extra = open_ones.pop()
+    pending = [(Requirement(text), "") for text in required]
+    while pending:
+        requirement, extra = pending.pop()
         if requirement.marker is not None and not requirement.marker.evaluate({"extra": extra}):
             continue
-        for wanted in ("", *requirement.extras):
-            if (requirement.name, wanted) not in seen:
-                seen.add((requirement.name, wanted))
-                open_ones += [(Requirement(text), wanted) for text in distribution(requirement.name).requires or ()]
+        for requested_extra in ("", *requirement.extras):
+            if (requirement.name, requested_extra) not in seen:
+                seen.add((requirement.name, requested_extra))
+                pending += [
+                    (Requirement(text), requested_extra) for text in distribution(requirement.name).requires or ()
+                ]
     return {name for name, _ in seen}

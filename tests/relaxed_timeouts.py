@@ -1,38 +1,42 @@
-"""A busy machine lets any process stand still for a second. Nodes then choose another leader, and clients ask again
-elsewhere. That is right, but a test that counts slots, leaders or reconnects must rule it out. These do."""
+"""Long timeouts for tests that count slots, leaders or reconnects.
+
+A busy host can stall any process for a second, which would otherwise trigger elections and client retries.
+"""
 
 import sys
 from pathlib import Path
 from typing import Final
 
 from paxos_twisted.admin.admin_client import NodeStatus
-from paxos_twisted.admin.consistency_check import Verdict, judge, verdict_of, wait_until_quiet
+from paxos_twisted.admin.consistency_check import Verdict, check_consistency, overall_verdict, wait_until_quiescent
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster
 
-STEADY: Final = "detector: {delay: 10s}\ntimeouts: {disk_slow: 60s}\n"
-"""Lines of a configuration: a slow leader stays. A dead one is still noticed at once."""
+RELAXED_CONFIG: Final = "failure_detector: {timeout: 10s}\ntimeouts: {disk_slow: 60s}\n"
+"""Configuration that keeps a slow leader in place. A crashed leader is still detected immediately."""
 
-PATIENT: Final = ("--dial-timeout=10s", "--read-timeout=10s", "--write-timeout=10s", "--timeout=60s")
-"""Options of a client: it stays with a slow node."""
-
-
-def program(name: str) -> list[str]:
-    """The words that start one of our programs as its console script does, with patience. Later options win."""
-    patience = PATIENT if name.endswith("client") else ("--timeout=60s",) if name == "paxosctl" else ()
-    return [str(Path(sys.executable).with_name(name)), *patience]
+RELAXED_CLIENT_OPTIONS: Final = ("--dial-timeout=10s", "--read-timeout=10s", "--write-timeout=10s", "--timeout=60s")
+"""Options that keep a client connected to a slow node."""
 
 
-def at_rest(cluster: LocalCluster) -> dict[NodeId, NodeStatus]:
-    """What the living nodes say once all follow one leader and have applied the same. They must agree."""
-    found: dict[NodeId, NodeStatus] = {}
+def program_argv(name: str) -> list[str]:
+    """Return the command line for a console script with long timeouts, which later options can override."""
+    timeout_options = (
+        RELAXED_CLIENT_OPTIONS if name.endswith("client") else ("--timeout=60s",) if name == "paxosctl" else ()
+    )
+    return [str(Path(sys.executable).with_name(name)), *timeout_options]
 
-    def is_quiet() -> bool:
-        statuses, quiet = wait_until_quiet({node: cluster.apis[node] for node in cluster.alive()}, 1)
-        checks = judge(statuses)
-        assert verdict_of(checks) is not Verdict.VIOLATION, checks
-        found.update((node, status) for node, status in statuses.items() if isinstance(status, NodeStatus))
-        return quiet and verdict_of(checks) is Verdict.OK
 
-    cluster.until(is_quiet, 60, "the nodes are not at rest")
-    return found
+def wait_for_convergence(cluster: LocalCluster) -> dict[NodeId, NodeStatus]:
+    """Wait until the live nodes are quiescent, assert that they agree and return their statuses."""
+    latest: dict[NodeId, NodeStatus] = {}
+
+    def has_converged() -> bool:
+        statuses, quiescent = wait_until_quiescent({node: cluster.apis[node] for node in cluster.alive()}, 1)
+        checks = check_consistency(statuses)
+        assert overall_verdict(checks) is not Verdict.VIOLATION, checks
+        latest.update((node, status) for node, status in statuses.items() if isinstance(status, NodeStatus))
+        return quiescent and overall_verdict(checks) is Verdict.OK
+
+    cluster.wait_until(has_converged, 60, "the nodes did not converge")
+    return latest

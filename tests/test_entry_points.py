@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 
 
-def in_session(leader: int) -> int:
-    """How many processes there are."""
+def count_session_processes(leader: int) -> int:
     count = 0
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
@@ -21,25 +20,25 @@ def in_session(leader: int) -> int:
 
 
 @pytest.mark.integration
-def test_ctrl_c_reaches_the_workers_of_a_swarm_too() -> None:
+def test_ctrl_c_stops_swarm_workers() -> None:
     command = [Path(sys.executable).with_name("paxossim"), "swarm", "--seeds", "100000", "--jobs", "2"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, start_new_session=True) as swarm:
-        while swarm.poll() is None and in_session(swarm.pid) < 3:
+        while swarm.poll() is None and count_session_processes(swarm.pid) < 3:
             time.sleep(0.01)
         os.killpg(swarm.pid, signal.SIGINT)
-        said = swarm.communicate(timeout=60)[1]
-    assert (swarm.returncode, said.splitlines()[-1:]) == (130, ["interrupted"])
-    assert "Traceback" not in said
+        stderr = swarm.communicate(timeout=60)[1]
+    assert (swarm.returncode, stderr.splitlines()[-1:]) == (130, ["interrupted"])
+    assert "Traceback" not in stderr
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("words", [("replay", "7"), ("scenario", "failover")])
-def test_a_trace_that_nobody_reads_any_more_is_no_violation(words: tuple[str, str]) -> None:
-    command = [Path(sys.executable).with_name("paxossim"), *words, "--trace"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
-        assert run.stdout is not None
-        assert run.stderr is not None
-        run.stdout.readline()
-        run.stdout.close()
-        assert "Traceback" not in run.stderr.read()
-    assert run.returncode != 3
+@pytest.mark.parametrize("args", [("replay", "7"), ("scenario", "failover")])
+def test_broken_pipe_is_not_reported_as_violation(args: tuple[str, str]) -> None:
+    command = [Path(sys.executable).with_name("paxossim"), *args, "--trace"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        assert process.stderr is not None
+        process.stdout.readline()
+        process.stdout.close()
+        assert "Traceback" not in process.stderr.read()
+    assert process.returncode != 3

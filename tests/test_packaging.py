@@ -1,4 +1,4 @@
-"""The wheel: it installs into a clean environment with its commands and its plugin, also where it cannot write."""
+"""Tests of the installed wheel's console scripts and twistd plugin, including read-only installs."""
 
 import os
 import shutil
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.environments import build
+from tests.environments import build_wheel
 
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -21,43 +21,50 @@ pytestmark = pytest.mark.integration
 
 
 def run(command: Sequence[object], cwd: Path) -> str:
-    """Run a command outside the repository and return what it printed; a failing one fails the test."""
-    clean = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PAXOS_"))}
-    words = [str(word) for word in command]
-    done = subprocess.run(
-        words, cwd=cwd, env=clean, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False
+    """Run a command in a clean environment, assert that it succeeds and return its output."""
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PAXOS_"))}
+    argv = [str(argument) for argument in command]
+    result = subprocess.run(
+        argv, cwd=cwd, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False
     )
-    assert done.returncode == 0, f"{' '.join(words)}\n{done.stdout}\n{done.stderr}"
-    return done.stdout
+    assert result.returncode == 0, f"{' '.join(argv)}\n{result.stdout}\n{result.stderr}"
+    return result.stdout
 
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel, built as `make wheel` does."""
-    return build(ROOT, tmp_path_factory.mktemp("dist"))
+    """Build the wheel as `make wheel` does."""
+    return build_wheel(ROOT, tmp_path_factory.mktemp("dist"))
 
 
 @pytest.fixture(scope="module")
 def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """A fresh environment with the wheel in it. The libraries are borrowed from the environment of the tests."""
-    home = tmp_path_factory.mktemp("installed") / "venv"
-    run([sys.executable, "-m", "venv", "--without-pip", home], home.parent)
-    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", home / "bin" / "python", "install"]
-    run([*pip, "--quiet", "--no-deps", "--no-index", wheel], home.parent)
-    # Only now, so that pip saw an empty environment. Folders named in a .pth file come last on the path, and .pth files
-    # in them are not read: the editable install of the tests' environment stays invisible.
-    (packages_of(home) / "borrowed.pth").write_text(sysconfig.get_path("purelib") + "\n")
-    yield home
-    shutil.rmtree(home)
+    """Install the wheel in a new environment that reuses the test environment's dependencies."""
+    venv_dir = tmp_path_factory.mktemp("installed") / "venv"
+    run([sys.executable, "-m", "venv", "--without-pip", venv_dir], venv_dir.parent)
+    pip = [
+        sys.executable,
+        "-m",
+        "pip",
+        "--disable-pip-version-check",
+        "--python",
+        venv_dir / "bin" / "python",
+        "install",
+    ]
+    run([*pip, "--quiet", "--no-deps", "--no-index", wheel], venv_dir.parent)
+    # Add the path after pip has run, so that pip sees an empty environment. Nested .pth files are not processed, so the
+    # test environment's editable install stays hidden.
+    (site_packages(venv_dir) / "borrowed.pth").write_text(sysconfig.get_path("purelib") + "\n")
+    yield venv_dir
+    shutil.rmtree(venv_dir)
 
 
-def packages_of(home: Path) -> Path:
-    """The folder of installed packages of a virtual environment."""
-    (packages,) = home.glob("lib/python3*/site-packages")
+def site_packages(venv_dir: Path) -> Path:
+    (packages,) = venv_dir.glob("lib/python3*/site-packages")
     return packages
 
 
-def test_wheel_holds_both_packages_the_plugin_and_the_licence_and_nothing_else(wheel: Path) -> None:
+def test_wheel_contains_only_packages_plugin_and_license(wheel: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     info = f"paxos_twisted-{PROJECT['version']}.dist-info"
     assert {name.split("/")[0] for name in names} == {
@@ -72,49 +79,47 @@ def test_wheel_holds_both_packages_the_plugin_and_the_licence_and_nothing_else(w
     assert not [name for name in names if "plugin/" in name or "__pycache__" in name or "dropin" in name]
 
 
-def test_installed_package_is_the_one_from_the_wheel(installed: Path) -> None:
-    where = run([installed / "bin" / "python", "-c", "import paxos_twisted as p; print(p.__file__)"], installed)
-    assert Path(where.strip()).is_relative_to(installed)
+def test_package_is_imported_from_the_wheel(installed: Path) -> None:
+    module_path = run([installed / "bin" / "python", "-c", "import paxos_twisted as p; print(p.__file__)"], installed)
+    assert Path(module_path.strip()).is_relative_to(installed)
 
 
 @pytest.mark.parametrize("script", sorted(PROJECT["scripts"]))
-def test_console_script_tells_its_version(installed: Path, script: str) -> None:
+def test_console_script_prints_version(installed: Path, script: str) -> None:
     assert PROJECT["version"] in run([installed / "bin" / script, "--version"], installed)
 
 
-def twistd(home: Path, *arguments: str) -> list[str | Path]:
-    """`twistd` as the environment's own interpreter runs it (the borrowed script belongs to another one)."""
-    return [home / "bin" / "python", "-c", "from twisted.scripts.twistd import run; run()", *arguments]
+def twistd_command(venv_dir: Path, *arguments: str) -> list[str | Path]:
+    """Return a command that runs `twistd` with the environment's own interpreter."""
+    return [venv_dir / "bin" / "python", "-c", "from twisted.scripts.twistd import run; run()", *arguments]
 
 
-def test_twistd_lists_the_node(installed: Path) -> None:
-    assert "paxosnode" in run(twistd(installed, "--help"), installed)
+def test_twistd_lists_paxosnode_plugin(installed: Path) -> None:
+    assert "paxosnode" in run(twistd_command(installed, "--help"), installed)
 
 
-def test_twistd_shows_the_options_of_the_node(installed: Path) -> None:
-    assert "--config" in run(twistd(installed, "-n", "paxosnode", "--help"), installed)
+def test_twistd_shows_paxosnode_options(installed: Path) -> None:
+    assert "--config" in run(twistd_command(installed, "-n", "paxosnode", "--help"), installed)
 
 
-def without_root_power(command: Sequence[str | Path]) -> list[str | Path]:
-    """The command, for which file permissions count even when root runs it."""
+def without_dac_override(command: Sequence[str | Path]) -> list[str | Path]:
+    """Wrap a command so that file permissions apply even to root."""
     if os.geteuid() != 0:
         return list(command)
     return ["setpriv", "--bounding-set=-dac_override", "--inh-caps=-dac_override", "--", *command]
 
 
-def test_read_only_install_works_although_twisted_cannot_write_its_plugin_cache(
-    installed: Path, tmp_path: Path
-) -> None:
-    home = tmp_path / "venv"
-    shutil.copytree(installed, home, symlinks=True)
-    for cache in home.rglob("dropin.cache"):
+def test_read_only_install_works_without_plugin_cache(installed: Path, tmp_path: Path) -> None:
+    venv_dir = tmp_path / "venv"
+    shutil.copytree(installed, venv_dir, symlinks=True)
+    for cache in venv_dir.rglob("dropin.cache"):
         cache.unlink()
-    run(["chmod", "-R", "a-w", home], tmp_path)
+    run(["chmod", "-R", "a-w", venv_dir], tmp_path)
     try:
-        probe = without_root_power(["touch", packages_of(home) / "twisted" / "plugins" / "probe"])
+        probe = without_dac_override(["touch", site_packages(venv_dir) / "twisted" / "plugins" / "probe"])
         assert subprocess.run(probe, capture_output=True, check=False).returncode != 0, "the install is not read-only"
-        assert "paxosnode" in run(without_root_power(twistd(home, "--help")), tmp_path)
-        assert "--config" in run(without_root_power(twistd(home, "-n", "paxosnode", "--help")), tmp_path)
-        assert not list(home.rglob("dropin.cache"))
+        assert "paxosnode" in run(without_dac_override(twistd_command(venv_dir, "--help")), tmp_path)
+        assert "--config" in run(without_dac_override(twistd_command(venv_dir, "-n", "paxosnode", "--help")), tmp_path)
+        assert not list(venv_dir.rglob("dropin.cache"))
     finally:
-        run(["chmod", "-R", "u+w", home], tmp_path)
+        run(["chmod", "-R", "u+w", venv_dir], tmp_path)

@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 import pytest
 
-from tests.test_doc_links import headings
+from tests.test_doc_links import page_anchors
 
 ROOT = Path(__file__).parents[1]
 
@@ -52,4 +52,4 @@ def test_referenced_documents_exist(requirements: list[Requirement]) -> None:
         for document in row.documents:
             path, _, anchor = document.partition("#")
             assert (ROOT / path).is_file(), f"{row.id}: {document}"
-            assert not anchor or anchor in headings(ROOT / path), f"{row.id}: {document}"
+            assert not anchor or anchor in page_anchors(ROOT / path), f"{row.id}: {document}"

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted.security.identity import Identity
-from paxos_twisted.security.password import token_of
-from paxos_twisted.statemachine.users import digest_of
+from paxos_twisted.security.password import derive_token
+from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -58,30 +58,34 @@ def test_diagnostics_contain_no_credentials(tmp_path: Path, engine: str) -> None
     with LocalCluster.create(tmp_path / "cluster", engine=engine) as cluster:
         cluster.options |= {node: ["--log-level", "debug"] for node in cluster.members}
         cluster.start()
-        cluster.wait_served()
-        run(f"{ctl} users add ann --may all")
-        run(f"{ctl} users password ann", stdin=f"{PASSWORD}\n{PASSWORD}\n")
-        token = run(f"{ctl} users token ann").strip()
+        cluster.wait_available()
+        run(f"{ctl} user add ann --permission all")
+        run(f"{ctl} user passwd ann", stdin=f"{PASSWORD}\n{PASSWORD}\n")
+        token = run(f"{ctl} user token ann").strip()
         outputs = {
             "bench": run("bankclient --bench --clients 1 --requests 5 --history history.jsonl", PAXOS_TOKEN=token),
             "rejection": run("bankclient balance 1", succeeds=False, PAXOS_TOKEN=f"{token}x"),
             "metrics": cluster.apis[cluster.members[0]].metrics(),
         }
         for command in (
-            "film film.html",
+            "export-recording recording.html",
             "trace",
             "audit",
-            "users",
+            "user list",
             "backup ../state.backup",
             "export ../state.backup",
         ):
             outputs[command] = run(f"{ctl} {command}")
-    for path in (*shared.iterdir(), *map(cluster.log, cluster.members), *cluster.directory.glob("data/*/orders.json")):
+    for path in (
+        *shared.iterdir(),
+        *map(cluster.log_path, cluster.members),
+        *cluster.directory.glob("data/*/audit.json"),
+    ):
         outputs[str(path)] = path.read_text()
 
     certs = cluster.directory / "certs"
-    tokens = [token, token_of(Identity(certs / "operator.crt").papers.who.cluster, "ann", PASSWORD)]
-    hashes = [digest_of(token) for token in tokens]
+    tokens = [token, derive_token(Identity(certs / "operator.crt").credentials.principal.cluster, "ann", PASSWORD)]
+    hashes = [hash_token(token) for token in tokens]
     database = b"".join(path.read_bytes() for path in cluster.directory.glob("data/*/node.db*"))
     assert all(digest.encode() in database for digest in hashes), "the test must search for the real hashes"
     # Search for prefixes, because recordings and logs truncate long values.

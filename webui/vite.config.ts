@@ -1,19 +1,19 @@
 import { defineConfig, type Plugin } from "vite";
 
-/** Puts scripts and styles into the page: a film is one file that opens from disk. */
-const oneFile: Plugin = {
-  name: "one-file",
+/** Inline all scripts and styles, so that a recording is a single file that opens from disk. */
+const inlineAssets: Plugin = {
+  name: "inline-assets",
   enforce: "post",
   generateBundle(_, bundle) {
     const page = bundle["index.html"];
-    if (page?.type !== "asset") throw new Error("there is no page");
+    if (page?.type !== "asset") throw new Error("the bundle contains no index.html");
     let html = String(page.source);
-    for (const [name, part] of Object.entries(bundle)) {
-      if (part === page) continue;
-      const text = part.type === "chunk" ? part.code.trim().replaceAll("</", "<\\/") : String(part.source).trim();
-      const tag = part.type === "chunk" ? `<script type="module">${text}</script>` : `<style>${text}</style>`;
+    for (const [name, output] of Object.entries(bundle)) {
+      if (output === page) continue;
+      const text = output.type === "chunk" ? output.code.trim().replaceAll("</", "<\\/") : String(output.source).trim();
+      const tag = output.type === "chunk" ? `<script type="module">${text}</script>` : `<style>${text}</style>`;
       html = html.replace(new RegExp(`\\s*<(script|link)[^>]*${name}[^>]*>(</script>)?`), "");
-      html = html.replace(part.type === "chunk" ? "</body>" : "</head>", () => `${tag}</${part.type === "chunk" ? "body" : "head"}>`);
+      html = html.replace(output.type === "chunk" ? "</body>" : "</head>", () => `${tag}</${output.type === "chunk" ? "body" : "head"}>`);
       delete bundle[name];
     }
     page.source = html;
@@ -22,6 +22,6 @@ const oneFile: Plugin = {
 };
 
 export default defineConfig({
-  plugins: [oneFile],
+  plugins: [inlineAssets],
   build: { target: "es2022", assetsInlineLimit: 1_000_000, modulePreload: false, outDir: "../paxos_twisted/observability", emptyOutDir: false },
 });

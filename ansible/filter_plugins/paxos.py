@@ -14,20 +14,20 @@ from typing import Any
 
 import yaml
 
-COUNTS = (1, 3, 5, 7, 9)
+NODE_COUNTS = (1, 3, 5, 7, 9)
 PLACEHOLDER = "CHANGE_ME"
 PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
 PORT, HTTP_PORT = 7101, 7201
 """Copies of the cluster role's defaults, which Ansible does not expose through hostvars."""
-SHARED = (
-    *("cluster", "engine", "application", "profile", "alpha", "detector", "timeouts"),
-    *("multipaxos", "epaxos", "primary_backup", "snapshot_every", "session_expiry", "state_mib", "security"),
-    *("reads_take_slots", "nodes"),
+SHARED_KEYS = (
+    *("cluster", "engine", "application", "profile", "alpha", "failure_detector", "timeouts"),
+    *("multipaxos", "epaxos", "primary_backup", "snapshot_interval_slots", "session_ttl_slots", "state_quota_mib"),
+    *("security", "leader_election", "read_mode", "nodes"),
 )
 """Keys of cluster.yml that must be equal on all nodes at all times (docs/configuration.md)."""
 
-IMMUTABLE = ("cluster", "engine", "application", "primary_backup", "session_expiry", "state_mib")
+IMMUTABLE_KEYS = ("cluster", "engine", "application", "primary_backup", "session_ttl_slots", "state_quota_mib")
 """Keys that cannot change once nodes have data, because a node rejects data written with other values."""
 
 ADDRESS_KEYS = ("address", "http")
@@ -62,9 +62,9 @@ def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
 def with_variables(hosts: Mapping[str, Mapping[str, Any]], hostvars: Any) -> dict[str, dict[str, Any]]:
     """Add each host's variables to the result of `cluster_hosts`. This is slow because it renders every template."""
     by_host = {}
-    for name, about in hosts.items():
+    for name, host_info in hosts.items():
         variables = hostvars[name]
-        by_host[name] = {**about, "variables": {key: variables.get(key) for key in variables if "_" in key}}
+        by_host[name] = {**host_info, "variables": {key: variables.get(key) for key in variables if "_" in key}}
     return by_host
 
 
@@ -73,7 +73,7 @@ def unconfigured_inventory_problem(hosts: Mapping[str, Mapping[str, Any]], group
     if not groups.get("paxosnodes"):
         return "The inventory has no hosts in the paxosnodes group."
     if unedited := [name for name, host in hosts.items() if host["address"] == PLACEHOLDER]:
-        return f"ansible_host is still {PLACEHOLDER} for {_listed(unedited)}."
+        return f"ansible_host is still {PLACEHOLDER} for {_join_names(unedited)}."
     return ""
 
 
@@ -90,7 +90,7 @@ def inventory_problems(
     problems = []
     nodes = groups.get("paxosnodes", [])
     engines = {hosts[host]["variables"].get("cluster_engine") for host in nodes}
-    if len(nodes) not in COUNTS and not (engines == {"primary-backup"} and 2 <= len(nodes) <= COUNTS[-1]):
+    if len(nodes) not in NODE_COUNTS and not (engines == {"primary-backup"} and 2 <= len(nodes) <= NODE_COUNTS[-1]):
         problems.append(
             f"the group paxosnodes has {len(nodes)} hosts; it must have 1, 3, 5, 7 or 9 (2F+1 nodes survive F failures)"
         )
@@ -100,7 +100,7 @@ def inventory_problems(
         problems.append("the group clients is empty; add at least one host that runs bankclient")
     problems += _id_problems(nodes, hosts)
     problems += _address_problems(hosts)
-    problems += _wrong_variables(hosts, Path(roles))
+    problems += _variable_problems(hosts, Path(roles))
     return problems
 
 
@@ -109,12 +109,12 @@ def machine_problems(results: Mapping[str, Mapping[str, Any]], nodes: list[str])
     problems = []
     for host, result in results.items():
         if result.get("unreachable"):
-            problems.append(f"{host} cannot be reached: {_reason(str(result.get('msg', '')))}")
+            problems.append(f"{host} cannot be reached: {_summarize_error(str(result.get('msg', '')))}")
             continue
         if "facts" not in result:
-            problems.append(f"{host}: {_reason(str(result.get('msg', result)))}")
+            problems.append(f"{host}: {_summarize_error(str(result.get('msg', result)))}")
             continue
-        problems += [f"{host}: {text}" for text in _machine(result["facts"], host in nodes)]
+        problems += [f"{host}: {text}" for text in _host_problems(result["facts"], host in nodes)]
     return problems
 
 
@@ -124,22 +124,22 @@ def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> l
         {
             "host": name,
             "id": int(hosts[name]["id"]),
-            "address": _place(hosts[name]["address"], hosts[name]["port"]),
-            "http": _place(hosts[name]["address"], hosts[name]["http_port"]),
+            "address": _host_port(hosts[name]["address"], hosts[name]["port"]),
+            "http": _host_port(hosts[name]["address"], hosts[name]["http_port"]),
         }
         for name in names
     ]
     return sorted(rows, key=lambda row: row["id"])
 
 
-def copies(names: Iterable[str], source: str, folder: str, **keys: str) -> list[dict[str, str]]:
-    """Return `cluster_files` entries that copy the named files from `source` on the controller to `folder`."""
-    return [{"src": f"{source}/{name}", "path": f"{folder}/{name}", **keys} for name in names]
+def copies(names: Iterable[str], source: str, directory: str, **keys: str) -> list[dict[str, str]]:
+    """Return `cluster_files` entries that copy the named files from `source` on the controller to `directory`."""
+    return [{"src": f"{source}/{name}", "path": f"{directory}/{name}", **keys} for name in names]
 
 
-def with_folders(files: list[Mapping[str, str]]) -> list[Mapping[str, str]]:
+def with_parent_dirs(files: list[Mapping[str, str]]) -> list[Mapping[str, str]]:
     """Prepend entries for the parent directories to a list of `cluster_files` entries."""
-    return [*({"path": folder} for folder in sorted({str(Path(file["path"]).parent) for file in files})), *files]
+    return [*({"path": directory} for directory in sorted({str(Path(file["path"]).parent) for file in files})), *files]
 
 
 def with_contents(files: Iterable[Mapping[str, str]], sources: Iterable[str]) -> list[dict[str, str]]:
@@ -178,23 +178,25 @@ def change_problems(
     new["nodes"] = [node for node in new["nodes"] if node["id"] not in replaced]
     changes: dict[str, list[str]] = {}
     for host, text in current_configs.items():
-        old = _yaml(text)
+        old = _parse_yaml(text)
         if old:
             for change in _differences(old, new):
                 changes.setdefault(change, []).append(host)
     if not changes:
         return []
-    listed = "; ".join(changes)
-    for key in IMMUTABLE:
+    summary = "; ".join(changes)
+    for key in IMMUTABLE_KEYS:
         if any(change.startswith(f"{key}: ") for change in changes):
             return [
-                f"the nodes' data was written with different settings, which cannot change ({listed}); undo the change "
+                f"the nodes' data was written with different settings, which cannot change ({summary}); "
+                f"undo the change "
                 f"in the inventory, or remove the cluster with destroy.yml"
             ]
     if stop_all:
         return []
     return [
-        f"cluster-wide settings would change: {listed}. To stop all nodes and apply them, pass -e deploy_stop_all=yes, "
+        f"cluster-wide settings would change: {summary}. To stop all nodes and apply them, pass -e "
+        f"deploy_stop_all=yes, "
         f"or undo the change in the inventory"
     ]
 
@@ -205,8 +207,8 @@ def changes_members(nodes: Mapping[str, Mapping[str, Any]], new_config: str) -> 
     It does if an existing cluster gets different nodes, different addresses or a node with a new data directory.
     `nodes` maps each host to its facts.
     """
-    old, new = _files(nodes), yaml.safe_load(new_config)
-    differ = (_addresses(one, kind) != _addresses(new, kind) for one in old for kind in ADDRESS_KEYS)
+    old, new = _current_configs(nodes), yaml.safe_load(new_config)
+    differ = (_addresses(config, kind) != _addresses(new, kind) for config in old for kind in ADDRESS_KEYS)
     return bool(old) and (len(old) < len(nodes) or any(differ))
 
 
@@ -217,25 +219,29 @@ def moves_half(nodes: Mapping[str, Mapping[str, Any]], new_config: str, replaced
     }
     return any(
         2 * sum(after.get(node, address) != address for node, address in before.items()) >= len(before) > 0
-        for before in map(_addresses, _files(nodes))
+        for before in map(_addresses, _current_configs(nodes))
     )
 
 
-def founding_problems(machines: Mapping[str, Mapping[str, Any] | None], nodes: list[str], cluster: str) -> list[str]:
+def bootstrap_problems(machines: Mapping[str, Mapping[str, Any] | None], nodes: list[str], cluster: str) -> list[str]:
     """Check that bootstrapping would not replace an existing cluster. `machines` maps each host to its facts."""
-    ours = {host: facts for host, facts in machines.items() if facts and cluster_of(facts) == cluster}
+    cluster_facts = {
+        host: facts for host, facts in machines.items() if facts and configured_cluster_name(facts) == cluster
+    }
     if any((machines[host] or {}).get("data", {}).get("has_log") for host in nodes):
         return []
     hint = "To create an empty cluster, remove the old one with destroy.yml"
-    if full := [host for host, facts in ours.items() if facts["data"]["has_log"]]:
-        return [f"no node has data, but {_have(full)} data. Add the new nodes first, then remove the old. {hint}"]
-    if ran := [host for host, facts in ours.items() if facts["unit"]["enabled"] == "enabled"]:
-        return [f"no node has data, but {_have(ran)} run before. Are the disks mounted? {hint}"]
+    if with_data := [host for host, facts in cluster_facts.items() if facts["data"]["has_log"]]:
+        return [
+            f"no node has data, but {_hosts_have(with_data)} data. Add the new nodes first, then remove the old. {hint}"
+        ]
+    if previously_enabled := [host for host, facts in cluster_facts.items() if facts["unit"]["enabled"] == "enabled"]:
+        return [f"no node has data, but {_hosts_have(previously_enabled)} run before. Are the disks mounted? {hint}"]
     return []
 
 
 def start_problems(
-    nodes: Mapping[str, Mapping[str, Any]], first_start: Iterable[str], ids: Mapping[str, int], replaced: str = ""
+    nodes: Mapping[str, Mapping[str, Any]], init_hosts: Iterable[str], ids: Mapping[str, int], replaced: str = ""
 ) -> list[str]:
     """Check that every node's data directory allows it to start.
 
@@ -243,44 +249,46 @@ def start_problems(
 
     Args:
         nodes: Facts by host.
-        first_start: Hosts that are allowed to start without data.
+        init_hosts: Hosts that are allowed to start without data.
         ids: Node IDs by host.
         replaced: The host being replaced, or "".
     """
-    allowed = set(first_start)
+    allowed = set(init_hosts)
     empty = [host for host, facts in nodes.items() if not facts["data"]["has_log"]]
-    full = [host for host in nodes if host not in empty]
-    members = {node for host in full for node in _addresses(_yaml(nodes[host]["config"]))}
+    with_data = [host for host in nodes if host not in empty]
+    members = {node for host in with_data for node in _addresses(_parse_yaml(nodes[host]["config"]))}
     nonempty = [host for host in empty if _unexpected_entries(nodes[host]["data"]["entries"])]
     problems = [
-        f"{host}: its data directory holds {_listed(_unexpected_entries(nodes[host]['data']['entries']))} "
+        f"{host}: its data directory holds {_join_names(_unexpected_entries(nodes[host]['data']['entries']))} "
         "but no node log; remove those files if you do not need them"
         for host in nonempty
     ]
-    for host in allowed.intersection(full):
-        problems.append(f"{host}: already has a log; remove it from paxosnode_first_start")
+    for host in allowed.intersection(with_data):
+        problems.append(f"{host}: already has a log; remove it from paxosnode_init_hosts")
     missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
-    if full and len(missing) == 1:
+    if with_data and len(missing) == 1:
         problems.append(
-            f"{_have(missing)} no data, but {_have(full)} data. Is its disk mounted? If it is lost, run: "
+            f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Is its disk mounted? If "
+            f"it is lost, run: "
             f"ansible-playbook replace.yml -e replace_node={missing[0]}"
         )
-    elif full and missing:
+    elif with_data and missing:
         problems.append(
-            f"{_have(missing)} no data, but {_have(full)} data. Are their disks mounted? If they are new or lost, run: "
-            f"ansible-playbook scale.yml -e '{json.dumps({'paxosnode_first_start': missing})}'"
+            f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Are their disks "
+            f"mounted? If they are new or lost, run: "
+            f"ansible-playbook scale.yml -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
         )
     return problems
 
 
-def cluster_of(facts: Mapping[str, Any]) -> str:
+def configured_cluster_name(facts: Mapping[str, Any]) -> str:
     """Return the cluster name in the host's node configuration, or "" if it has none."""
-    return str(_yaml(facts["config"]).get("cluster", ""))
+    return str(_parse_yaml(facts["config"]).get("cluster", ""))
 
 
 def unreachable_reason(text: str) -> str:
     """Summarize an SSH error and suggest a fix."""
-    return _reason(text)
+    return _summarize_error(text)
 
 
 def _id_problems(nodes: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
@@ -302,9 +310,9 @@ def _id_problems(nodes: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> li
 
 def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
     problems = []
-    places: dict[str, str] = {}
-    for host, known in hosts.items():
-        address = str(known["address"])
+    endpoints: dict[str, str] = {}
+    for host, host_info in hosts.items():
+        address = str(host_info["address"])
         if address in ("", PLACEHOLDER) or not (_is_ip(address) or HOST_NAME.fullmatch(address)):
             problems.append(f"{host}: ansible_host is {address!r}; set it to the host's IP address or DNS name")
             continue
@@ -312,49 +320,55 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
             problems.append(
                 f"{host}: ansible_host is {address}, a loopback address; use an address that other hosts can reach"
             )
-        duplicates = [other for other, one in hosts.items() if other != host and str(one["address"]) == address]
-        if duplicates and "paxosnode_id" not in known["variables"]:
+        duplicates = [
+            other for other, other_info in hosts.items() if other != host and str(other_info["address"]) == address
+        ]
+        if duplicates and "paxosnode_id" not in host_info["variables"]:
             problems.append(
                 f"{host}: {address} is the address of {duplicates[0]}; use {duplicates[0]} instead of {host}"
             )
-        for kind in ("port", "http_port") if "paxosnode_id" in known["variables"] else ():
-            port = str(known[kind])
+        for kind in ("port", "http_port") if "paxosnode_id" in host_info["variables"] else ():
+            port = str(host_info[kind])
             if not port.isdecimal() or not 1 <= int(port) <= 65535:
-                problems.append(f"{host}: its {kind} is {known[kind]!r}; it must be a number from 1 to 65535")
+                problems.append(f"{host}: its {kind} is {host_info[kind]!r}; it must be a number from 1 to 65535")
                 continue
-            place = _place(address, known[kind])
-            if place in places:
-                problems.append(f"{host}: {place} is used by {places[place]} too")
-            places[place] = host
+            endpoint = _host_port(address, host_info[kind])
+            if endpoint in endpoints:
+                problems.append(f"{host}: {endpoint} is used by {endpoints[endpoint]} too")
+            endpoints[endpoint] = host
     return problems
 
 
-def _wrong_variables(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> list[str]:
+def _variable_problems(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> list[str]:
     """Check variables against the argument specs. Ansible ignores misspelled names and reports bad values late."""
-    known: dict[str, Mapping[str, Any]] = {}
-    prefixes = []
+    options: dict[str, Mapping[str, Any]] = {}
+    prefixes = ["upgrade_for_good"]  # Reject the former name of upgrade_finalize.
     for specification in sorted(roles.glob("*/meta/argument_specs.yml")):
         prefixes.append(specification.parent.parent.name + "_")
         for entry in yaml.safe_load(specification.read_text())["argument_specs"].values():
-            known.update(entry.get("options", {}))
+            options.update(entry.get("options", {}))
     hosts_by_problem: dict[str, list[str]] = {}
-    for host, about in hosts.items():
-        source = Path(about["variables"].get("cluster_source") or roles.parents[1])
+    for host, host_info in hosts.items():
+        source = Path(host_info["variables"].get("cluster_source") or roles.parents[1])
         applications = sorted(file.parent.name for file in source.glob("paxos_twisted/apps/*/__init__.py"))
-        known["cluster_application"] = {"type": "str", "choices": applications}
-        for name, value in about["variables"].items():
+        options["cluster_application"] = {"type": "str", "choices": applications}
+        for name, value in host_info["variables"].items():
             if not name.startswith(tuple(prefixes)):
                 continue
-            problem = _unknown(name, known) if name not in known else _wrong_value(name, value, known[name])
+            problem = (
+                _unknown_variable_problem(name, options)
+                if name not in options
+                else _value_problem(name, value, options[name])
+            )
             if problem:
                 hosts_by_problem.setdefault(problem, []).append(host)
     return [
-        f"{_listed(where[:3])}{' …' if len(where) > 3 else ''}: {problem}"
-        for problem, where in hosts_by_problem.items()
+        f"{_join_names(affected[:3])}{' …' if len(affected) > 3 else ''}: {problem}"
+        for problem, affected in hosts_by_problem.items()
     ]
 
 
-def _wrong_value(name: str, value: Any, option: Mapping[str, Any]) -> str:
+def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
     choices = option.get("choices")
     if choices and value not in choices:
         return f"{name} is {value!r}; it must be {' or '.join(map(str, choices))}"
@@ -373,13 +387,13 @@ def _wrong_value(name: str, value: Any, option: Mapping[str, Any]) -> str:
     return ""
 
 
-def _unknown(name: str, known: Iterable[str]) -> str:
-    near = difflib.get_close_matches(name, sorted(known), 1)
-    advice = f"; did you mean {near[0]}?" if near else "; see the roles' meta/argument_specs.yml"
+def _unknown_variable_problem(name: str, options: Iterable[str]) -> str:
+    suggestions = difflib.get_close_matches(name, sorted(options), 1)
+    advice = f"; did you mean {suggestions[0]}?" if suggestions else "; see the roles' meta/argument_specs.yml"
     return f"unknown variable {name}{advice}"
 
 
-def _machine(facts: Mapping[str, Any], is_node: bool) -> list[str]:
+def _host_problems(facts: Mapping[str, Any], is_node: bool) -> list[str]:
     problems = []
     name = facts["os"].get("pretty_name", "an unknown system")
     family = {facts["os"].get("id"), *facts["os"].get("id_like", "").split()}
@@ -406,10 +420,11 @@ def _machine(facts: Mapping[str, Any], is_node: bool) -> list[str]:
             f"but a node needs {FREE_MB_MIN} or more; "
             f"free some disk space"
         )
-    for one in facts["listeners"]:
-        if is_node and not one["is_ours"]:
+    for listener in facts["listeners"]:
+        if is_node and not listener["is_ours"]:
             problems.append(
-                f"port {one['port']} is in use by {one['process']} (pid {one['pid']}); stop it, or choose other "
+                f"port {listener['port']} is in use by {listener['process']} (pid {listener['pid']}); "
+                f"stop it, or choose other "
                 f"ports with cluster_port and cluster_http_port"
             )
     return problems
@@ -417,14 +432,14 @@ def _machine(facts: Mapping[str, Any], is_node: bool) -> list[str]:
 
 def _differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
     differences = []
-    for key in SHARED:
+    for key in SHARED_KEYS:
         if key == "nodes":
             for kind in ADDRESS_KEYS:
                 before, after = _addresses(old, kind), _addresses(new, kind)
                 differences += [
-                    f"{kind} of node {number}: {before[number]} becomes {after[number]}"
-                    for number in after
-                    if before.get(number, after[number]) != after[number]
+                    f"{kind} of node {node_id}: {before[node_id]} becomes {after[node_id]}"
+                    for node_id in after
+                    if before.get(node_id, after[node_id]) != after[node_id]
                 ]
         elif old.get(key) != new.get(key):
             differences.append(f"{key}: {old.get(key)!r} becomes {new.get(key)!r}")
@@ -435,16 +450,16 @@ def _addresses(cluster: Mapping[str, Any], kind: str = "address") -> dict[int, s
     return {node["id"]: node.get(kind, "") for node in cluster.get("nodes", [])}
 
 
-def _files(nodes: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
+def _current_configs(nodes: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the parsed cluster.yml of each node that has data."""
-    return [_yaml(facts["config"]) for facts in nodes.values() if facts["data"]["has_log"]]
+    return [_parse_yaml(facts["config"]) for facts in nodes.values() if facts["data"]["has_log"]]
 
 
 def _unexpected_entries(entries: Iterable[str]) -> list[str]:
     return [entry for entry in entries if entry not in ("lost+found", "lock")]
 
 
-def _yaml(text: str) -> dict[str, Any]:
+def _parse_yaml(text: str) -> dict[str, Any]:
     try:
         value = yaml.safe_load(text)
     except yaml.YAMLError:
@@ -452,9 +467,9 @@ def _yaml(text: str) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def _reason(text: str) -> str:
+def _summarize_error(text: str) -> str:
     """Reduce verbose SSH or sudo output to a cause and a fix."""
-    for pattern, sentence in (
+    for pattern, message in (
         ("Permission denied", "SSH authentication failed; check ansible_user and ansible_ssh_private_key_file"),
         ("REMOTE HOST IDENTIFICATION HAS CHANGED", "its host key has changed; see ssh-keygen -R"),
         (
@@ -470,7 +485,7 @@ def _reason(text: str) -> str:
         ("not found", "a program is missing: " + " ".join(text.split())[:200]),
     ):
         if pattern in text:
-            return sentence
+            return message
     return " ".join(text.split())[:300]
 
 
@@ -482,15 +497,15 @@ def _is_ip(text: str) -> bool:
     return "%" not in text
 
 
-def _have(hosts: list[str]) -> str:
-    return f"{_listed(hosts)} {'has' if len(hosts) == 1 else 'have'}"
+def _hosts_have(hosts: list[str]) -> str:
+    return f"{_join_names(hosts)} {'has' if len(hosts) == 1 else 'have'}"
 
 
-def _place(address: Any, port: Any) -> str:
+def _host_port(address: Any, port: Any) -> str:
     return f"[{address}]:{port}" if ":" in str(address) else f"{address}:{port}"
 
 
-def _listed(values: Iterable[Any]) -> str:
+def _join_names(values: Iterable[Any]) -> str:
     texts = [str(value) for value in values]
     return " and ".join([", ".join(texts[:-1]), texts[-1]]) if len(texts) > 1 else "".join(texts)
 
@@ -509,14 +524,14 @@ class FilterModule:
             "machine_problems": machine_problems,
             "cluster_nodes": cluster_nodes,
             "copies": copies,
-            "with_folders": with_folders,
+            "with_parent_dirs": with_parent_dirs,
             "with_contents": with_contents,
             "change_problems": change_problems,
             "start_problems": start_problems,
             "changes_members": changes_members,
             "moves_half": moves_half,
-            "founding_problems": founding_problems,
-            "place": _place,
-            "cluster_of": cluster_of,
+            "bootstrap_problems": bootstrap_problems,
+            "host_port": _host_port,
+            "configured_cluster_name": configured_cluster_name,
             "unreachable_reason": unreachable_reason,
         }

@@ -87,8 +87,8 @@ def main():
         },
         supports_check_mode=True,
     )
-    wanted = module.params
-    unit = unit_state(wanted["unit"])
+    params = module.params
+    unit = unit_state(params["unit"])
     facts = {
         "python": list(sys.version_info[:3]),
         "python_executable": sys.executable,
@@ -99,17 +99,17 @@ def main():
         "boot_id": read("/proc/sys/kernel/random/boot_id").strip(),
         "time": time.time(),
         "unit": unit,
-        "config": read(wanted["config"]),
-        "authority_digest": digest(wanted["authority"]),
-        "data": data_directory(wanted["data_dir"]),
-        "listeners": listeners(set(wanted["ports"])),
-        "loopback": loopback(wanted["address"]),
-        "linked": linked("/usr/local/bin"),
-        "programs": programs(wanted["install_dir"]),
-        "packages": installed(wanted["packages"]),
+        "config": read(params["config"]),
+        "authority_digest": digest(params["authority"]),
+        "data": data_directory(params["data_dir"]),
+        "listeners": find_listeners(set(params["ports"])),
+        "loopback": check_loopback(params["address"]),
+        "linked": list_symlink_targets("/usr/local/bin"),
+        "programs": list_releases(params["install_dir"]),
+        "packages": installed_packages(params["packages"]),
     }
-    for one in facts["listeners"]:
-        one["is_ours"] = one["pid"] is not None and one["pid"] == unit["pid"]
+    for listener in facts["listeners"]:
+        listener["is_ours"] = listener["pid"] is not None and listener["pid"] == unit["pid"]
     module.exit_json(changed=False, facts=facts)
 
 
@@ -127,46 +127,48 @@ def digest(path):
     return hashlib.sha256(text.encode()).hexdigest() if text else ""
 
 
-def output(*words):
+def command_output(*argv):
     """Return a command's standard output, or "" if it cannot be run."""
     try:
-        done = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=False)
+        result = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=False)
     except OSError:
         return ""
-    return done.stdout.decode("utf-8", "replace")
+    return result.stdout.decode("utf-8", "replace")
 
 
-def programs(folder):
+def list_releases(directory):
     """Return the installed releases (oldest first), the completely installed ones, and the active one."""
-    names = os.listdir(folder) if os.path.isdir(folder) else []
-    paths = [os.path.join(folder, name) for name in names if re.fullmatch("[0-9a-f]{12}", name)]  # release IDs only
+    names = os.listdir(directory) if os.path.isdir(directory) else []
+    paths = [os.path.join(directory, name) for name in names if re.fullmatch("[0-9a-f]{12}", name)]  # release IDs only
     paths = sorted((path for path in paths if os.path.isdir(path) and not os.path.islink(path)), key=os.path.getmtime)
-    current = os.path.join(folder, "current")
+    current = os.path.join(directory, "current")
     return {
         "releases": [os.path.basename(path) for path in paths],
         "complete": [os.path.basename(path) for path in paths if os.path.exists(path + "/.complete")],
-        "current": os.readlink(current) if folder and os.path.islink(current) else "",
+        "current": os.readlink(current) if directory and os.path.islink(current) else "",
     }
 
 
-def installed(packages):
+def installed_packages(packages):
     text = (
-        output("dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status}\n", *packages) if packages else ""
+        command_output("dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status}\n", *packages)
+        if packages
+        else ""
     )
     return re.findall(r"^(\S+) installed$", text, re.M)
 
 
 def os_release():
-    found = dict(
+    fields = dict(
         re.findall(r'^(ID|VERSION_ID|PRETTY_NAME|ID_LIKE|VERSION_CODENAME)="?([^"\n]*)', read("/etc/os-release"), re.M)
     )
-    return {key.lower(): value for key, value in found.items()}
+    return {key.lower(): value for key, value in fields.items()}
 
 
 def unit_state(unit):
     """Return the unit's systemd state, and the deployment hash and release of its process."""
-    wanted = ("LoadState", "ActiveState", "SubState", "MainPID", "UnitFileState", "Result", "StatusText")
-    text = output("systemctl", "show", unit, "--property", ",".join(wanted))
+    properties = ("LoadState", "ActiveState", "SubState", "MainPID", "UnitFileState", "Result", "StatusText")
+    text = command_output("systemctl", "show", unit, "--property", ",".join(properties))
     state = dict(line.partition("=")[::2] for line in text.splitlines())
     pid = int(state.get("MainPID") or 0) or None
     running = ""
@@ -189,37 +191,37 @@ def unit_state(unit):
 def data_directory(path):
     """Return the data directory's entries and the free space on its file system. It need not exist yet."""
     entries = sorted(os.listdir(path)) if path and os.path.isdir(path) else []
-    place = path or "/"
-    while place != "/" and not os.path.isdir(place):
-        place = os.path.dirname(place)
-    space = os.statvfs(place)
+    ancestor = path or "/"
+    while ancestor != "/" and not os.path.isdir(ancestor):
+        ancestor = os.path.dirname(ancestor)
+    space = os.statvfs(ancestor)
     return {
         "entries": entries[:10],
         "has_log": "node.db" in entries,
         "free_mb": space.f_bavail * space.f_frsize >> 20,
         "size_mb": space.f_blocks * space.f_frsize >> 20,
-        "is_mount": os.path.ismount(place) and place != "/",
-        "mount": place,
+        "is_mount": os.path.ismount(ancestor) and ancestor != "/",
+        "mount": ancestor,
     }
 
 
-def loopback(name):
+def check_loopback(name):
     """Return `name` if it resolves to a loopback address, as with Debian's default /etc/hosts, otherwise ""."""
     is_name = re.search("[a-z]", name, re.I) and name != "localhost" and ":" not in name
-    return name if is_name and output("getent", "ahostsv4", name).startswith("127.") else ""
+    return name if is_name and command_output("getent", "ahostsv4", name).startswith("127.") else ""
 
 
-def linked(folder):
-    """Return the targets of the symlinks in `folder` that have the same base name as their target."""
-    found = []
-    for name in os.listdir(folder) if os.path.isdir(folder) else ():
-        path = os.path.join(folder, name)
+def list_symlink_targets(directory):
+    """Return the targets of the symlinks in `directory` that have the same base name as their target."""
+    targets = []
+    for name in os.listdir(directory) if os.path.isdir(directory) else ():
+        path = os.path.join(directory, name)
         if os.path.islink(path) and os.path.basename(os.readlink(path)) == name:
-            found.append(os.readlink(path))
-    return sorted(found)
+            targets.append(os.readlink(path))
+    return sorted(targets)
 
 
-def listeners(ports):
+def find_listeners(ports):
     """Return the processes that listen on the given TCP ports."""
     inodes = {}
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
@@ -230,21 +232,21 @@ def listeners(ports):
                 inodes[f"socket:[{fields[9]}]"] = port
     if not inodes:
         return []
-    found = {}
+    pids_by_port = {}
     for pid in filter(str.isdigit, os.listdir("/proc")):
-        folder = f"/proc/{pid}/fd"
+        directory = f"/proc/{pid}/fd"
         try:
-            for name in os.listdir(folder):
-                port = inodes.get(os.readlink(f"{folder}/{name}"))
+            for name in os.listdir(directory):
+                port = inodes.get(os.readlink(f"{directory}/{name}"))
                 if port is not None:
-                    found.setdefault(port, int(pid))
+                    pids_by_port.setdefault(port, int(pid))
         except OSError:  # the process exited, or access was denied
             continue
     return [
         {
             "port": port,
-            "pid": found.get(port),
-            "process": read(f"/proc/{found.get(port)}/comm").strip() or "a process",
+            "pid": pids_by_port.get(port),
+            "process": read(f"/proc/{pids_by_port.get(port)}/comm").strip() or "a process",
         }
         for port in sorted(set(inodes.values()))
     ]

@@ -49,7 +49,7 @@ EXAMPLES = r"""
     absent: [/etc/paxosnode]
 """
 
-FILE = {
+FILE_OPTIONS = {
     "path": {"type": "path", "required": True},
     "base64": {"type": "str", "no_log": True},
     "owner": {"type": "str", "default": "root"},
@@ -64,7 +64,7 @@ FILE = {
 def main():
     module = AnsibleModule(
         argument_spec={
-            "files": {"type": "list", "elements": "dict", "options": FILE, "default": []},
+            "files": {"type": "list", "elements": "dict", "options": FILE_OPTIONS, "default": []},
             "absent": {"type": "list", "elements": "path", "default": []},
         },
         supports_check_mode=True,
@@ -79,13 +79,13 @@ def main():
             if before == after:
                 continue
             if not module.check_mode:
-                make_folder(path, file) if content is None else write(module, file, content)
+                make_directory(path, file) if content is None else write(module, file, content)
             paths.append(path)
             if file["notify"] and file["notify"] not in handlers:
                 handlers.append(file["notify"])
             if module._diff:
-                shown = {"before": describe(file, before), "after": describe(file, after)}
-                diff.append(dict(shown, before_header=path, after_header=path))
+                sides = {"before": describe(file, before), "after": describe(file, after)}
+                diff.append(dict(sides, before_header=path, after_header=path))
         for path in filter(os.path.lexists, module.params["absent"]):
             if not module.check_mode:
                 shutil.rmtree(path) if stat.S_ISDIR(os.lstat(path).st_mode) else os.unlink(path)
@@ -96,20 +96,20 @@ def main():
     module.exit_json(changed=bool(paths), paths=paths, handlers=handlers, diff=diff)
 
 
-def read_state(path, is_folder):
+def read_state(path, is_dir):
     """Return (owner, group, mode, content), or None if the path is missing, of the wrong type or has an unnamed owner.
 
     A symlink to a directory is followed, because it may point to another disk. A symlink to a file is replaced.
     """
     try:
-        about = os.stat(path) if is_folder else os.lstat(path)
-        if not (stat.S_ISDIR if is_folder else stat.S_ISREG)(about.st_mode):
+        info = os.stat(path) if is_dir else os.lstat(path)
+        if not (stat.S_ISDIR if is_dir else stat.S_ISREG)(info.st_mode):
             return None
-        names = pwd.getpwuid(about.st_uid).pw_name, grp.getgrgid(about.st_gid).gr_name
-        if is_folder:
-            return (*names, stat.S_IMODE(about.st_mode), None)
+        names = pwd.getpwuid(info.st_uid).pw_name, grp.getgrgid(info.st_gid).gr_name
+        if is_dir:
+            return (*names, stat.S_IMODE(info.st_mode), None)
         with open(path, "rb") as file:
-            return (*names, stat.S_IMODE(about.st_mode), file.read())
+            return (*names, stat.S_IMODE(info.st_mode), file.read())
     except (OSError, KeyError):
         return None
 
@@ -127,31 +127,31 @@ def describe(file, state):
     return f"{owner}:{group} {mode:04o}\n{text}"
 
 
-def make_folder(path, folder):
+def make_directory(path, entry):
     """Create a directory. Missing parents get the same owner and mode."""
-    above = os.path.dirname(os.path.abspath(path))
-    if not os.path.isdir(above):
-        make_folder(above, folder)
+    parent = os.path.dirname(os.path.abspath(path))
+    if not os.path.isdir(parent):
+        make_directory(parent, entry)
     if not os.path.isdir(path):
         os.mkdir(path, 0o700)
-    set_permissions(path, folder)
+    set_permissions(path, entry)
 
 
 def write(module, file, content):
     """Replace a file atomically. Fail the module if the `validate` command rejects the content."""
     path = file["path"]
-    with tempfile.TemporaryDirectory(prefix=".ansible-", dir=os.path.dirname(path)) as aside:
-        new = os.path.join(aside, os.path.basename(path))
-        with open(new, "wb") as stream:
+    with tempfile.TemporaryDirectory(prefix=".ansible-", dir=os.path.dirname(path)) as temp_dir:
+        temp_path = os.path.join(temp_dir, os.path.basename(path))
+        with open(temp_path, "wb") as stream:
             stream.write(content)
-            set_permissions(new, file)
+            set_permissions(temp_path, file)
             stream.flush()
             os.fsync(stream.fileno())
         if file["validate"]:
-            code, out, err = module.run_command(file["validate"] % shlex.quote(new))
+            code, out, err = module.run_command(file["validate"] % shlex.quote(temp_path))
             if code:
                 module.fail_json(msg=f"failed to validate {path}", stdout=out, stderr=err)
-        os.replace(new, path)
+        os.replace(temp_path, path)
 
 
 def set_permissions(path, file):

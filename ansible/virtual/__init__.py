@@ -1,1 +1,1 @@
-"""The virtual lab: machines with a network of their own, on the machine at hand. See docs/operations.md."""
+"""The virtual lab: systemd-nspawn machines on a private network. See docs/operations.md."""

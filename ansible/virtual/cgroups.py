@@ -1,7 +1,7 @@
-"""A control group for each machine, on hosts whose first process is not systemd.
+"""Per-machine cgroups for hosts that do not run systemd.
 
-Without it nspawn would put the services of all machines into the same groups: a machine's systemd counts the processes
-of a group to know whether a service lives, and would count those of its neighbours.
+Without them, nspawn would put the services of all machines in the same cgroups. Each machine's systemd tracks a service
+by the processes in its cgroup, and would also count those of other machines.
 """
 
 import os
@@ -15,7 +15,7 @@ EXIT_TIMEOUT_S = 180.0
 
 
 def enter(machine: Machine) -> None:
-    """Move this process, and with it all its children to come, into the machine's own groups."""
+    """Move this process, and thus its future children, into the machine's cgroups."""
     for hierarchy in _hierarchies():
         group = hierarchy / machine.unit
         group.mkdir(exist_ok=True)
@@ -23,34 +23,34 @@ def enter(machine: Machine) -> None:
 
 
 def remove(machine: Machine) -> None:
-    """Remove the machine's groups. Its processes are dead, but the kernel may still be burying them.
+    """Remove the machine's cgroups, retrying while its killed processes exit.
 
     Raises:
-        LabError: a group is not empty and stays so.
+        LabError: A cgroup is still in use after the timeout.
     """
     deadline = time.monotonic() + EXIT_TIMEOUT_S
-    while groups := existing(machine):
+    while groups := list_groups(machine):
         try:
             for group in groups:
-                for folder, _, _ in os.walk(group, topdown=False):
-                    os.rmdir(folder)
+                for directory, _, _ in os.walk(group, topdown=False):
+                    os.rmdir(directory)
         except OSError as error:
             if time.monotonic() > deadline:
                 raise LabError(f"{error.filename} is still in use") from error
             time.sleep(0.02)
 
 
-def existing(machine: Machine) -> list[Path]:
-    """The machine's groups that are there."""
+def list_groups(machine: Machine) -> list[Path]:
+    """Return the machine's existing cgroups."""
     return [group for hierarchy in _hierarchies() if (group := hierarchy / machine.unit).is_dir()]
 
 
 def _hierarchies() -> list[Path]:
-    """Where systemd keeps its groups: the hierarchy of version 2, or the one named systemd of version 1, or both."""
-    found = []
+    """Return the mount points of the cgroup v2 hierarchy and the v1 `name=systemd` hierarchy."""
+    mount_points = []
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        fields, _, kind = line.partition(" - ")
-        name, _, options = kind.split(" ", 2)
+        fields, _, filesystem = line.partition(" - ")
+        name, _, options = filesystem.split(" ", 2)
         if name == "cgroup2" or (name == "cgroup" and "name=systemd" in options.split()[-1].split(",")):
-            found.append(Path(fields.split()[4]))
-    return found
+            mount_points.append(Path(fields.split()[4]))
+    return mount_points

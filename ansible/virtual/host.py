@@ -1,4 +1,4 @@
-"""The machine that the lab runs on: its commands, what it lacks, its mounts and processes."""
+"""Prerequisite checks, subprocesses, locking and mounts on the lab's host."""
 
 import fcntl
 import os
@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from virtual.plan import RUN, LabError
+from virtual.plan import RUN_DIR, LabError
 
 PACKAGES = {
     "systemd-nspawn": "systemd-container",
@@ -21,39 +21,37 @@ PACKAGES = {
     "mkfs.ext4": "e2fsprogs",
     "mount": "mount",
 }
-"""Commands that we call, and the Debian packages that bring them."""
+"""Required commands and the Debian packages that provide them."""
 
 DEBIAN_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 """The keys that sign the image's packages. Ubuntu neither installs nor trusts them by default."""
 
 
-def demand(*, root: bool = True) -> None:
-    """Check that we may and can.
+def check_prerequisites(*, root: bool = True) -> None:
+    """Check that this host can run the lab.
 
     Raises:
-        LabError: we are not root, this is no Linux, or packages are missing; it says which.
+        LabError: The host is not Linux, or privileges or packages are missing.
     """
     if sys.platform != "linux":
         raise LabError("the virtual lab needs Linux (namespaces, nspawn); on other systems use real machines")
     problems = []
     if root and os.geteuid() != 0:
-        problems.append(f"it needs root, for namespaces, mounts and firewall rules; type: sudo {' '.join(sys.argv)}")
+        problems.append(f"root is required for namespaces, mounts and firewall rules; run: sudo {' '.join(sys.argv)}")
     if missing := missing_packages():
         problems.append(
             f"these Debian packages are missing: {' '.join(missing)}; "
-            f"type: sudo apt-get install --no-install-recommends {' '.join(missing)}"
+            f"run: sudo apt-get install --no-install-recommends {' '.join(missing)}"
         )
-    if root and not problems and not may_make_namespaces():
-        problems.append(
-            "this machine does not let root make namespaces (is it a container?); use a real or a virtual machine"
-        )
+    if root and not problems and not can_create_namespaces():
+        problems.append("cannot create namespaces (is this host a container?); use a physical or virtual machine")
     if problems:
         raise LabError("\n".join(problems))
 
 
 def missing_packages() -> list[str]:
     """Return the Debian packages that the lab needs and this host lacks."""
-    missing = {package for command, package in PACKAGES.items() if not find(command)}
+    missing = {package for command, package in PACKAGES.items() if not find_command(command)}
     if not DEBIAN_KEYRING.exists():
         missing.add("debian-archive-keyring")
     return sorted(missing)
@@ -62,98 +60,98 @@ def missing_packages() -> list[str]:
 def install_packages() -> None:
     """Install the missing packages, if running as root on a host with apt."""
     missing = missing_packages()
-    if missing and os.geteuid() == 0 and find("apt-get"):
+    if missing and os.geteuid() == 0 and find_command("apt-get"):
         print(f"Installing {' '.join(missing)} ...", flush=True)
         run("apt-get", "update")
         run("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "--yes", "--no-install-recommends", *missing)
 
 
-def may_make_namespaces() -> bool:
-    """Whether the kernel lets us. Root of a container usually may not."""
+def can_create_namespaces() -> bool:
+    """Return whether this process can create namespaces, which root in a container usually cannot."""
     return subprocess.run(["unshare", "--mount", "--net", "true"], capture_output=True, check=False).returncode == 0
 
 
-def find(command: str) -> str | None:
-    """Where a command is, also for users whose PATH leaves out the administrators' folders."""
+def find_command(command: str) -> str | None:
+    """Return the path of a command, also searching sbin directories that PATH may omit."""
     return shutil.which(command, path=os.environ.get("PATH", "") + ":/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
 
 
 def has_systemd() -> bool:
-    """Whether this machine is run by systemd: then it, not we, hands out control groups."""
+    """Return whether the host runs systemd, which then manages the cgroups."""
     return Path("/run/systemd/system").is_dir()
 
 
-def run(*command: str | Path, text: str | None = None, check: bool = True) -> str:
-    """Run a command and return what it printed.
+def run(*command: str | Path, stdin: str | None = None, check: bool = True) -> str:
+    """Run a command and return its standard output.
 
     Raises:
-        LabError: it failed (with `check`), with its last words.
+        LabError: The command failed and `check` is true. The message includes the end of its output.
     """
-    words = [str(word) for word in command]
-    words[0] = find(words[0]) or words[0]
-    done = subprocess.run(words, input=text, text=True, capture_output=True, check=False)
-    if check and done.returncode:
-        said = (done.stderr or done.stdout).strip().splitlines()[-5:]
-        raise LabError(f"{' '.join(map(str, command))} failed with {done.returncode}: {' | '.join(said)}")
-    return done.stdout
+    argv = [str(argument) for argument in command]
+    argv[0] = find_command(argv[0]) or argv[0]
+    result = subprocess.run(argv, input=stdin, text=True, capture_output=True, check=False)
+    if check and result.returncode:
+        last_lines = (result.stderr or result.stdout).strip().splitlines()[-5:]
+        raise LabError(f"{' '.join(map(str, command))} failed with {result.returncode}: {' | '.join(last_lines)}")
+    return result.stdout
 
 
-def stream(command: Sequence[str | Path], log: Path) -> None:
-    """Run a long command with its output in a file.
+def run_logged(command: Sequence[str | Path], log: Path) -> None:
+    """Run a command and append its output to `log`.
 
     Raises:
-        LabError: it failed.
+        LabError: The command failed.
     """
-    words = [str(word) for word in command]
-    words[0] = find(words[0]) or words[0]
+    argv = [str(argument) for argument in command]
+    argv[0] = find_command(argv[0]) or argv[0]
     with log.open("ab") as file:
-        code = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=file, stderr=file, check=False).returncode
+        code = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=file, stderr=file, check=False).returncode
     if code:
         lines = log.read_text(errors="replace").splitlines()[-5:]
-        raise LabError(f"{words[0]} failed with {code}; {log} ends with:\n  " + "\n  ".join(lines))
+        raise LabError(f"{argv[0]} failed with {code}; {log} ends with:\n  " + "\n  ".join(lines))
 
 
 @contextmanager
-def exclusive() -> Iterator[None]:
-    """Only one `up` or `down` at a time.
+def exclusive_lock() -> Iterator[None]:
+    """Hold the host-wide lock that serializes `up` and `down`.
 
     Raises:
-        LabError: another one is under way.
+        LabError: Another process holds the lock.
     """
-    RUN.mkdir(mode=0o755, parents=True, exist_ok=True)
-    with (RUN / "lock").open("w") as file:
+    RUN_DIR.mkdir(mode=0o755, parents=True, exist_ok=True)
+    with (RUN_DIR / "lock").open("w") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise LabError("another paxoslab is at work; wait for it to end") from None
+            raise LabError("another paxoslab is running; wait for it to finish") from None
         yield
 
 
-def mounts_below(folder: Path) -> list[Path]:
-    """Mount points at or below a folder, the innermost first."""
-    found = []
+def mounts_below(directory: Path) -> list[Path]:
+    """Return the mount points at or below a directory, deepest first."""
+    mount_points = []
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        point = Path(line.split()[4].encode().decode("unicode_escape"))
-        if point == folder or folder in point.parents:
-            found.append(point)
-    return sorted(found, key=lambda point: len(point.parts), reverse=True)
+        mount_point = Path(line.split()[4].encode().decode("unicode_escape"))
+        if mount_point == directory or directory in mount_point.parents:
+            mount_points.append(mount_point)
+    return sorted(mount_points, key=lambda mount_point: len(mount_point.parts), reverse=True)
 
 
-def unmount_below(folder: Path) -> None:
-    """Unmount everything at or below a folder."""
-    for point in mounts_below(folder):
-        run("umount", "--lazy", point, check=False)
+def unmount_below(directory: Path) -> None:
+    """Unmount everything at or below a directory."""
+    for mount_point in mounts_below(directory):
+        run("umount", "--lazy", mount_point, check=False)
 
 
-def remove_tree(folder: Path) -> None:
-    """Remove a folder, after everything that is mounted in it.
+def remove_tree(directory: Path) -> None:
+    """Unmount everything under a directory, then delete it.
 
     Raises:
-        LabError: something is still mounted: what is behind a mount is never deleted.
+        LabError: A mount remains. Nothing is deleted in that case.
     """
-    unmount_below(folder)
-    left = mounts_below(folder)
-    if left:
-        raise LabError(f"{left[0]} cannot be unmounted; is a shell standing in it? (fuser -m {left[0]})")
-    if folder.exists():
-        shutil.rmtree(folder)
+    unmount_below(directory)
+    remaining = mounts_below(directory)
+    if remaining:
+        raise LabError(f"{remaining[0]} cannot be unmounted; check for processes using it (fuser -m {remaining[0]})")
+    if directory.exists():
+        shutil.rmtree(directory)

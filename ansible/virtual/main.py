@@ -1,4 +1,4 @@
-"""The command line `paxoslab`: make the virtual lab, break machines, remove every trace."""
+"""The `paxoslab` command: create, power-cycle and remove the virtual lab."""
 
 import argparse
 import os
@@ -10,118 +10,120 @@ from pathlib import Path
 
 from virtual import cgroups, network
 from virtual import machine as machines
-from virtual.host import demand, exclusive, install_packages, mounts_below, remove_tree, run
+from virtual.host import check_prerequisites, exclusive_lock, install_packages, mounts_below, remove_tree, run
 from virtual.image import MIRROR, SECURITY_MIRROR, SUITE, ensure_image, remove_images
-from virtual.plan import DEFAULT_SUBNET, RUN, STATE, SUBNET_VARIABLE, Lab, LabError
+from virtual.plan import DEFAULT_SUBNET, RUN_DIR, STATE_DIR, SUBNET_VARIABLE, Lab, LabError
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do what was asked. Returns 0, or 1 after a sentence on stderr."""
-    options = _parser().parse_args(arguments)
+    """Run a command and return the exit status."""
+    options = _build_parser().parse_args(arguments)
     started = time.monotonic()
 
-    def say(text: str) -> None:
+    def report(text: str) -> None:
         print(f"[{time.monotonic() - started:5.1f} s] {text}", flush=True)
 
     try:
-        if options.command == "keep":
-            return machines.keep(Lab.existing(options.subnet).machine(options.machine))
+        if options.command == "supervise":
+            return machines.supervise(Lab.existing(options.subnet).machine(options.machine))
         if options.command == "up" and options.install_packages:
             install_packages()
-        demand(root=options.command != "ssh")
-        return int(options.act(options, say) or 0)
+        check_prerequisites(root=options.command != "ssh")
+        return int(options.handler(options, report) or 0)
     except LabError as error:
         for line in str(error).splitlines():
             print(f"paxoslab: {line}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
-        print("paxoslab: interrupted; what was made so far is removed by: paxoslab down", file=sys.stderr)
+        print("paxoslab: interrupted; to clean up, run: paxoslab down", file=sys.stderr)
         return 130
 
 
-def _up(options: argparse.Namespace, say: Callable[[str], None]) -> None:
-    lab = Lab.of(options.subnet, options.nodes)
-    with exclusive():
-        image = ensure_image(say, options.suite, options.mirror, options.security_mirror)
-        say(f"{len(lab.machines)} machines in {lab.subnet}, made from {image.name}")
+def _up(options: argparse.Namespace, report: Callable[[str], None]) -> None:
+    lab = Lab.from_subnet(options.subnet, options.nodes)
+    with exclusive_lock():
+        image = ensure_image(report, options.suite, options.mirror, options.security_mirror)
+        report(f"{len(lab.machines)} machines in {lab.subnet}, made from {image.name}")
         public_key = _ensure_key(lab)
         for machine in lab.machines:
             machines.make_disks(machine, image, options.data_mb, public_key)
         lab.known_hosts.write_text("".join(map(machines.host_key_line, lab.machines)))
-        _give_to_caller(lab.key.parent)
+        _chown_to_sudo_user(lab.key.parent)
         network.make_network(lab)
         for machine in lab.machines:
             machines.boot(machine)
         for machine in lab.machines:
             machines.wait_for_ssh(machine)
-            say(f"{machine.name} is up at {machine.address}")
+            report(f"{machine.name} is up at {machine.address}")
     print(f"\nThe lab is up. Next, in {Path(__file__).resolve().parent.parent}:")
     if lab.subnet != DEFAULT_SUBNET:
         print(f"  export {SUBNET_VARIABLE}={lab.subnet}")
     print("  ansible-playbook -i inventories/virtual deploy.yml")
 
 
-def _down(options: argparse.Namespace, say: Callable[[str], None]) -> None:
+def _down(options: argparse.Namespace, report: Callable[[str], None]) -> None:
     lab = Lab.existing(options.subnet)
-    with exclusive():
+    with exclusive_lock():
         for machine in lab.machines:
-            machines.discard(machine)
+            machines.destroy(machine)
         network.remove_network(lab)
-        remove_tree(lab.folder)
-        remove_tree(lab.run)
-        if not any(path.is_dir() for path in RUN.iterdir()):
+        remove_tree(lab.state_dir)
+        remove_tree(lab.run_dir)
+        if not any(path.is_dir() for path in RUN_DIR.iterdir()):
             network.restore_forwarding()
-        left = _traces(lab)
-        if left:
-            raise LabError(f"these are still there: {', '.join(left)}")
+        leftovers = _find_leftovers(lab)
+        if leftovers:
+            raise LabError(f"failed to remove: {', '.join(leftovers)}")
         if options.cache:
-            remove_images(say)
-        if STATE.is_dir() and not any(STATE.iterdir()):
-            STATE.rmdir()
-    if not any(path.is_dir() for path in RUN.iterdir()):
-        shutil.rmtree(RUN)
-    say(f"the lab in {lab.subnet} is gone")
+            remove_images(report)
+        if STATE_DIR.is_dir() and not any(STATE_DIR.iterdir()):
+            STATE_DIR.rmdir()
+    if not any(path.is_dir() for path in RUN_DIR.iterdir()):
+        shutil.rmtree(RUN_DIR)
+    report(f"removed the lab in {lab.subnet}")
 
 
-def _traces(lab: Lab) -> list[str]:
-    found = [f"machine {one.name}" for one in lab.machines if machines.is_on(one)]
-    found += [f"mount {point}" for point in mounts_below(lab.folder)]
-    found += [f"control group {group}" for one in lab.machines for group in cgroups.existing(one)]
-    return found + network.traces(lab)
+def _find_leftovers(lab: Lab) -> list[str]:
+    leftovers = [f"machine {machine.name}" for machine in lab.machines if machines.is_running(machine)]
+    leftovers += [f"mount {point}" for point in mounts_below(lab.state_dir)]
+    leftovers += [f"control group {group}" for machine in lab.machines for group in cgroups.list_groups(machine)]
+    return leftovers + network.list_resources(lab)
 
 
-def _status(options: argparse.Namespace, _say: Callable[[str], None]) -> int:
+def _status(options: argparse.Namespace, _report: Callable[[str], None]) -> int:
     lab = Lab.existing(options.subnet)
-    if not lab.folder.is_dir():
-        left = _traces(lab)
-        print(f"there is no lab in {lab.subnet}" + (f", but: {', '.join(left)}" if left else ""))
+    if not lab.state_dir.is_dir():
+        leftovers = _find_leftovers(lab)
+        print(
+            f"there is no lab in {lab.subnet}" + (f"; leftover resources: {', '.join(leftovers)}" if leftovers else "")
+        )
         return 0
     for machine in lab.machines:
-        pid = machines.keeper_pid(machine)
+        pid = machines.supervisor_pid(machine)
         free = shutil.disk_usage(machine.data).free // 2**20 if machine.data.is_mount() else 0
-        state = f"on   (keeper {pid})" if pid else "on   (no keeper)" if machines.is_on(machine) else "off"
+        state = f"on   (pid {pid})" if pid else "on   (no supervisor)" if machines.is_running(machine) else "off"
         print(f"{machine.name:<9}{machine.address:<16}{state:<22}data disk: {free} MB free")
     return 0
 
 
-def _power_cut(options: argparse.Namespace, say: Callable[[str], None]) -> None:
+def _power_cut(options: argparse.Namespace, report: Callable[[str], None]) -> None:
     machine = Lab.existing(options.subnet).machine(options.machine)
     machines.power_cut(machine)
-    say(f"{machine.name} is off")
+    report(f"{machine.name} is off")
 
 
-def _boot(options: argparse.Namespace, say: Callable[[str], None]) -> None:
+def _boot(options: argparse.Namespace, report: Callable[[str], None]) -> None:
     machine = Lab.existing(options.subnet).machine(options.machine)
     machines.boot(machine)
     if options.wait:
         machines.wait_for_ssh(machine)
-    say(f"{machine.name} is on")
+    report(f"{machine.name} is on")
 
 
-def _ssh(options: argparse.Namespace, _say: Callable[[str], None]) -> None:
+def _ssh(options: argparse.Namespace, _report: Callable[[str], None]) -> None:
     machine = Lab.existing(options.subnet).machine(options.machine)
-    words = machines.ssh_command(machine, *options.words)
-    os.execvp(words[0], words)
+    argv = machines.ssh_command(machine, *options.remote_command)
+    os.execvp(argv[0], argv)
 
 
 def _ensure_key(lab: Lab) -> str:
@@ -131,51 +133,52 @@ def _ensure_key(lab: Lab) -> str:
     return lab.key.with_suffix(".pub").read_text()
 
 
-def _give_to_caller(folder: Path) -> None:
-    """The person behind sudo runs ansible-playbook, and it must be able to read the key."""
+def _chown_to_sudo_user(directory: Path) -> None:
+    """Transfer ownership to the user who invoked sudo, so that ansible-playbook can read the key."""
     uid, gid = int(os.environ.get("SUDO_UID", "0")), int(os.environ.get("SUDO_GID", "0"))
-    for path in (folder, *folder.iterdir()):
+    for path in (directory, *directory.iterdir()):
         os.chown(path, uid, gid)
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="paxoslab",
-        description="Machines with a network of their own, on this machine, for the playbooks to deploy to and to "
-        "break. Needs root.",
+        description="Manage containers on a private network for testing deployments and failures. Requires root.",
     )
     parser.add_argument(
         "--subnet",
         default=os.environ.get(SUBNET_VARIABLE) or DEFAULT_SUBNET,
-        help=f"private /24 network; else ${SUBNET_VARIABLE}, else {DEFAULT_SUBNET}",
+        help=f"private /24 network (default ${SUBNET_VARIABLE} or {DEFAULT_SUBNET})",
     )
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
-    def command(name: str, act: Callable[..., object], text: str, *, machine: bool = False) -> argparse.ArgumentParser:
+    def add_command(
+        name: str, handler: Callable[..., object], text: str, *, machine: bool = False
+    ) -> argparse.ArgumentParser:
         sub = commands.add_parser(name, help=text, description=text)
-        sub.set_defaults(act=act)
+        sub.set_defaults(handler=handler)
         if machine:
             sub.add_argument("machine", metavar="MACHINE", help="node1, node2, …, monitor")
         return sub
 
-    up = command("up", _up, "Make and boot the machines; does what is missing when called again.")
+    up = add_command("up", _up, "Create and boot the machines. Safe to run again.")
     up.add_argument("--install-packages", action="store_true", help="install missing Debian packages on this host")
-    up.add_argument("--nodes", type=int, default=3, help="node1 to nodeN, beside monitor (default 3)")
+    up.add_argument("--nodes", type=int, default=3, help="number of nodes, excluding the monitor (default 3)")
     up.add_argument("--data-mb", type=int, default=2048, help="size of each machine's data disk (default 2048)")
     up.add_argument("--suite", default=SUITE, help=f"Debian release (default {SUITE})")
     up.add_argument("--mirror", default=MIRROR, help=f"default {MIRROR}")
     up.add_argument("--security-mirror", default=SECURITY_MIRROR, help=f"default {SECURITY_MIRROR}")
-    down = command("down", _down, "Remove every trace; only the image cache stays.")
+    down = add_command("down", _down, "Remove the lab, keeping the image cache.")
     down.add_argument("--cache", action="store_true", help="remove the image cache too")
-    command("status", _status, "Show the machines.")
-    command("power-cut", _power_cut, "Pull a machine's plug.", machine=True)
-    boot = command("boot", _boot, "Switch a machine on again.", machine=True)
+    add_command("status", _status, "Show the machines.")
+    add_command("power-cut", _power_cut, "Simulate power loss on a machine.", machine=True)
+    boot = add_command("boot", _boot, "Power on a machine.", machine=True)
     boot.add_argument("--no-wait", dest="wait", action="store_false", help="do not wait for ssh")
-    ssh = command("ssh", _ssh, "Log in, or run a command.", machine=True)
-    ssh.add_argument("words", nargs=argparse.REMAINDER, metavar="COMMAND")
-    # Not for people, and not in the help: see machine.keep.
-    keep = commands.add_parser("keep")
-    keep.add_argument("subnet")
-    keep.add_argument("machine")
-    keep.add_argument("root", help="only so that the process can be told from others")
+    ssh = add_command("ssh", _ssh, "Log in, or run a command.", machine=True)
+    ssh.add_argument("remote_command", nargs=argparse.REMAINDER, metavar="COMMAND")
+    # Internal command, hidden from the help; see `machine.supervise`.
+    supervise = commands.add_parser("supervise")
+    supervise.add_argument("subnet")
+    supervise.add_argument("machine")
+    supervise.add_argument("root", help="identifies this process in the process list")
     return parser

@@ -1,70 +1,71 @@
-"""The lab's network: one bridge, one namespace and cable per machine, and a way out for package downloads.
+"""The lab network: a bridge, a namespace and veth pair per machine, and NAT for package downloads.
 
-All of it consists of private addresses in namespaces of our own. Names come from the plan, so that everything can be
-removed without remembering what was made.
+All addresses are private. Names are derived from the subnet, so cleanup needs no saved list of resources.
 """
 
 import json
 from pathlib import Path
 
-from virtual.host import find, run
-from virtual.plan import RUN, Lab, Machine
+from virtual.host import find_command, run
+from virtual.plan import RUN_DIR, Lab, Machine
 
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
-FORWARDING_BEFORE = RUN / "ip_forward.before"
-"""What the host's setting was before the first lab. The last one to go sets it back."""
+SAVED_FORWARDING = RUN_DIR / "ip_forward.before"
+"""The host's original `ip_forward` value, restored when the last lab is removed."""
 
 
 def make_network(lab: Lab) -> None:
-    """Make the bridge, and let machines out. Machines are plugged in when they boot.
+    """Create the bridge and enable NAT. Machines are attached when they boot.
 
     Raises:
-        LabError: a command failed.
+        LabError: A command failed.
     """
-    if not _exists(lab.bridge):
-        run("ip", "link", "add", lab.bridge, "address", _hardware(lab.gateway), "type", "bridge")
+    if not _link_exists(lab.bridge):
+        run("ip", "link", "add", lab.bridge, "address", _mac_address(lab.gateway), "type", "bridge")
     run("ip", "address", "replace", f"{lab.gateway}/24", "dev", lab.bridge)
     run("ip", "link", "set", lab.bridge, "up")
-    _let_out(lab)
+    _enable_nat(lab)
     _add_iptables_rules(lab)
 
 
 def remove_network(lab: Lab) -> None:
-    """Remove all of it, whatever is there."""
+    """Remove any namespaces, interfaces and firewall rules that belong to the lab."""
     for netns in list_namespaces(lab):
         run("ip", "netns", "delete", netns, check=False)
-    for link in _links(lab):
+    for link in _list_links(lab):
         run("ip", "link", "delete", link, check=False)
     run("nft", "delete", "table", "ip", lab.table, check=False)
     _remove_iptables_rules(lab)
 
 
 def restore_forwarding() -> None:
-    """Set the host's forwarding back to what it was before the first lab."""
-    if FORWARDING_BEFORE.exists():
-        FORWARDING.write_text(FORWARDING_BEFORE.read_text())
-        FORWARDING_BEFORE.unlink()
+    """Restore the host's original IP forwarding setting."""
+    if SAVED_FORWARDING.exists():
+        FORWARDING.write_text(SAVED_FORWARDING.read_text())
+        SAVED_FORWARDING.unlink()
 
 
 def list_namespaces(lab: Lab) -> list[str]:
-    """The lab's network namespaces."""
+    """Return the lab's network namespaces."""
     names = [line.split()[0] for line in run("ip", "netns", "list", check=False).splitlines() if line.strip()]
     return [name for name in names if name.startswith(f"{lab.prefix}-")]
 
 
-def traces(lab: Lab) -> list[str]:
-    """What of the lab's network is there."""
-    found = [f"namespace {name}" for name in list_namespaces(lab)] + [f"interface {name}" for name in _links(lab)]
+def list_resources(lab: Lab) -> list[str]:
+    """Describe the lab's existing network resources."""
+    resources = [f"namespace {name}" for name in list_namespaces(lab)] + [
+        f"interface {name}" for name in _list_links(lab)
+    ]
     if lab.table in run("nft", "list", "tables", check=False).split():
-        found.append(f"nftables table {lab.table}")
-    return found
+        resources.append(f"nftables table {lab.table}")
+    return resources
 
 
-def plug(machine: Machine) -> None:
-    """A namespace whose only interface, host0, is plugged into the bridge.
+def attach(machine: Machine) -> None:
+    """Create the machine's namespace and connect its host0 interface to the bridge.
 
     Raises:
-        LabError: a command failed.
+        LabError: A command failed.
     """
     lab, netns = machine.lab, machine.netns
     if netns in list_namespaces(lab):
@@ -74,38 +75,38 @@ def plug(machine: Machine) -> None:
         "ip",
         "link",
         "add",
-        machine.cable,
+        machine.veth,
         "type",
         "veth",
         "peer",
         "name",
         "host0",
         "address",
-        _hardware(machine.address),
+        _mac_address(machine.address),
         "netns",
         netns,
     )
-    run("ip", "link", "set", machine.cable, "master", lab.bridge, "up")
-    inside = ("ip", "-netns", netns)
-    run(*inside, "link", "set", "lo", "up")
-    run(*inside, "address", "add", f"{machine.address}/24", "dev", "host0")
-    run(*inside, "link", "set", "host0", "up")
-    run(*inside, "route", "add", "default", "via", lab.gateway)
+    run("ip", "link", "set", machine.veth, "master", lab.bridge, "up")
+    ip_in_netns = ("ip", "-netns", netns)
+    run(*ip_in_netns, "link", "set", "lo", "up")
+    run(*ip_in_netns, "address", "add", f"{machine.address}/24", "dev", "host0")
+    run(*ip_in_netns, "link", "set", "host0", "up")
+    run(*ip_in_netns, "route", "add", "default", "via", lab.gateway)
 
 
-def unplug(machine: Machine) -> None:
-    """Take the cable away: from now on it is silent, whatever its dying processes still send."""
-    run("ip", "link", "delete", machine.cable, check=False)
+def detach(machine: Machine) -> None:
+    """Delete the machine's veth pair, so that no further packets leave it."""
+    run("ip", "link", "delete", machine.veth, check=False)
 
 
-def forget(machine: Machine) -> None:
-    """Remove its namespace, and with it all that its kernel still knew of connections. Its processes are dead."""
+def delete_namespace(machine: Machine) -> None:
+    """Delete the machine's namespace and its connection state. Its processes must have exited."""
     run("ip", "netns", "delete", machine.netns, check=False)
 
 
-def _let_out(lab: Lab) -> None:
-    if not FORWARDING_BEFORE.exists():
-        FORWARDING_BEFORE.write_text(FORWARDING.read_text())
+def _enable_nat(lab: Lab) -> None:
+    if not SAVED_FORWARDING.exists():
+        SAVED_FORWARDING.write_text(FORWARDING.read_text())
     FORWARDING.write_text("1\n")
     rules = f"""
         add table ip {lab.table}
@@ -122,7 +123,7 @@ def _let_out(lab: Lab) -> None:
             }}
         }}
     """
-    run("nft", "--file", "-", text=rules)
+    run("nft", "--file", "-", stdin=rules)
 
 
 def _iptables_rules(lab: Lab) -> list[list[str]]:
@@ -139,7 +140,7 @@ def _add_iptables_rules(lab: Lab) -> None:
     A packet must pass every table, so accepting it in the lab's own table is not enough. The rules are appended, so
     that the administrator's explicit rules take precedence.
     """
-    chain = run("iptables", "--wait", "-S", "FORWARD", check=False) if find("iptables") else ""
+    chain = run("iptables", "--wait", "-S", "FORWARD", check=False) if find_command("iptables") else ""
     if "-P FORWARD DROP" not in chain:
         return
     for rule in _iptables_rules(lab):
@@ -148,20 +149,20 @@ def _add_iptables_rules(lab: Lab) -> None:
 
 
 def _remove_iptables_rules(lab: Lab) -> None:
-    if find("iptables"):
+    if find_command("iptables"):
         for rule in _iptables_rules(lab):
             run("iptables", "--wait", "-D", "FORWARD", *rule, check=False)
 
 
-def _hardware(address: str) -> str:
-    """The hardware address that belongs to an address, always the same: neighbours remember it."""
+def _mac_address(address: str) -> str:
+    """Derive a stable MAC address from an IP address, so that ARP caches stay valid across reboots."""
     return "02:70:" + ":".join(f"{int(octet):02x}" for octet in address.split("."))
 
 
-def _exists(link: str) -> bool:
+def _link_exists(link: str) -> bool:
     return link in {entry["ifname"] for entry in json.loads(run("ip", "-json", "link", "show"))}
 
 
-def _links(lab: Lab) -> list[str]:
+def _list_links(lab: Lab) -> list[str]:
     names = [entry["ifname"] for entry in json.loads(run("ip", "-json", "link", "show"))]
     return [name for name in names if name == lab.bridge or name.startswith(f"{lab.prefix}-")]

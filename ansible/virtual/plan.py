@@ -1,7 +1,6 @@
-"""What the lab consists of: names, addresses and places, all derived from one subnet.
+"""The lab's names, addresses and paths, all derived from its subnet.
 
-Two labs with different subnets do not touch each other, and `paxoslab down` finds everything that `up` has made without
-having to remember it.
+Labs in different subnets are independent, and `paxoslab down` can find every resource without saved state.
 """
 
 import ipaddress
@@ -14,23 +13,23 @@ SUBNET_VARIABLE = "PAXOSLAB_SUBNET"
 """Environment variable that the tool and inventories/virtual both read."""
 
 NODES_MAX = 9
-"""As many as a cluster may have."""
+"""The maximum cluster size."""
 
 MONITOR = "monitor"
 MONITOR_HOST = 100
 GATEWAY_HOST = 254
 
-CACHE = Path("/var/cache/paxos-lab")
-"""Machine images. Kept by `down`: making one takes a minute and the network."""
-STATE = Path("/var/lib/paxos-lab")
-RUN = Path("/run/paxos-lab")
+CACHE_DIR = Path("/var/cache/paxos-lab")
+"""The image cache. `down` keeps it, because a rebuild takes a minute and needs network access."""
+STATE_DIR = Path("/var/lib/paxos-lab")
+RUN_DIR = Path("/run/paxos-lab")
 
-LOGIN = "lab"
-"""The user of all machines; may do everything with sudo, as on a freshly installed server."""
+LOGIN_USER = "lab"
+"""The account on every machine. It has passwordless sudo."""
 
 
 class LabError(Exception):
-    """The lab cannot do that. The text is a sentence for people."""
+    """A lab operation failed. The message is shown to the user."""
 
 
 @dataclass(frozen=True)
@@ -43,47 +42,47 @@ class Machine:
 
     @property
     def netns(self) -> str:
-        """Its network namespace, and the name of its end of the cable on the host's side."""
+        """The name of the machine's network namespace."""
         return f"{self.lab.prefix}-{self.name}"
 
     @property
-    def cable(self) -> str:
-        """The host's end of its cable. At most 15 characters, as the kernel wants."""
+    def veth(self) -> str:
+        """The name of the host end of the veth pair. The kernel allows at most 15 characters."""
         return f"{self.lab.prefix}-{'m' if self.name == MONITOR else self.name.removeprefix('node')}"
 
     @property
-    def folder(self) -> Path:
-        """Its disks and what belongs to them."""
-        return self.lab.folder / self.name
+    def state_dir(self) -> Path:
+        """The directory that holds the machine's disks and mount points."""
+        return self.lab.state_dir / self.name
 
     @property
     def root(self) -> Path:
-        """Its root file system."""
-        return self.folder / "root"
+        """The mount point of the root file system."""
+        return self.state_dir / "root"
 
     @property
     def data_image(self) -> Path:
-        """Its second disk, where a node keeps its data: small, so that it can be filled up."""
-        return self.folder / "data.ext4"
+        """The image of the data disk, which is small enough for tests to fill."""
+        return self.state_dir / "data.ext4"
 
     @property
     def data(self) -> Path:
-        """Where the second disk is mounted on the host."""
-        return self.folder / "data"
+        """The mount point of the data disk on the host."""
+        return self.state_dir / "data"
 
     @property
     def pid_file(self) -> Path:
-        """Process id of its keeper."""
-        return self.lab.run / f"{self.name}.pid"
+        """The PID file of the machine's supervisor."""
+        return self.lab.run_dir / f"{self.name}.pid"
 
     @property
-    def console(self) -> Path:
-        """What it has printed while booting."""
-        return self.lab.run / f"{self.name}.console"
+    def console_log(self) -> Path:
+        """The file that receives the machine's console output."""
+        return self.lab.run_dir / f"{self.name}.console"
 
     @property
     def unit(self) -> str:
-        """The name under which it is known to nspawn, and to the host's systemd if there is one."""
+        """The nspawn machine name, also used for its systemd scope or cgroup."""
         return f"{self.lab.prefix}-{self.name}"
 
 
@@ -95,16 +94,16 @@ class Lab:
     nodes: int = 3
 
     @classmethod
-    def of(cls, subnet: str, nodes: int = 3) -> "Lab":
-        """The lab of a subnet.
+    def from_subnet(cls, subnet: str, nodes: int = 3) -> "Lab":
+        """Describe a lab in `subnet` without creating it.
 
         Raises:
-            LabError: it is no /24 network of private addresses, or there are too many nodes.
+            LabError: The subnet is not a private IPv4 /24, or the node count is out of range.
         """
         try:
             network = ipaddress.ip_network(subnet)
         except ValueError as error:
-            raise LabError(f"{subnet!r} is no subnet: {error}; write one like {DEFAULT_SUBNET}") from error
+            raise LabError(f"{subnet!r} is not a valid subnet: {error}; expected one like {DEFAULT_SUBNET}") from error
         if not isinstance(network, ipaddress.IPv4Network) or network.prefixlen != 24 or not network.is_private:
             raise LabError(f"{subnet!r} must be a /24 network of private addresses, like {DEFAULT_SUBNET}")
         if not 1 <= nodes <= NODES_MAX:
@@ -113,23 +112,23 @@ class Lab:
 
     @property
     def subnet(self) -> str:
-        """As written in the inventory."""
+        """The subnet in CIDR notation."""
         return str(self.network)
 
     @cached_property
     def prefix(self) -> str:
-        """Heads the names of all interfaces and namespaces: two labs never have the same."""
+        """The prefix of the lab's interface and namespace names."""
         _, second, third, _ = str(self.network.network_address).split(".")
         return f"plab{second}-{third}"
 
     @property
     def bridge(self) -> str:
-        """The switch all machines hang on."""
+        """The name of the bridge that connects the machines."""
         return self.prefix
 
     @property
     def table(self) -> str:
-        """The nftables table that lets machines out."""
+        """The name of the nftables table with the lab's NAT rules."""
         return self.prefix.replace("-", "_")
 
     @property
@@ -138,24 +137,24 @@ class Lab:
         return str(self.network[GATEWAY_HOST])
 
     @property
-    def folder(self) -> Path:
-        """What outlives a reboot of the host: disks and keys."""
-        return STATE / str(self.network.network_address)
+    def state_dir(self) -> Path:
+        """The directory for persistent state: disks and keys."""
+        return STATE_DIR / str(self.network.network_address)
 
     @property
-    def run(self) -> Path:
-        """What does not."""
-        return RUN / str(self.network.network_address)
+    def run_dir(self) -> Path:
+        """The directory for runtime state, which a host reboot clears."""
+        return RUN_DIR / str(self.network.network_address)
 
     @property
     def key(self) -> Path:
-        """The private key that opens all machines."""
-        return self.folder / "ssh" / "id_ed25519"
+        """The SSH private key that all machines accept."""
+        return self.state_dir / "ssh" / "id_ed25519"
 
     @property
     def known_hosts(self) -> Path:
-        """Who the machines are."""
-        return self.folder / "ssh" / "known_hosts"
+        """The file with the machines' SSH host keys."""
+        return self.state_dir / "ssh" / "known_hosts"
 
     @cached_property
     def machines(self) -> tuple[Machine, ...]:
@@ -164,20 +163,22 @@ class Lab:
         return (*nodes, Machine(MONITOR, str(self.network[MONITOR_HOST]), self))
 
     def machine(self, name: str) -> Machine:
-        """The machine with this name.
+        """Return the named machine.
 
         Raises:
-            LabError: there is none.
+            LabError: The name is unknown.
         """
         for machine in self.machines:
             if machine.name == name:
                 return machine
-        raise LabError(f"there is no machine {name!r}; there are {', '.join(one.name for one in self.machines)}")
+        raise LabError(f"unknown machine {name!r}; expected one of {', '.join(other.name for other in self.machines)}")
 
     @classmethod
     def existing(cls, subnet: str) -> "Lab":
-        """The lab of a subnet with as many nodes as were made, for every command but `up`."""
-        lab = cls.of(subnet)
-        found = [path.name.removeprefix("node") for path in lab.folder.glob("node*")] if lab.folder.is_dir() else []
-        numbers = [int(text) for text in found if text.isdecimal()]
-        return cls.of(subnet, max(numbers)) if numbers else lab
+        """Describe the lab in `subnet`, inferring the node count from its state directory."""
+        lab = cls.from_subnet(subnet)
+        suffixes = (
+            [path.name.removeprefix("node") for path in lab.state_dir.glob("node*")] if lab.state_dir.is_dir() else []
+        )
+        numbers = [int(text) for text in suffixes if text.isdecimal()]
+        return cls.from_subnet(subnet, max(numbers)) if numbers else lab

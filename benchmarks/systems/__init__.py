@@ -1,1 +1,1 @@
-"""The systems that are compared, one module each; `registry` lists them."""
+"""Adapters for the systems under test. `registry` lists them by name."""

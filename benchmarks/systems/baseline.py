@@ -1,8 +1,9 @@
-"""A Twisted server that does nothing but answer: no node of ours can be faster. It reads and writes as nodes do.
+"""A Twisted server that sends canned replies, as an upper bound on node performance.
 
     python -m benchmarks.systems.baseline PORT
 
-It takes single requests of `benchmarks.systems.paxos_protocol`, and does not even decode them.
+It uses the same I/O layer as a node, and replies to unbatched requests from `benchmarks.systems.paxos_protocol` without
+decoding them.
 """
 
 import socket
@@ -16,60 +17,62 @@ from twisted.internet.protocol import Factory, Protocol
 
 from benchmarks.load import Load, LoadError
 from benchmarks.systems.daemons import DaemonSystem
-from benchmarks.systems.paxos_cluster import CLUSTER, transactions
-from benchmarks.systems.paxos_protocol import ANSWER, READS, PaxosSession
+from benchmarks.systems.paxos_cluster import CLUSTER, build_bank_requests
+from benchmarks.systems.paxos_protocol import READS, REPLY, PaxosSession
 from benchmarks.systems.system import Address, WireSystem
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.protocol.frames import frame
+from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientWelcome
-from paxos_twisted.server.batch_poller import gathered
-from paxos_twisted.server.turn import Turn
+from paxos_twisted.server.batch_poller import make_batching_reactor
+from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.transport.interfaces import Transport
-from paxos_twisted.transport.transport import Sockets
-from paxos_twisted_lab.local.ports import free_ports
+from paxos_twisted.transport.transport import SocketFactory
+from paxos_twisted_lab.local.ports import allocate_ports
 
 HOST: Final = "127.0.0.1"
-WELCOME: Final = frame(msgspec.msgpack.encode(ClientWelcome(PROTOCOL_VERSION, CLUSTER, NodeId(1), 0, 1, reads=True)))
-BEFORE_SEQ: Final = bytes([0, 0, 0, 9, 0x94, ANSWER, 0])
-"""A frame with [ANSWER, client 0, a seq of five bytes, result 0]."""
+WELCOME: Final = encode_frame(
+    msgspec.msgpack.encode(ClientWelcome(PROTOCOL_VERSION, CLUSTER, NodeId(1), 0, 1, supports_read_index=True))
+)
+REPLY_PREFIX: Final = bytes([0, 0, 0, 9, 0x94, REPLY, 0])
+"""The start of a reply frame: length, tag and client 0. A five-byte sequence number and the result follow."""
 
 
-class Answers(Protocol):
-    """Welcomes the first frame, and answers each further one."""
+class CannedReplyProtocol(Protocol):
+    """A protocol that treats the first frame as a handshake and replies to each later frame."""
 
-    is_welcomed = False
+    handshake_done = False
 
     def connectionMade(self) -> None:
-        self._wire = cast(Transport, self.transport)
-        self._wire.setTcpNoDelay(True)
+        self._tcp_transport = cast(Transport, self.transport)
+        self._tcp_transport.setTcpNoDelay(True)
 
     def dataReceived(self, data: bytes) -> None:
-        if self.is_welcomed:
-            self._wire.write(BEFORE_SEQ + (data[20:25] if data[5] == READS else data[24:29]) + b"\0")
+        if self.handshake_done:
+            self._tcp_transport.write(REPLY_PREFIX + (data[20:25] if data[5] == READS else data[24:29]) + b"\0")
         else:
-            self.is_welcomed = True
-            self._wire.write(WELCOME)
+            self.handshake_done = True
+            self._tcp_transport.write(WELCOME)
 
 
-class Floor(DaemonSystem, WireSystem):
-    """One such process."""
+class Baseline(DaemonSystem, WireSystem):
+    """The baseline server, as a single-node system."""
 
     name = "floor"
-    title = "Twisted, fixed answers"
+    title = "Twisted, canned replies"
     has_values = False
     has_writes = False
 
     @classmethod
-    def missing(cls) -> str | None:
+    def unavailable_reason(cls) -> str | None:
         return None
 
     def version(self) -> str:
         return twisted.__version__
 
     def settings(self) -> list[str]:
-        return ["one process that decodes nothing, stores nothing and asks nobody"]
+        return ["one process without decoding, storage or replication"]
 
     def leader(self) -> int:
         return 1
@@ -77,30 +80,30 @@ class Floor(DaemonSystem, WireSystem):
     def addresses(self) -> dict[int, Address]:
         return {1: (HOST, self._port)}
 
-    def dial(self, address: Address, timeout_s: float, load: Load, first: int) -> PaxosSession:
+    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> PaxosSession:
         if load.outstanding > 1:
-            raise LoadError("it takes one request at a time on each connection")
-        return PaxosSession(address, timeout_s, CLUSTER, "bank", transactions(load), first)
+            raise LoadError("the baseline server supports only one request in flight per connection")
+        return PaxosSession(address, timeout_s, CLUSTER, "bank", build_bank_requests(load), first_key)
 
     def _prepare(self) -> Iterable[int]:
-        (self._port,) = free_ports(1)
+        (self._port,) = allocate_ports(1)
         return (1,)
 
     def _start(self, node: int) -> None:
         self._daemons.start(node, [sys.executable, "-m", __name__, str(self._port)])
 
     def _wait_ready(self) -> None:
-        self._daemons.until(self._listens, "nobody listens")
+        self._daemons.wait_for(self._is_listening, "the baseline server is not listening")
 
-    def _listens(self) -> bool | None:
+    def _is_listening(self) -> bool | None:
         with socket.socket() as probe:
             return probe.connect_ex((HOST, self._port)) == 0 or None
 
 
 def serve(reactor: Any, port: int) -> None:
-    """Until the process is killed."""
-    sockets = Sockets(reactor, accepted=gathered(reactor, Turn(reactor)))
-    sockets.listen(parse_address(f"{HOST}:{port}"), Factory.forProtocol(Answers))
+    """Serve until the process is killed."""
+    sockets = SocketFactory(reactor, server_reactor=make_batching_reactor(reactor, TurnScheduler(reactor)))
+    sockets.listen(parse_address(f"{HOST}:{port}"), Factory.forProtocol(CannedReplyProtocol))
     reactor.run()
 
 

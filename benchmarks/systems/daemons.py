@@ -1,4 +1,4 @@
-"""The processes of a program that is not ours, which die with us."""
+"""Management of third-party server processes, which exit together with the benchmark."""
 
 import shlex
 import subprocess
@@ -10,99 +10,103 @@ from pathlib import Path
 from signal import SIGKILL
 from typing import TypeVar
 
-from benchmarks.systems.system import READY_S, System
-from benchmarks.usage import usage_of
+from benchmarks.systems.system import READY_TIMEOUT_S, System
+from benchmarks.usage import read_usage
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.local.processes import GONE, Process, spawn
+from paxos_twisted_lab.local.processes import EXITED, Process, spawn
 
-GONE_S = 10.0
-"""A killed process takes a moment to let go of its memory."""
-POLL_S = 0.05
+EXIT_TIMEOUT_S = 10.0
+"""Maximum time to wait for a killed process to exit."""
+POLL_INTERVAL_S = 0.05
 LOG_LINES_SHOWN = 8
 
-PINNED = Path(sys.prefix) / "peers"
-"""Where `make bench` puts the versions that benchmarks/systems/pinned names, if it can build or fetch them."""
+PINNED_DIR = Path(sys.prefix) / "peers"
+"""Directory in which `make bench` installs the versions pinned in `benchmarks/systems/pinned`."""
 
 Value = TypeVar("Value")
 
 
 class Daemons:
-    """Processes by the number of their node. Started by the main thread, they end when it does."""
+    """Server processes by node ID. Start them from the main thread, because they die with their parent thread."""
 
-    def __init__(self, logs: Path) -> None:
-        self._logs = logs
+    def __init__(self, log_dir: Path) -> None:
+        self._log_dir = log_dir
         self._children: dict[int, tuple[subprocess.Popen[bytes], Process]] = {}
         self.command = ""
-        """Of the node that was started first, as one would type it."""
+        """The shell command line of the first node that was started."""
 
     def start(self, node: int, command: Sequence[str]) -> None:
         """Start a node.
 
         Raises:
-            ClusterError: there is no such program.
+            ClusterError: The process could not be spawned.
         """
         self.command = self.command or shlex.join(command)
         try:
-            started = spawn(["benchmarks.execute", *command], self._log(node), dies_with_us=True)
+            started = spawn(["benchmarks.execute", *command], self._log_path(node), die_with_parent=True)
         except OSError as error:
             raise ClusterError(f"cannot start {command[0]}: {error}") from error
         self._children[node] = started
 
     def is_alive(self, node: int) -> bool:
-        """Whether the node's process is there."""
-        return node in self._children and self._children[node][1].state != GONE
+        """Return whether the node's process exists."""
+        return node in self._children and self._children[node][1].state != EXITED
 
-    def pids(self, besides: int | None = None) -> list[int]:
-        """Of those that live, without one node."""
-        return [self._children[node][1].pid for node in self._children if node != besides and self.is_alive(node)]
+    def pids(self, exclude: int | None = None) -> list[int]:
+        """Return the process IDs of all running nodes except `exclude`."""
+        return [self._children[node][1].pid for node in self._children if node != exclude and self.is_alive(node)]
 
     def cpu_s(self, node: int) -> float:
-        """CPU time of a node that lives."""
-        return usage_of([self._children[node][1].pid]).cpu_s
+        """Return the cumulative CPU time of a running node."""
+        return read_usage([self._children[node][1].pid]).cpu_s
 
     def kill(self, *nodes: int) -> None:
-        """kill -9, all at once; wait until they are gone."""
-        ended = [self._children.pop(node) for node in nodes]
-        for _, process in ended:
+        """Send SIGKILL to the nodes, and wait for them to exit."""
+        children = [self._children.pop(node) for node in nodes]
+        for _, process in children:
             process.send(SIGKILL)
-        for child, process in ended:
-            process.wait(GONE_S)
-            child.wait(GONE_S)
+        for child, process in children:
+            process.wait(EXIT_TIMEOUT_S)
+            child.wait(EXIT_TIMEOUT_S)
 
     def stop(self) -> None:
-        """End all. Their data is thrown away with them, so nobody is asked politely."""
+        """Kill all nodes. Their data is discarded, so no graceful shutdown is needed."""
         self.kill(*self._children)
         self.command = ""
 
-    def until(self, question: Callable[[], Value | None], trouble: str, seconds: float = READY_S) -> Value:
-        """Ask again and again, until the answer is not None.
+    def wait_for(
+        self, probe: Callable[[], Value | None], error_message: str, seconds: float = READY_TIMEOUT_S
+    ) -> Value:
+        """Poll `probe` until it returns a value other than None, and return that value.
 
         Raises:
-            ClusterError: it is None for too long, or a process has ended meanwhile.
+            ClusterError: The timeout expired, or a process exited.
         """
         deadline = time.monotonic() + seconds
         while True:
-            answer = question()
-            if answer is not None:
-                return answer
+            result = probe()
+            if result is not None:
+                return result
             for node, (_, process) in self._children.items():
-                if process.state == GONE:
-                    raise ClusterError(f"node {node} has ended:\n{self._log_end(node)}")
+                if process.state == EXITED:
+                    raise ClusterError(f"node {node} exited:\n{self._read_log_tail(node)}")
             if time.monotonic() >= deadline:
                 node = min(self._children)
-                raise ClusterError(f"{trouble} after {seconds:g} s; node {node} says:\n{self._log_end(node)}")
-            time.sleep(POLL_S)
+                raise ClusterError(
+                    f"{error_message} after {seconds:g} s; log of node {node}:\n{self._read_log_tail(node)}"
+                )
+            time.sleep(POLL_INTERVAL_S)
 
-    def _log(self, node: int) -> Path:
-        return self._logs / f"node-{node}.log"
+    def _log_path(self, node: int) -> Path:
+        return self._log_dir / f"node-{node}.log"
 
-    def _log_end(self, node: int) -> str:
-        lines = self._log(node).read_text(encoding="utf-8", errors="replace").splitlines()
+    def _read_log_tail(self, node: int) -> str:
+        lines = self._log_path(node).read_text(encoding="utf-8", errors="replace").splitlines()
         return "\n".join(f"    {line}" for line in lines[-LOG_LINES_SHOWN:])
 
 
 class DaemonSystem(System):
-    """A system whose nodes are such processes."""
+    """A system whose nodes are managed by `Daemons`."""
 
     def __init__(self, nodes: int = 3) -> None:
         super().__init__(nodes)
@@ -134,7 +138,7 @@ class DaemonSystem(System):
 
     @abstractmethod
     def _prepare(self) -> Iterable[int]:
-        """Choose ports, and write what the nodes need. Returns their numbers."""
+        """Allocate ports, write any configuration files, and return the node IDs."""
 
     @abstractmethod
     def _start(self, node: int) -> None:
@@ -142,9 +146,9 @@ class DaemonSystem(System):
 
     @abstractmethod
     def _wait_ready(self) -> None:
-        """Until all nodes serve."""
+        """Wait until all nodes are ready."""
 
 
-def place(ports: Mapping[int, int], node: int) -> str:
-    """host:port of a node."""
+def format_address(ports: Mapping[int, int], node: int) -> str:
+    """Return the node's address as `host:port`."""
     return f"127.0.0.1:{ports[node]}"

@@ -1,67 +1,67 @@
-"""The little of ZooKeeper's client protocol that reads and writes need: frames of integers and counted bytes.
+"""A minimal ZooKeeper client for reads and writes, using the Jute wire format.
 
-[zookeeper.jute and ZooDefs.java of ZooKeeper 3.9]
+[zookeeper.jute and ZooDefs.java in ZooKeeper 3.9]
 """
 
 import struct
 from collections.abc import Iterator
 
-from benchmarks.compiled import Bytes, Numbers, compiled, number_at, put_number, put_row
+from benchmarks.compiled import ByteArray, IntArray, compiled, put_row, put_uint32, read_uint32
 from benchmarks.load import LoadError, Session
-from benchmarks.load_loop import REFUSED, Wire
+from benchmarks.load_loop import ERROR_REPLY, Codec
 
 CREATE, GET_DATA, SET_DATA, CLOSE = 1, 4, 5, -11
 """Request types. [ZooDefs.OpCode]"""
 
 NODE_EXISTS = -110
-"""[KeeperException.Code]"""
+"""Error code for creating a znode that already exists. [KeeperException.Code]"""
 
 SESSION_TIMEOUT_MS = 30_000
 
 _INT = struct.Struct(">i")
 _REPLY = struct.Struct(">iiqi")
-"""Length of the rest, xid, zxid, error."""
+"""Reply header layout: length, xid, zxid, error code."""
 
 
-def counted(data: bytes) -> bytes:
-    """A buffer or a string: its length, then it."""
+def encode_buffer(data: bytes) -> bytes:
+    """Encode a length-prefixed buffer or string."""
     return _INT.pack(len(data)) + data
 
 
-def framed(payload: bytes) -> bytes:
-    """A packet: the length of the rest, then the rest."""
+def encode_packet(payload: bytes) -> bytes:
+    """Encode a length-prefixed packet."""
     return _INT.pack(len(payload)) + payload
 
 
-def connect_request() -> bytes:
-    """Ask for a new session."""
-    return framed(struct.pack(">iqiq", 0, 0, SESSION_TIMEOUT_MS, 0) + counted(bytes(16)) + b"\0")
+def encode_connect() -> bytes:
+    """Encode a request for a new session."""
+    return encode_packet(struct.pack(">iqiq", 0, 0, SESSION_TIMEOUT_MS, 0) + encode_buffer(bytes(16)) + b"\0")
 
 
-def set_data_body(path: str, value: bytes) -> bytes:
-    """A write of any version of a node: what stands behind its xid."""
-    return _INT.pack(SET_DATA) + counted(path.encode()) + counted(value) + _INT.pack(-1)
+def encode_set_data(path: str, value: bytes) -> bytes:
+    """Encode the part of an unconditional setData request that follows the xid."""
+    return _INT.pack(SET_DATA) + encode_buffer(path.encode()) + encode_buffer(value) + _INT.pack(-1)
 
 
-def get_data_body(path: str) -> bytes:
-    """A read without a watch: what stands behind its xid."""
-    return _INT.pack(GET_DATA) + counted(path.encode()) + b"\0"
+def encode_get_data(path: str) -> bytes:
+    """Encode the part of a getData request that follows the xid. It sets no watch."""
+    return _INT.pack(GET_DATA) + encode_buffer(path.encode()) + b"\0"
 
 
-def create_request(xid: int, path: str, value: bytes) -> bytes:
-    """Create a persistent node that everybody may do everything with."""
-    everybody = _INT.pack(1) + _INT.pack(31) + counted(b"world") + counted(b"anyone")
-    body = counted(path.encode()) + counted(value) + everybody + _INT.pack(0)
-    return framed(struct.pack(">ii", xid, CREATE) + body)
+def encode_create(xid: int, path: str, value: bytes) -> bytes:
+    """Encode a request to create a persistent znode with an open ACL."""
+    open_acl = _INT.pack(1) + _INT.pack(31) + encode_buffer(b"world") + encode_buffer(b"anyone")
+    body = encode_buffer(path.encode()) + encode_buffer(value) + open_acl + _INT.pack(0)
+    return encode_packet(struct.pack(">ii", xid, CREATE) + body)
 
 
-def close_request(xid: int) -> bytes:
-    """End the session now, instead of letting it expire during the next measurement."""
-    return framed(struct.pack(">ii", xid, CLOSE))
+def encode_close_session(xid: int) -> bytes:
+    """Encode a closeSession request, which keeps the session from expiring during the next measurement."""
+    return encode_packet(struct.pack(">ii", xid, CLOSE))
 
 
-def replies(data: bytes) -> Iterator[tuple[int, int, int]]:
-    """(xid, error, where the next one begins) of each complete reply in `data`."""
+def iter_replies(data: bytes) -> Iterator[tuple[int, int, int]]:
+    """Yield `(xid, error code, end offset)` for each complete reply in `data`."""
     start, end = 0, len(data)
     while end - start >= _REPLY.size:
         length, xid, _, error = _REPLY.unpack_from(data, start)
@@ -72,71 +72,71 @@ def replies(data: bytes) -> Iterator[tuple[int, int, int]]:
 
 
 @compiled
-def write_requests(out: Bytes, at: int, _: Bytes, bodies: Bytes, first: int, count: int, turn: int, __: int) -> int:
-    """Length of the rest, xid, body."""
-    for number in range(first, first + count):
-        row = bodies[(number + turn) % len(bodies)]
-        put_number(out, at, 4 + number_at(row, 0))
-        put_number(out, at + 4, number)
-        at = put_row(out, at + 8, row)
-    return at
+def write_requests(
+    out: ByteArray, offset: int, _: ByteArray, bodies: ByteArray, first: int, count: int, first_body: int, __: int
+) -> int:
+    """Write each request as its length, xid and body."""
+    for request_id in range(first, first + count):
+        row = bodies[(request_id + first_body) % len(bodies)]
+        put_uint32(out, offset, 4 + read_uint32(row, 0))
+        put_uint32(out, offset + 4, request_id)
+        offset = put_row(out, offset + 8, row)
+    return offset
 
 
 @compiled
-def take_replies(data: Bytes, end: int, numbers: Numbers, _: Bytes, owing: int) -> tuple[int, int, int]:
-    """Length of the rest, xid, zxid, error, record."""
-    at = answers = 0
-    while end - at >= 4 and at + 4 + number_at(data, at) <= end:
-        if number_at(data, at + 16):
-            return REFUSED, at, owing
-        numbers[answers] = number_at(data, at + 4)
-        answers += 1
-        at += 4 + number_at(data, at)
-    return answers, at, owing
+def parse_replies(
+    data: ByteArray, end: int, request_ids: IntArray, _: ByteArray, control_len: int
+) -> tuple[int, int, int]:
+    """Parse replies, each of which consists of a length, xid, zxid, error code and record."""
+    offset = reply_count = 0
+    while end - offset >= 4 and offset + 4 + read_uint32(data, offset) <= end:
+        if read_uint32(data, offset + 16):
+            return ERROR_REPLY, offset, control_len
+        request_ids[reply_count] = read_uint32(data, offset + 4)
+        reply_count += 1
+        offset += 4 + read_uint32(data, offset)
+    return reply_count, offset, control_len
 
 
 class JuteSession(Session):
-    """One ZooKeeper session, for nodes that exist, one after the other."""
+    """A ZooKeeper session that cycles through existing znodes."""
 
-    wire = Wire(write_requests, take_replies)
+    codec = Codec(write_requests, parse_replies)
 
-    def __init__(self, address: tuple[str, int], timeout_s: float, bodies: Bytes, turn: int) -> None:
-        """Dial.
+    def __init__(self, address: tuple[str, int], timeout_s: float, bodies: ByteArray, first_body: int) -> None:
+        """Connect and request a session. `bodies` must come from `encode_set_data` or `encode_get_data`."""
+        super().__init__(address, timeout_s, bodies, first_body)
+        self.socket.sendall(encode_connect())
 
-        Args:
-            bodies: `set_data_body` and `get_data_body` of the nodes to go round.
-            turn: with which of them to begin.
-        """
-        super().__init__(address, timeout_s, bodies, turn)
-        self.socket.sendall(connect_request())
-
-    def greet(self) -> None:
+    def finish_handshake(self) -> None:
         data = b""
         while len(data) < 4 or len(data) < 4 + _INT.unpack_from(data)[0]:
             data += self.receive()
         _, timeout_ms = struct.unpack_from(">ii", data, 4)
         if timeout_ms <= 0:
-            raise LoadError("ZooKeeper gives us no session")
+            raise LoadError("ZooKeeper rejected the session request")
 
     def create(self, paths: list[str], value: bytes) -> None:
-        """Make these nodes, unless they exist. Blocks.
+        """Create any of the znodes that do not exist, and wait for the replies.
 
         Raises:
-            LoadError, OSError: they cannot be made.
+            LoadError: ZooKeeper returned an error.
+            OSError: The connection failed.
         """
-        self.socket.sendall(b"".join(create_request(i, path, value) for i, path in enumerate(paths)))
-        done, data = 0, b""
-        while done < len(paths):
+        self.socket.sendall(b"".join(encode_create(i, path, value) for i, path in enumerate(paths)))
+        completed, data = 0, b""
+        while completed < len(paths):
             data += self.receive()
-            used = 0
-            for _, error, after in replies(data):
+            consumed = 0
+            for _, error, end in iter_replies(data):
                 if error not in (0, NODE_EXISTS):
-                    raise LoadError(f"ZooKeeper does not create a node: error {error}")
-                done, used = done + 1, after
-            data = data[used:]
+                    raise LoadError(f"cannot create znode: error {error}")
+                completed, consumed = completed + 1, end
+            data = data[consumed:]
 
-    def refusal(self, data: bytes) -> LoadError:
-        return LoadError(f"ZooKeeper refuses: error {_REPLY.unpack_from(data)[3]}")
+    def decode_error(self, data: bytes) -> LoadError:
+        return LoadError(f"ZooKeeper rejected the request: error {_REPLY.unpack_from(data)[3]}")
 
-    def farewell(self) -> bytes:
-        return close_request(self.sent)
+    def encode_close(self) -> bytes:
+        return encode_close_session(self.sent)

@@ -1,4 +1,4 @@
-"""Paxos-Twisted itself: the bank, in the way an operator would start it."""
+"""Adapters for Paxos-Twisted clusters."""
 
 import itertools
 import platform
@@ -9,17 +9,17 @@ from pathlib import Path
 
 import twisted
 
-from benchmarks.compiled import Bytes, ragged
-from benchmarks.load import KEYS, Load
+from benchmarks.compiled import ByteArray, pack_ragged
+from benchmarks.load import KEY_COUNT, Load
 from benchmarks.systems.paxos_protocol import (
-    OldSession,
+    BatchSession,
     PaxosSession,
-    SeriesSession,
-    balances,
-    deposits,
-    gets,
-    puts,
-    series,
+    StaleReadSession,
+    encode_balances,
+    encode_deposit_batch,
+    encode_deposits,
+    encode_gets,
+    encode_puts,
 )
 from benchmarks.systems.system import Address, WireSystem
 from paxos_twisted import __version__
@@ -29,51 +29,51 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 CLUSTER = "bench"
 
 FIRST_ACCOUNT = 1000
-"""The numbers from here on have one length."""
+"""The first account number. It is chosen so that all account numbers have the same encoded length."""
 
 
 @cache
-def transactions(load: Load) -> Bytes:
-    """What clients of the bank ask under this load."""
-    accounts = range(FIRST_ACCOUNT, FIRST_ACCOUNT + KEYS)
+def build_bank_requests(load: Load) -> ByteArray:
+    """Build the bank request bodies for a workload."""
+    accounts = range(FIRST_ACCOUNT, FIRST_ACCOUNT + KEY_COUNT)
     if load.batch > 1:
-        return ragged([series(itertools.islice(itertools.cycle(accounts), load.batch))])
-    return load.mix(deposits(accounts), balances(accounts))
+        return pack_ragged([encode_deposit_batch(itertools.islice(itertools.cycle(accounts), load.batch))])
+    return load.mix(encode_deposits(accounts), encode_balances(accounts))
 
 
 @cache
-def _operations(load: Load) -> Bytes:
-    keys = [f"k{key:04d}" for key in range(KEYS)]
-    return load.mix(puts(keys, bytes(load.value_bytes)), gets(keys))
+def _build_kv_requests(load: Load) -> ByteArray:
+    keys = [f"k{key:04d}" for key in range(KEY_COUNT)]
+    return load.mix(encode_puts(keys, bytes(load.value_bytes)), encode_gets(keys))
 
 
-def bank_session(address: Address, timeout_s: float, cluster: str, turn: int) -> PaxosSession:
-    """Dial as a client of the bank who deposits 1 into one account after the other.
+def open_bank_session(address: Address, timeout_s: float, cluster: str, first_body: int) -> PaxosSession:
+    """Open a session that deposits 1 into each account in turn.
 
     Raises:
-        OSError: nobody is there.
+        OSError: The connection failed.
     """
-    return PaxosSession(address, timeout_s, cluster, "bank", transactions(Load(1, 1)), turn)
+    return PaxosSession(address, timeout_s, cluster, "bank", build_bank_requests(Load(1, 1)), first_body)
 
 
-class Ours(WireSystem):
-    """Our nodes with the default profile: all metrics, all checks, every node applies."""
+class PaxosTwisted(WireSystem):
+    """A Paxos-Twisted bank cluster with the default profile, including all metrics and runtime checks."""
 
     name = "ours"
     title = "Paxos-Twisted"
     has_values = False
     has_batches = True
     application = "bank"
-    session: type[PaxosSession] = PaxosSession
-    security = "clear"
-    """As those speak with whom we compare ourselves."""
+    session_class: type[PaxosSession] = PaxosSession
+    security = "plaintext"
+    """The `security` setting. Plaintext matches the defaults of the other systems."""
 
     def __init__(self, nodes: int = 3) -> None:
         super().__init__(nodes)
         self._cluster: LocalCluster | None = None
 
     @classmethod
-    def missing(cls) -> str | None:
+    def unavailable_reason(cls) -> str | None:
         return None
 
     def version(self) -> str:
@@ -84,8 +84,8 @@ class Ours(WireSystem):
 
     def settings(self) -> list[str]:
         return [
-            "all defaults but for connections in clear text, as those of the others are: SQLite WAL with "
-            "synchronous=FULL on every node, synced before it is spoken of",
+            "default settings, except plaintext connections as in the other systems: SQLite WAL with "
+            "synchronous=FULL on every node, fsynced before acknowledgment",
             "deposits into the bank, about 30 bytes each; reads are balances",
         ]
 
@@ -98,14 +98,14 @@ class Ours(WireSystem):
 
     @property
     def cluster(self) -> LocalCluster:
-        """The cluster that runs."""
-        assert self._cluster is not None, "start it first"
+        """The running cluster."""
+        assert self._cluster is not None, "the cluster has not been started"
         return self._cluster
 
     def start(self, directory: Path) -> None:
-        more = f"security: {self.security}"
+        extra_config = f"security: {self.security}"
         self._cluster = LocalCluster.create(
-            directory, f=self.nodes // 2, name=CLUSTER, application=self.application, more=more
+            directory, f=self.nodes // 2, name=CLUSTER, application=self.application, extra_config=extra_config
         )
         self._cluster.start()
         self._cluster.wait_ready()
@@ -132,30 +132,30 @@ class Ours(WireSystem):
     def addresses(self) -> dict[int, Address]:
         return {int(node.id): (node.address.host, node.address.port) for node in self.cluster.config.nodes}
 
-    def dial(self, address: Address, timeout_s: float, load: Load, first: int) -> PaxosSession:
-        kind = SeriesSession if load.batch > 1 else self.session
-        requests = self.requests(load._replace(connections=1, outstanding=1))
-        certificate = self.cluster.config.certs / "operator.crt" if self.security == "tls" else None
-        return kind(address, timeout_s, CLUSTER, self.application, requests, first, certificate)
+    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> PaxosSession:
+        session_class = BatchSession if load.batch > 1 else self.session_class
+        requests = self.build_requests(load._replace(connections=1, outstanding=1))
+        certificate = self.cluster.config.cert_dir / "operator.crt" if self.security == "tls" else None
+        return session_class(address, timeout_s, CLUSTER, self.application, requests, first_key, certificate)
 
-    def requests(self, load: Load) -> Bytes:
-        """What clients ask, for `PaxosSession`."""
-        return transactions(load)
+    def build_requests(self, load: Load) -> ByteArray:
+        """Build the request bodies for a workload."""
+        return build_bank_requests(load)
 
 
-class OursEncrypted(Ours):
-    """As people use it who change nothing."""
+class PaxosTwistedTls(PaxosTwisted):
+    """A Paxos-Twisted cluster with mutual TLS, which is the default configuration."""
 
     name = "ours-tls"
     title = "Paxos-Twisted (TLS)"
     security = "tls"
 
     def settings(self) -> list[str]:
-        return ["all defaults: TLS 1.3 with certificates on both sides", *super().settings()[1:]]
+        return ["default settings: mutual TLS 1.3", *super().settings()[1:]]
 
 
-class OursKv(Ours):
-    """The same nodes with the key-value store."""
+class PaxosTwistedKv(PaxosTwisted):
+    """A Paxos-Twisted cluster that runs the key-value store."""
 
     name = "ours-kv"
     title = "Paxos-Twisted (kv)"
@@ -164,19 +164,19 @@ class OursKv(Ours):
     application = "kv"
 
     def settings(self) -> list[str]:
-        return [super().settings()[0], "puts and gets of the key-value store, values as the others have them"]
+        return [super().settings()[0], "key-value puts and gets, with the same value sizes as the other systems"]
 
-    def requests(self, load: Load) -> Bytes:
-        return _operations(load)
+    def build_requests(self, load: Load) -> ByteArray:
+        return _build_kv_requests(load)
 
 
-class OursOld(Ours):
-    """The same nodes; reads may be old, as ZooKeeper's are."""
+class PaxosTwistedStaleReads(PaxosTwisted):
+    """A Paxos-Twisted cluster whose clients accept stale reads, as ZooKeeper's do."""
 
-    name = "ours-old"
-    title = "Paxos-Twisted (old reads)"
+    name = "ours-stale"
+    title = "Paxos-Twisted (stale reads)"
     has_writes = False
-    session = OldSession
+    session_class = StaleReadSession
 
     def settings(self) -> list[str]:
-        return [super().settings()[0], "balances that may be old: the node at hand answers without asking others"]
+        return [super().settings()[0], "stale balance reads, served from local state without contacting a quorum"]

@@ -1,7 +1,7 @@
-"""Paxos-Twisted's own client protocol, as `docs/wire.md` describes it: frames of msgpack.
+"""A minimal client for the Paxos-Twisted wire protocol (MessagePack frames). See `docs/wire.md`.
 
-A request is a Command (or a Series) whose numbers all have their full width, so that all requests have one length.
-Several at once share a frame (Bundle), as our client library sends them.
+Request headers use full-width integers, so they have a fixed length. Requests that are sent together share a frame, as
+they do in the client library.
 """
 
 import secrets
@@ -11,174 +11,185 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.compiled import Bytes, Numbers, compiled, number_at, put_bytes, put_number, put_row
-from benchmarks.load import LoadError, Moved, Session
-from benchmarks.load_loop import REFUSED, Wire
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankSeries
+from benchmarks.compiled import ByteArray, IntArray, compiled, put_bytes, put_row, put_uint32, read_uint32
+from benchmarks.load import LoadError, RedirectError, Session
+from benchmarks.load_loop import ERROR_REPLY, Codec
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankOpBatch
 from paxos_twisted.apps.kv.state_machine import Get, Put
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import ProtocolError, Redirect, Reply
-from paxos_twisted.protocol.frames import frame
-from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, Rejected
+from paxos_twisted.protocol.frames import encode_frame
+from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, HandshakeRejected
 
-COMMAND, ANSWER, SERIES, ANSWERS, BUNDLE, ANSWER_BUNDLE, READS = 1, 2, 11, 12, 13, 14, 15
-"""Tags of messages."""
+COMMAND, REPLY, OP_BATCH, OP_BATCH_REPLY, REQUEST_BATCH, REPLY_BATCH, READS = 1, 2, 11, 12, 13, 14, 15
+"""Message tags."""
 UINT8, UINT32, UINT64, INT64, STR8, BIN8, BIN16, ARRAY16 = 0xCC, 0xCE, 0xCF, 0xD3, 0xD9, 0xC4, 0xC5, 0xDC
-"""First bytes of msgpack values whose size does not stand in that byte."""
+"""MessagePack format markers."""
 
-HEAD_BYTES = 20
-"""Of a session's head, those that commands begin with. The last one is for its reads."""
+HEADER_BYTES = 20
+"""Length of the command prefix in a session's header. The byte after it is the staleness bound for reads."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_greeting = msgspec.msgpack.Decoder(ClientWelcome | Rejected)
-_reply = msgspec.msgpack.Decoder(Reply | ProtocolError)
+_handshake_decoder = msgspec.msgpack.Decoder(ClientWelcome | HandshakeRejected)
+_reply_decoder = msgspec.msgpack.Decoder(Reply | ProtocolError)
 
 
-def deposits(accounts: Iterable[int]) -> list[bytes]:
-    """Operations of the bank: 1 into each account."""
+def encode_deposits(accounts: Iterable[int]) -> list[bytes]:
+    """Encode a deposit of 1 for each account."""
     return [_encode(BankOp(DEPOSIT, account, 1)) for account in accounts]
 
 
-def puts(keys: Iterable[str], value: bytes) -> list[bytes]:
-    """Operations of the key-value store."""
+def encode_puts(keys: Iterable[str], value: bytes) -> list[bytes]:
+    """Encode a put for each key."""
     return [_encode(Put(key, value)) for key in keys]
 
 
-def gets(keys: Iterable[str]) -> list[bytes]:
-    """The reads of the same keys."""
+def encode_gets(keys: Iterable[str]) -> list[bytes]:
+    """Encode a get for each key."""
     return [_encode(Get(key)) for key in keys]
 
 
-def balances(accounts: Iterable[int]) -> list[bytes]:
-    """The reads of the bank."""
+def encode_balances(accounts: Iterable[int]) -> list[bytes]:
+    """Encode a balance query for each account."""
     return [_encode(BankOp(BALANCE, account)) for account in accounts]
 
 
-def series(accounts: Iterable[int]) -> bytes:
-    """The same as the end of one request."""
-    return _encode(BankSeries.of([BankOp(DEPOSIT, account, 1) for account in accounts]))
+def encode_deposit_batch(accounts: Iterable[int]) -> bytes:
+    """Encode one batch that deposits 1 into each account."""
+    return _encode(BankOpBatch.from_ops([BankOp(DEPOSIT, account, 1) for account in accounts]))
 
 
 @compiled
 def write_requests(
-    out: Bytes, at: int, head: Bytes, bodies: Bytes, first: int, count: int, turn: int, outstanding: int
+    out: ByteArray,
+    offset: int,
+    header: ByteArray,
+    bodies: ByteArray,
+    first: int,
+    count: int,
+    first_body: int,
+    outstanding: int,
 ) -> int:
-    """Writes as commands, [tag, client, birth, seq, ack, operation], and reads as [client, seq, operation]. Several of
-    a kind share a frame."""
+    """Write one frame for the writes and one for the reads.
+
+    A write is encoded as `[tag, client, session start slot, seq, ack, op]` and a read as `[client, seq, op]`.
+    """
     reads = 0
-    for number in range(first, first + count):
-        reads += is_read(bodies[(number + turn) % len(bodies)])
-    for are_reads, several in ((False, count - reads), (True, reads)):
-        if not several:
+    for request_id in range(first, first + count):
+        reads += is_read(bodies[(request_id + first_body) % len(bodies)])
+    for are_reads, group_size in ((False, count - reads), (True, reads)):
+        if not group_size:
             continue
-        begin, at = at, at + 4
+        frame_start, offset = offset, offset + 4
         if are_reads:
-            out[at], out[at + 1], out[at + 2] = 0x93, READS, head[HEAD_BYTES]
-            at += 3
-        elif several > 1:
-            out[at], out[at + 1] = 0x92, BUNDLE
-            at += 2
-        if are_reads or several > 1:
-            out[at], out[at + 1], out[at + 2] = ARRAY16, several >> 8, several & 255
-            at += 3
-        for number in range(first, first + count):
-            body = bodies[(number + turn) % len(bodies)]
+            out[offset], out[offset + 1], out[offset + 2] = 0x93, READS, header[HEADER_BYTES]
+            offset += 3
+        elif group_size > 1:
+            out[offset], out[offset + 1] = 0x92, REQUEST_BATCH
+            offset += 2
+        if are_reads or group_size > 1:
+            out[offset], out[offset + 1], out[offset + 2] = ARRAY16, group_size >> 8, group_size & 255
+            offset += 3
+        for request_id in range(first, first + count):
+            body = bodies[(request_id + first_body) % len(bodies)]
             if is_read(body) != are_reads:
                 continue
             if are_reads:
-                out[at] = 0x93
-                at = put_bytes(out, at + 1, head[2:11])
+                out[offset] = 0x93
+                offset = put_bytes(out, offset + 1, header[2:11])
             else:
-                at = put_bytes(out, at, head[:HEAD_BYTES])
-            out[at] = UINT32
-            put_number(out, at + 1, number + 1)
-            at += 5
+                offset = put_bytes(out, offset, header[:HEADER_BYTES])
+            out[offset] = UINT32
+            put_uint32(out, offset + 1, request_id + 1)
+            offset += 5
             if not are_reads:
-                out[at] = UINT32
-                # Answers come in the order of requests, nearly: all below the oldest one outstanding are answered.
-                put_number(out, at + 1, max(1, number + 2 - outstanding))
-                at += 5
-            at = put_row(out, at, body)
-        put_number(out, begin, at - begin - 4)
-    return at
+                out[offset] = UINT32
+                # Replies arrive almost in order, so acknowledge everything before the window of in-flight requests.
+                put_uint32(out, offset + 1, max(1, request_id + 2 - outstanding))
+                offset += 5
+            offset = put_row(out, offset, body)
+        put_uint32(out, frame_start, offset - frame_start - 4)
+    return offset
 
 
 @compiled
-def is_read(body: Bytes) -> bool:
-    """Of the operations above, in a row of `ragged`: a balance has kind 0, a get tag 0."""
+def is_read(body: ByteArray) -> bool:
+    """Return whether a `pack_ragged` row is a read. Both balance queries and gets start with a 0 element."""
     return bool(body[5] == 0)
 
 
 @compiled
-def take_replies(data: Bytes, end: int, numbers: Numbers, _: Bytes, owing: int) -> tuple[int, int, int]:
-    """Frames with [tag, client, seq, result], or with a bundle of such."""
-    at = answers = 0
-    while end - at >= 4 and at + 4 + number_at(data, at) <= end:
-        place, count = at + 4, 1
-        if data[place + 1] == ANSWER_BUNDLE:
-            if data[place + 2] == ARRAY16:
-                count = int(data[place + 3]) << 8 | int(data[place + 4])
-                place += 5
+def parse_replies(
+    data: ByteArray, end: int, request_ids: IntArray, _: ByteArray, control_len: int
+) -> tuple[int, int, int]:
+    """Parse frames that contain one `[tag, client, seq, result]` reply or a batch of them."""
+    offset = reply_count = 0
+    while end - offset >= 4 and offset + 4 + read_uint32(data, offset) <= end:
+        cursor, count = offset + 4, 1
+        if data[cursor + 1] == REPLY_BATCH:
+            if data[cursor + 2] == ARRAY16:
+                count = int(data[cursor + 3]) << 8 | int(data[cursor + 4])
+                cursor += 5
             else:
-                count = int(data[place + 2]) & 15
-                place += 3
-        for _answer in range(count):
-            if data[place + 1] != ANSWER and data[place + 1] != ANSWERS:
-                return REFUSED, at, owing
-            seq_at = behind(data, place + 2)
-            numbers[answers] = uint_at(data, seq_at) - 1
-            answers += 1
-            place = behind(data, behind(data, seq_at))
-        at += 4 + number_at(data, at)
-    return answers, at, owing
+                count = int(data[cursor + 2]) & 15
+                cursor += 3
+        for _index in range(count):
+            if data[cursor + 1] != REPLY and data[cursor + 1] != OP_BATCH_REPLY:
+                return ERROR_REPLY, offset, control_len
+            seq_offset = skip_value(data, cursor + 2)
+            request_ids[reply_count] = read_uint(data, seq_offset) - 1
+            reply_count += 1
+            cursor = skip_value(data, skip_value(data, seq_offset))
+        offset += 4 + read_uint32(data, offset)
+    return reply_count, offset, control_len
 
 
 @compiled
-def uint_at(data: Bytes, at: int) -> int:
-    """A msgpack number that is not negative."""
-    head = int(data[at])
-    if head < UINT8:
-        return head
+def read_uint(data: ByteArray, offset: int) -> int:
+    """Decode a MessagePack unsigned integer."""
+    marker = int(data[offset])
+    if marker < UINT8:
+        return marker
     value = 0
-    for i in range(at + 1, at + 1 + (1 << (head - UINT8))):
+    for i in range(offset + 1, offset + 1 + (1 << (marker - UINT8))):
         value = value << 8 | int(data[i])
     return value
 
 
 @compiled
-def behind(data: Bytes, at: int) -> int:
-    """Where the msgpack value ends that begins at `at`: of those that results are made of."""
-    values = 1
-    while values:
-        values -= 1
-        head = int(data[at])
-        at += 1
-        if 0x90 <= head < 0xA0:  # a short array
-            values += head & 15
-        elif 0xA0 <= head < 0xC0:  # a short string
-            at += head & 31
-        elif UINT8 <= head <= UINT64:
-            at += 1 << (head - UINT8)
-        elif INT64 - 3 <= head <= INT64:
-            at += 1 << (head - INT64 + 3)
-        elif head in (STR8, BIN8):
-            at += 1 + int(data[at])
-        elif head == BIN16:
-            at += 2 + (int(data[at]) << 8 | int(data[at + 1]))
-        elif head == ARRAY16:
-            values += int(data[at]) << 8 | int(data[at + 1])
-            at += 2
-    return at
+def skip_value(data: ByteArray, offset: int) -> int:
+    """Return the end offset of the MessagePack value at `offset`. Only types used in results are supported."""
+    remaining = 1
+    while remaining:
+        remaining -= 1
+        marker = int(data[offset])
+        offset += 1
+        if 0x90 <= marker < 0xA0:  # fixarray
+            remaining += marker & 15
+        elif 0xA0 <= marker < 0xC0:  # fixstr
+            offset += marker & 31
+        elif UINT8 <= marker <= UINT64:
+            offset += 1 << (marker - UINT8)
+        elif INT64 - 3 <= marker <= INT64:
+            offset += 1 << (marker - INT64 + 3)
+        elif marker in (STR8, BIN8):
+            offset += 1 + int(data[offset])
+        elif marker == BIN16:
+            offset += 2 + (int(data[offset]) << 8 | int(data[offset + 1]))
+        elif marker == ARRAY16:
+            remaining += int(data[offset]) << 8 | int(data[offset + 1])
+            offset += 2
+    return offset
 
 
 class PaxosSession(Session):
     """One client session on one connection."""
 
-    wire = Wire(write_requests, take_replies)
+    codec = Codec(write_requests, parse_replies)
     tag = COMMAND
-    age = 0
-    """How old answers to reads may be, as a byte of msgpack."""
+    max_staleness = 0
+    """The staleness bound for reads, as a one-byte MessagePack integer."""
 
     def __init__(
         self,
@@ -186,47 +197,44 @@ class PaxosSession(Session):
         timeout_s: float,
         cluster: str,
         application: str,
-        bodies: Bytes,
-        turn: int,
+        bodies: ByteArray,
+        first_body: int,
         certificate: Path | None = None,
     ) -> None:
-        """Dial.
+        """Connect and send the handshake. `bodies` must come from this module's `encode_*` functions."""
+        super().__init__(address, timeout_s, bodies, first_body, certificate)
+        self._client = ClientId(secrets.randbits(62))  # Client IDs must never be reused.
+        self.socket.sendall(encode_frame(_encode(ClientHello(PROTOCOL_VERSION, cluster, application, self._client))))
 
-        Args:
-            bodies: `deposits`, `puts`, or `series` of such.
-            turn: with which of them to begin.
-        """
-        super().__init__(address, timeout_s, bodies, turn, certificate)
-        self._client = ClientId(secrets.randbits(62))  # unique for ever
-        self.socket.sendall(frame(_encode(ClientHello(PROTOCOL_VERSION, cluster, application, self._client))))
-
-    def greet(self) -> None:
+    def finish_handshake(self) -> None:
         data = b""
         while len(data) < 4 or len(data) < 4 + struct.unpack_from(">I", data)[0]:
             data += self.receive()
         (length,) = struct.unpack_from(">I", data)
-        greeting = _greeting.decode(data[4 : 4 + length])
-        if isinstance(greeting, Rejected):
-            raise LoadError(f"the node rejects the handshake: {greeting.text}")
-        self.head = struct.pack(">BBBQBqB", 0x96, self.tag, UINT64, self._client, INT64, greeting.applied, self.age)
-        self.rest = data[4 + length :]  # a redirect, when it does not lead
+        response = _handshake_decoder.decode(data[4 : 4 + length])
+        if isinstance(response, HandshakeRejected):
+            raise LoadError(f"the node rejected the handshake: {response.text}")
+        self.header = struct.pack(
+            ">BBBQBqB", 0x96, self.tag, UINT64, self._client, INT64, response.applied, self.max_staleness
+        )
+        self.unparsed = data[4 + length :]  # A follower sends a redirect right after the handshake.
 
-    def refusal(self, data: bytes) -> LoadError:
+    def decode_error(self, data: bytes) -> LoadError:
         (length,) = struct.unpack_from(">I", data)
-        reply = _reply.decode(data[4 : 4 + length])
+        reply = _reply_decoder.decode(data[4 : 4 + length])
         if isinstance(reply, Redirect):
-            return Moved(parse_address(reply.address))
-        return LoadError(f"expected an answer, got {str(reply)[:200]}")
+            return RedirectError(parse_address(reply.address))
+        return LoadError(f"expected a reply, got {str(reply)[:200]}")
 
 
-class OldSession(PaxosSession):
-    """The same, content with reads of any age."""
+class StaleReadSession(PaxosSession):
+    """A session that accepts arbitrarily stale reads."""
 
-    age = 0xFF
+    max_staleness = 0xFF
 
 
-class SeriesSession(PaxosSession):
-    """The same with batches: each request is a Series. To be used with one outstanding."""
+class BatchSession(PaxosSession):
+    """A session whose requests are operation batches. Use it with one request in flight."""
 
-    tag = SERIES
-    answers_bytes_max = 2**19
+    tag = OP_BATCH
+    receive_buffer_bytes = 2**19

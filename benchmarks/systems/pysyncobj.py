@@ -1,4 +1,4 @@
-"""PySyncObj: PyPI's `pysyncobj`, a Raft library that lives inside the program that uses it."""
+"""Adapter for PySyncObj, an embedded Raft library."""
 
 import importlib.metadata
 import importlib.util
@@ -11,149 +11,161 @@ from typing import ClassVar
 
 import msgspec
 
-from benchmarks.load import KEYS, Load, LoadError
-from benchmarks.outage import AFTER, BEFORE_S, CLIENTS, LIMIT_S, OutageError, gap_s
+from benchmarks.load import KEY_COUNT, Load, LoadError
+from benchmarks.outage import (
+    CLIENT_COUNT,
+    RECOVERY_TIMEOUT_S,
+    REPLIES_REQUIRED,
+    WARM_UP_S,
+    OutageError,
+    find_longest_gap,
+)
 from benchmarks.sample import Sample
-from benchmarks.systems.daemons import DaemonSystem, place
-from benchmarks.systems.system import READY_S
+from benchmarks.systems.daemons import DaemonSystem, format_address
+from benchmarks.systems.system import READY_TIMEOUT_S
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.local.ports import free_ports
+from paxos_twisted_lab.local.ports import allocate_ports
 
-PATIENCE_S = 30.0
-APART = 0
-"""Number of the client's node that has no vote."""
+TIMEOUT_S = 30.0
+CLIENT_NODE = 0
+"""ID of the non-voting node that acts as the client."""
 
 
 class PySyncObjSynced(DaemonSystem):
-    """A replicated dictionary; the journal is synced before it is spoken of, as in the other systems."""
+    """A replicated dictionary whose journal is fsynced before acknowledgment, as in the other systems."""
 
-    has_reads = False  # its clients read what the node at hand holds, without asking anybody
+    has_reads = False  # Reads access the local replica directly and send no request.
     name = "pysyncobj"
     title = "PySyncObj (synced)"
     durability: ClassVar[str] = "synced"
 
     @classmethod
-    def missing(cls) -> str | None:
+    def unavailable_reason(cls) -> str | None:
         if importlib.util.find_spec("pysyncobj") is None:
-            return "PySyncObj is not here; pip install pysyncobj (or: pip install --group bench)"
+            return "PySyncObj is not installed; run pip install pysyncobj (or: pip install --group bench)"
         return None
 
     def version(self) -> str:
         return f"{importlib.metadata.version('pysyncobj')}, Python {platform.python_version()}"
 
     def settings(self) -> list[str]:
-        kept = {
-            "synced": "journal file, synced by us before a node speaks for it: PySyncObj itself never syncs it",
+        persistence = {
+            "synced": "journal file, fsynced by the benchmark before acknowledgment (PySyncObj does not fsync)",
             "memory": "nothing is written to disk",
         }[self.durability]
         return [
-            kept,
+            persistence,
             "appendEntriesPeriod=5 ms (the default, 100 ms, makes every single command wait that long)",
-            "ReplDict.set with callbacks; calls from one client process, which is a node without a vote",
+            "ReplDict.set with callbacks; calls from one client process, which is a non-voting node",
             "connections × outstanding = commands in flight",
         ]
 
     def _prepare(self) -> Iterable[int]:
-        ports = free_ports(2 * self.nodes + 1)
+        ports = allocate_ports(2 * self.nodes + 1)
         self._ports = dict(enumerate(ports[: self.nodes], 1))
-        self._controls = dict(zip([*self._ports, APART], ports[self.nodes :], strict=True))
-        for node in self._controls:
+        self._control_ports = dict(zip([*self._ports, CLIENT_NODE], ports[self.nodes :], strict=True))
+        for node in self._control_ports:
             (self._directory / f"n{node}").mkdir()
-        return self._controls
+        return self._control_ports
 
     def _wait_ready(self) -> None:
         self.leader()
 
     def _start(self, node: int) -> None:
-        own = "-" if node == APART else place(self._ports, node)
-        others = [place(self._ports, other) for other in self._ports if other != node]
-        where, control = str(self._directory / f"n{node}"), str(self._controls[node])
+        address = "-" if node == CLIENT_NODE else format_address(self._ports, node)
+        peers = [format_address(self._ports, other) for other in self._ports if other != node]
+        data_dir, control = str(self._directory / f"n{node}"), str(self._control_ports[node])
         module = "benchmarks.systems.pysyncobj_node"
-        self._daemons.start(node, [sys.executable, "-m", module, self.durability, where, control, own, *others])
+        self._daemons.start(node, [sys.executable, "-m", module, self.durability, data_dir, control, address, *peers])
 
     def leader(self) -> int:
-        return self._daemons.until(self._agreed_leader, "PySyncObj has no leader")
+        return self._daemons.wait_for(self._find_agreed_leader, "PySyncObj has no leader")
 
     def pids(self) -> list[int]:
-        return self._daemons.pids(besides=APART)
+        return self._daemons.pids(exclude=CLIENT_NODE)
 
     def client_cpu_s(self) -> float:
-        return self._daemons.cpu_s(APART)
+        return self._daemons.cpu_s(CLIENT_NODE)
 
-    def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
-        at_start()
-        report = self._order(
-            APART,
+    def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
+        on_start()
+        report = self._request(
+            CLIENT_NODE,
             {
                 "kind": "load",
                 "loops": load.connections * load.outstanding,
-                "keys": KEYS,
+                "keys": KEY_COUNT,
                 "value_bytes": load.value_bytes,
                 "seconds": seconds,
             },
-            seconds + 2 * PATIENCE_S,
+            seconds + 2 * TIMEOUT_S,
         )
-        at_end()
-        if report.trouble is not None:
-            raise LoadError(report.trouble)
+        on_end()
+        if report.error is not None:
+            raise LoadError(report.error)
         return Sample(len(report.rtts_s), report.seconds, report.rtts_s)
 
-    def outage(self) -> float:
+    def measure_outage(self) -> float:
         leader = self.leader()
-        order = {"kind": "outage", "loops": CLIENTS, "seconds": LIMIT_S, "after": AFTER}
-        with self._connection(APART, LIMIT_S + READY_S) as connection:
-            connection.sendall(msgspec.json.encode(order) + b"\n")
-            time.sleep(BEFORE_S)
-            died_at = time.perf_counter()
+        request = {
+            "kind": "outage",
+            "loops": CLIENT_COUNT,
+            "seconds": RECOVERY_TIMEOUT_S,
+            "replies_required": REPLIES_REQUIRED,
+        }
+        with self._connect(CLIENT_NODE, RECOVERY_TIMEOUT_S + READY_TIMEOUT_S) as connection:
+            connection.sendall(msgspec.json.encode(request) + b"\n")
+            time.sleep(WARM_UP_S)
+            killed_at = time.perf_counter()
             self.kill(leader)
             connection.sendall(b"!")
-            report = _read(connection)
-        if report.trouble is not None:
-            raise OutageError(report.trouble)
+            report = _read_report(connection)
+        if report.error is not None:
+            raise OutageError(report.error)
         ended_at = time.perf_counter()
-        return max(gap_s(moments, died_at, ended_at) for moments in report.moments)
+        return max(find_longest_gap(reply_times, killed_at, ended_at) for reply_times in report.reply_times)
 
-    def _agreed_leader(self) -> int | None:
-        """The node that all living nodes call leader."""
-        said: set[str | None] = set()
-        for node in self._controls:
+    def _find_agreed_leader(self) -> int | None:
+        """Return the leader if all running nodes agree on one, otherwise None."""
+        leaders: set[str | None] = set()
+        for node in self._control_ports:
             if self._daemons.is_alive(node):
                 try:
-                    said.add(self._order(node, {"kind": "leader"}, PATIENCE_S).leader)
+                    leaders.add(self._request(node, {"kind": "leader"}, TIMEOUT_S).leader)
                 except OSError:
                     return None
-        names = {place(self._ports, node): node for node in self._ports}
-        return names.get(said.pop() or "") if len(said) == 1 else None
+        node_by_address = {format_address(self._ports, node): node for node in self._ports}
+        return node_by_address.get(leaders.pop() or "") if len(leaders) == 1 else None
 
-    def _order(self, node: int, order: dict[str, str | int | float], timeout_s: float) -> "_Report":
-        with self._connection(node, timeout_s) as connection:
-            connection.sendall(msgspec.json.encode(order) + b"\n")
-            return _read(connection)
+    def _request(self, node: int, request: dict[str, str | int | float], timeout_s: float) -> "_Report":
+        with self._connect(node, timeout_s) as connection:
+            connection.sendall(msgspec.json.encode(request) + b"\n")
+            return _read_report(connection)
 
-    def _connection(self, node: int, timeout_s: float) -> socket.socket:
-        return socket.create_connection(("127.0.0.1", self._controls[node]), timeout=timeout_s)
+    def _connect(self, node: int, timeout_s: float) -> socket.socket:
+        return socket.create_connection(("127.0.0.1", self._control_ports[node]), timeout=timeout_s)
 
 
 class _Report(msgspec.Struct):
-    """`pysyncobj_node.Report`, which can only be imported where PySyncObj is."""
+    """A copy of `pysyncobj_node.Report`, which cannot be imported unless PySyncObj is installed."""
 
     leader: str | None
     seconds: float
     rtts_s: list[float]
-    moments: list[list[float]]
-    trouble: str | None
+    reply_times: list[list[float]]
+    error: str | None
 
 
-def _read(connection: socket.socket) -> _Report:
+def _read_report(connection: socket.socket) -> _Report:
     with connection.makefile("rb") as file:
         line = file.readline()
     if not line:
-        raise ClusterError("a PySyncObj node has ended in the middle of an order")
+        raise ClusterError("a PySyncObj node closed the control connection without replying")
     return msgspec.json.decode(line, type=_Report)
 
 
 class PySyncObjMemory(PySyncObjSynced):
-    """Without a journal."""
+    """PySyncObj without a journal."""
 
     name = "pysyncobj-memory"
     title = "PySyncObj (memory)"

@@ -1,12 +1,10 @@
-"""One PySyncObj node: `python -m benchmarks.systems.pysyncobj_node DURABILITY DIRECTORY CONTROL SELF OTHER…`.
+"""A PySyncObj node: `python -m benchmarks.systems.pysyncobj_node DURABILITY DIRECTORY CONTROL SELF OTHER…`.
 
-DURABILITY:
-    memory   no journal: what PySyncObj does when no file is named.
-    synced   its journal file, synced before anything is said that speaks for it, as in the other systems.
+DURABILITY is `memory` (no journal, the PySyncObj default) or `synced` (a journal file that is fsynced before any
+message that depends on it, as in the other systems).
 
-PySyncObj's Python API is the only protocol it has: a process that writes is a node itself (SELF `-`: one without a
-vote). So the closed loops run inside a node: orders come in on the local port CONTROL, JSON, one a line, and so go
-the reports out.
+PySyncObj has no client protocol, so a writer must itself be a node; pass `-` as SELF for a non-voting one. The load
+loops therefore run inside the node, which exchanges requests and reports as JSON lines on the local port CONTROL.
 """
 
 import select
@@ -23,136 +21,136 @@ from pysyncobj.poller import POLL_EVENT_TYPE
 from pysyncobj.transport import TCPTransport
 
 MEMORY, SYNCED = "memory", "synced"
-NO_VOTE = "-"
+NON_VOTING = "-"
 
-PERIOD_S = 0.005
-"""Between two messages to the others. PySyncObj's default, 0.1 s, makes every command wait that long."""
+APPEND_PERIOD_S = 0.005
+"""Interval between AppendEntries messages. The default of 0.1 s adds that much latency to every command."""
 TICK_S = 0.005
-"""How long a node waits for something to happen before it looks at its clock."""
-PATIENCE_S = 30.0
+"""Maximum time for which one tick blocks on I/O."""
+TIMEOUT_S = 30.0
 
-SPEAKING = frozenset({"append_entries", "next_node_idx"})
-"""Messages that say "this is in my journal": the leader's (its own vote counts at once) and the follower's."""
+DURABLE_MESSAGE_TYPES = frozenset({"append_entries", "next_node_idx"})
+"""Message types that imply that the sender's journal is durable. The leader counts its own vote on sending."""
 
 
-class Order(msgspec.Struct):
-    """What to do."""
+class ControlRequest(msgspec.Struct):
+    """A request received on the control port."""
 
     kind: str
-    """leader, load or outage."""
+    """One of "leader", "load" or "outage"."""
     loops: int = 1
     keys: int = 1
-    """load: over which the commands go round; outage: each loop has its own."""
+    """Number of keys that a load cycles through. In an outage test, each loop uses its own key."""
     value_bytes: int = 16
     seconds: float = 0.0
-    """load: how long; outage: how long at most."""
-    after: int = 0
-    """outage: successes of each loop after the mark that end it. The mark is one byte, sent when the leader dies."""
+    """Duration of a load, or the timeout of an outage test."""
+    replies_required: int = 0
+    """Successes per loop that end an outage test, counted from the byte that signals the leader's crash."""
 
 
 class Report(msgspec.Struct):
-    """What came out."""
+    """The reply to a control request."""
 
     leader: str | None = None
-    """host:port."""
+    """The leader's address as `host:port`."""
     seconds: float = 0.0
     rtts_s: list[float] = []
-    moments: list[list[float]] = []
-    """outage: of each loop, when it was served, by time.perf_counter, which all processes of a machine share."""
-    trouble: str | None = None
+    reply_times: list[list[float]] = []
+    """Reply times of each loop in an outage test, from `time.perf_counter`, which is consistent across processes."""
+    error: str | None = None
 
 
-class _Sync:
-    """A transport that syncs what has been added to the journal before it speaks for it."""
+class _JournalSyncer:
+    """Hooks that fsync the journal before the transport sends a message that depends on it."""
 
     def __init__(self) -> None:
         self.journal: Any = None
-        self.is_behind = False
+        self.is_dirty = False
 
-    def transport(self, sync_obj: Any, self_node: Any, others: Any) -> Any:
-        """Given to PySyncObj as the class of its transport."""
-        made = TCPTransport(sync_obj, self_node, others)
-        send = made.send
+    def create_transport(self, sync_obj: Any, self_node: Any, peers: Any) -> Any:
+        """Create the wrapped transport. This method is passed to PySyncObj as `transportClass`."""
+        tcp_transport = TCPTransport(sync_obj, self_node, peers)
+        send = tcp_transport.send
 
         def synced_send(node: Any, message: Any) -> Any:
-            if self.is_behind and message["type"] in SPEAKING:
-                self.is_behind = False
+            if self.is_dirty and message["type"] in DURABLE_MESSAGE_TYPES:
+                self.is_dirty = False
                 self.journal.flush()
             return send(node, message)
 
-        made.send = synced_send
-        return made
+        tcp_transport.send = synced_send
+        return tcp_transport
 
     def watch(self, journal: Any) -> None:
-        """Note every record that is added from now on."""
+        """Wrap the journal so that each append marks it as dirty."""
         self.journal = journal
         add = journal.add
 
         def watched_add(*record: Any) -> None:
-            self.is_behind = True
+            self.is_dirty = True
             add(*record)
 
         journal.add = watched_add
 
 
 class Node:
-    """A node, and the loops that run in it."""
+    """A PySyncObj node with an embedded load generator."""
 
-    def __init__(self, durability: str, directory: str, own: str, others: list[str]) -> None:
-        more: dict[str, Any] = {} if durability == MEMORY else {"journalFile": str(Path(directory) / "journal")}
-        if own != NO_VOTE:
-            more["bindAddress"] = own  # the default is every address of the machine
-        conf = SyncObjConf(autoTick=False, appendEntriesPeriod=PERIOD_S, connectionRetryTime=0.1, **more)
+    def __init__(self, durability: str, directory: str, address: str, peers: list[str]) -> None:
+        options: dict[str, Any] = {} if durability == MEMORY else {"journalFile": str(Path(directory) / "journal")}
+        if address != NON_VOTING:
+            options["bindAddress"] = address  # The default is to bind to all interfaces.
+        conf = SyncObjConf(autoTick=False, appendEntriesPeriod=APPEND_PERIOD_S, connectionRetryTime=0.1, **options)
         self.values = ReplDict()
-        sync = _Sync()
-        transport = sync.transport if durability == SYNCED else TCPTransport
-        name = None if own == NO_VOTE else own
-        self.node: Any = SyncObj(name, others, conf, [self.values], transportClass=transport)
+        sync = _JournalSyncer()
+        transport = sync.create_transport if durability == SYNCED else TCPTransport
+        name = None if address == NON_VOTING else address
+        self.node: Any = SyncObj(name, peers, conf, [self.values], transportClass=transport)
         if durability == SYNCED:
-            sync.watch(self.node._SyncObj__raftLog)  # there is no public way to the journal
+            sync.watch(self.node._SyncObj__raftLog)  # The journal has no public accessor.
 
     def serve(self, control: socket.socket) -> None:
-        """Tick until killed, and take orders."""
-        waiting = False
+        """Run the event loop and handle control requests until the process is killed."""
+        has_connection = False
 
-        def note(descriptor: int, event: int) -> None:
-            nonlocal waiting
-            waiting = True
+        def on_readable(descriptor: int, event: int) -> None:
+            nonlocal has_connection
+            has_connection = True
 
-        self.node._poller.subscribe(control.fileno(), note, POLL_EVENT_TYPE.READ)
+        self.node._poller.subscribe(control.fileno(), on_readable, POLL_EVENT_TYPE.READ)
         while True:
             self.node.doTick(TICK_S)
-            if waiting:
-                waiting = False
+            if has_connection:
+                has_connection = False
                 with control.accept()[0] as connection, connection.makefile("rwb") as file:
-                    self._obey(connection, file)
+                    self._handle_request(connection, file)
 
-    def _obey(self, connection: socket.socket, file: Any) -> None:
-        """One connection brings one order."""
-        order = msgspec.json.decode(file.readline(), type=Order)
-        if order.kind == "leader":
+    def _handle_request(self, connection: socket.socket, file: Any) -> None:
+        """Handle the single request on a control connection."""
+        request = msgspec.json.decode(file.readline(), type=ControlRequest)
+        if request.kind == "leader":
             leader = self.node._getLeader()
             report = Report(leader=None if leader is None else leader.address)
-        elif order.kind == "load":
-            report = self._load(order)
+        elif request.kind == "load":
+            report = self._run_load(request)
         else:
-            report = self._outage(order, connection)
+            report = self._run_outage(request, connection)
         file.write(msgspec.json.encode(report) + b"\n")
 
-    def _load(self, order: Order) -> Report:
-        """A closed loop of `order.loops` commands in flight."""
-        value, rtts, errors = "v" * order.value_bytes, list[float](), list[int]()
-        open_requests = key = 0
+    def _run_load(self, request: ControlRequest) -> Report:
+        """Run a closed loop with `request.loops` commands in flight."""
+        value, rtts, errors = "v" * request.value_bytes, list[float](), list[int]()
+        in_flight = key = 0
 
         def submit() -> None:
-            nonlocal open_requests, key
-            open_requests += 1
-            key = (key + 1) % order.keys
+            nonlocal in_flight, key
+            in_flight += 1
+            key = (key + 1) % request.keys
             sent_at = time.perf_counter()
 
-            def answered(_: object, error: int) -> None:
-                nonlocal open_requests
-                open_requests -= 1
+            def on_reply(_: object, error: int) -> None:
+                nonlocal in_flight
+                in_flight -= 1
                 now = time.perf_counter()
                 if error != FAIL_REASON.SUCCESS:
                     errors.append(error)
@@ -161,56 +159,57 @@ class Node:
                 if now < deadline:
                     submit()
 
-            self.values.set(f"k{key:04d}", value, callback=answered)
+            self.values.set(f"k{key:04d}", value, callback=on_reply)
 
         start = time.perf_counter()
-        deadline = start + order.seconds
-        for _ in range(order.loops):
+        deadline = start + request.seconds
+        for _ in range(request.loops):
             submit()
-        while open_requests and not errors and time.perf_counter() < deadline + PATIENCE_S:
+        while in_flight and not errors and time.perf_counter() < deadline + TIMEOUT_S:
             self.node.doTick(TICK_S)
         seconds = time.perf_counter() - start
         if errors:
-            return Report(trouble=f"PySyncObj refuses a command: reason {errors[0]}")
-        if open_requests:
-            return Report(trouble=f"PySyncObj has not answered {open_requests} commands")
+            return Report(error=f"PySyncObj rejected a command: reason {errors[0]}")
+        if in_flight:
+            return Report(error=f"{in_flight} PySyncObj commands timed out")
         return Report(seconds=seconds, rtts_s=rtts)
 
-    def _outage(self, order: Order, connection: socket.socket) -> Report:
-        """Loops that begin again at once when they are refused, until all are served again after the mark."""
-        moments: list[list[float]] = [[] for _ in range(order.loops)]
+    def _run_outage(self, request: ControlRequest, connection: socket.socket) -> Report:
+        """Run loops that retry immediately, until all of them have recovered from the leader's crash."""
+        reply_times: list[list[float]] = [[] for _ in range(request.loops)]
 
         def submit(loop: int) -> None:
-            def answered(_: object, error: int) -> None:
+            def on_reply(_: object, error: int) -> None:
                 if error == FAIL_REASON.SUCCESS:
-                    moments[loop].append(time.perf_counter())
-                if not is_over:
+                    reply_times[loop].append(time.perf_counter())
+                if not finished:
                     submit(loop)
 
-            self.values.set(f"k{loop:04d}", "v" * order.value_bytes, callback=answered)
+            self.values.set(f"k{loop:04d}", "v" * request.value_bytes, callback=on_reply)
 
-        is_over = False
-        for loop in range(order.loops):
+        finished = False
+        for loop in range(request.loops):
             submit(loop)
-        marked_at: float | None = None
-        deadline = time.perf_counter() + order.seconds
-        while not is_over:
+        killed_at: float | None = None
+        deadline = time.perf_counter() + request.seconds
+        while not finished:
             self.node.doTick(TICK_S)
-            if marked_at is None and select.select([connection], [], [], 0)[0]:
+            if killed_at is None and select.select([connection], [], [], 0)[0]:
                 connection.recv(1)
-                marked_at = time.perf_counter()
-            is_back = marked_at is not None and all(
-                len(served) > order.after and served[-order.after] > marked_at for served in moments
+                killed_at = time.perf_counter()
+            recovered = killed_at is not None and all(
+                len(times) > request.replies_required and times[-request.replies_required] > killed_at
+                for times in reply_times
             )
-            is_over = is_back or time.perf_counter() >= deadline
-        return Report(moments=moments, trouble=None if is_back else "not every loop was served again")
+            finished = recovered or time.perf_counter() >= deadline
+        return Report(reply_times=reply_times, error=None if recovered else "not all clients recovered")
 
 
 def main() -> None:
-    """Run until killed."""
-    durability, directory, port, own, *others = sys.argv[1:]
+    """Run the node until it is killed."""
+    durability, directory, port, address, *peers = sys.argv[1:]
     with socket.create_server(("127.0.0.1", int(port))) as control:
-        Node(durability, directory, own, others).serve(control)
+        Node(durability, directory, address, peers).serve(control)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""All systems, by name."""
+"""Registry of the systems under test, by command-line name."""
 
-from benchmarks.systems.baseline import Floor
+from benchmarks.systems.baseline import Baseline
 from benchmarks.systems.etcd import Etcd, EtcdEncrypted
-from benchmarks.systems.paxos_cluster import Ours, OursEncrypted, OursKv, OursOld
+from benchmarks.systems.paxos_cluster import PaxosTwisted, PaxosTwistedKv, PaxosTwistedStaleReads, PaxosTwistedTls
 from benchmarks.systems.pysyncobj import (
     PySyncObjMemory,
     PySyncObjSynced,
@@ -10,18 +10,18 @@ from benchmarks.systems.pysyncobj import (
 from benchmarks.systems.system import System
 from benchmarks.systems.zookeeper import ZooKeeper
 
-ALL: dict[str, type[System]] = {
+SYSTEMS: dict[str, type[System]] = {
     system.name: system
     for system in (
-        Ours,
-        OursKv,
-        OursOld,
-        OursEncrypted,
+        PaxosTwisted,
+        PaxosTwistedKv,
+        PaxosTwistedStaleReads,
+        PaxosTwistedTls,
         Etcd,
         EtcdEncrypted,
         ZooKeeper,
         PySyncObjSynced,
         PySyncObjMemory,
-        Floor,
+        Baseline,
     )
 }

@@ -1,4 +1,4 @@
-"""What the comparison asks of a system: some nodes on this machine, load on them, and the death of their leader."""
+"""The interface that each system under test implements."""
 
 import time
 from abc import ABC, abstractmethod
@@ -6,156 +6,162 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import ClassVar
 
-from benchmarks.load import KEYS, Load, Session, connect, disconnect, run, run_load
+from benchmarks.load import KEY_COUNT, Load, Session, connect, disconnect, run, run_load
 from benchmarks.outage import run_outage
 from benchmarks.sample import Sample
 
-READY_S = 60.0
-"""A JVM on a busy machine takes seconds; more than this is a fault."""
+READY_TIMEOUT_S = 60.0
+"""Startup timeout. It allows for a JVM on a busy host."""
 TIMEOUT_S = 10.0
-"""For one connection's handshake."""
+"""Socket timeout for connection setup."""
 
-WRITTEN_IN_TURN = 13
-"""Keys that one connection writes before they are read. It divides KEYS."""
+PRELOAD_KEYS_PER_SESSION = 13
+"""Number of keys that each connection writes before a read workload. It must divide `KEY_COUNT`."""
 
 Address = tuple[str, int]
 
 
 class System(ABC):
-    """The nodes of one system, numbered from 1. `start` … `stop` may be repeated."""
+    """A local cluster of one system, with node IDs from 1. It can be started and stopped repeatedly."""
 
     name: ClassVar[str]
-    """As it is typed on the command line."""
+    """The name used on the command line."""
     title: ClassVar[str]
-    """As the tables show it."""
+    """The name shown in tables."""
     has_writes: ClassVar[bool] = True
-    """False: only its reads are measured."""
+    """Whether to measure writes. If False, only read-only workloads run."""
     has_values: ClassVar[bool] = True
-    """Whether the size of what is written can be chosen."""
+    """Whether the value size is configurable."""
     has_batches: ClassVar[bool] = False
-    """Whether one request can hold many operations."""
+    """Whether a request can contain a batch of operations."""
     has_reads: ClassVar[bool] = True
-    """Whether reads are requests of their own."""
+    """Whether the system has read requests."""
     warm_up_s: ClassVar[float] = 2.0
-    """Load before the first measurement of a turn."""
+    """Duration of the warm-up load at the start of each run."""
 
     def __init__(self, nodes: int = 3) -> None:
         self.nodes = nodes
 
     @classmethod
     @abstractmethod
-    def missing(cls) -> str | None:
-        """A sentence that says why it cannot run here and what to do; None: it can."""
+    def unavailable_reason(cls) -> str | None:
+        """Return why the system cannot run on this host and how to install it, or None if it can run."""
 
     @abstractmethod
     def version(self) -> str:
-        """Of the program and of what it runs on."""
+        """Return the versions of the system and its runtime."""
 
     @abstractmethod
     def settings(self) -> list[str]:
-        """What differs from the defaults, and what durability that means; one sentence each."""
+        """Describe the durability guarantees and any non-default settings."""
 
     @abstractmethod
     def command(self) -> str:
-        """How node 1 was started last."""
+        """Return the command line of node 1."""
 
     @abstractmethod
     def start(self, directory: Path) -> None:
-        """Start the nodes, which keep everything below `directory` (empty), and wait until they serve.
+        """Start the nodes with their data in the empty `directory`, and wait until they are ready.
 
         Raises:
-            ClusterError: they do not.
+            ClusterError: The nodes did not become ready.
         """
 
     @abstractmethod
     def stop(self) -> None:
-        """End every process. Never raises for one that has ended already."""
+        """Kill all processes, ignoring any that have already exited."""
 
     @abstractmethod
     def restart(self, node: int) -> None:
-        """Start a killed node again, and wait until all nodes serve.
+        """Restart a killed node, and wait until all nodes are ready.
 
         Raises:
-            ClusterError: they do not.
+            ClusterError: The nodes did not become ready.
         """
 
     @abstractmethod
     def leader(self) -> int:
-        """Wait until a node leads.
+        """Wait for a leader, and return its node ID.
 
         Raises:
-            ClusterError: none does.
+            ClusterError: No leader was elected in time.
         """
 
     @abstractmethod
     def kill(self, node: int) -> None:
-        """kill -9."""
+        """Kill a node with SIGKILL."""
 
     @abstractmethod
     def pids(self) -> list[int]:
-        """Of the nodes that live."""
+        """Return the process IDs of the running nodes."""
 
     @abstractmethod
     def client_cpu_s(self) -> float:
-        """CPU time of the load generator so far."""
+        """Return the cumulative CPU time of the load generator."""
 
     @abstractmethod
-    def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
-        """A closed loop on the leader, see `benchmarks.load.run_load`.
+    def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
+        """Run a closed-loop workload against the leader. See `benchmarks.load.run_load`.
 
         Raises:
-            LoadError, OSError, ClusterError: it did not work.
+            LoadError: A request failed or timed out.
+            ClusterError: The cluster has no leader, or a node exited.
+            OSError: A connection failed.
         """
 
     @abstractmethod
-    def outage(self) -> float:
-        """Kill the leader under load; the longest gap of a client in seconds, see `benchmarks.outage`.
+    def measure_outage(self) -> float:
+        """Kill the leader under load, and return the longest client gap in seconds. See `benchmarks.outage`.
 
         Raises:
-            OutageError, ClusterError: it did not work.
+            OutageError: A client did not recover in time.
+            ClusterError: The cluster has no leader, or a node exited.
         """
 
 
 class WireSystem(System):
-    """A system whose clients are connections that we write the bytes of ourselves."""
+    """A system whose wire protocol the load generator implements directly."""
 
     @abstractmethod
     def addresses(self) -> dict[int, Address]:
-        """Where clients connect, of every node."""
+        """Return the client address of each node."""
 
     @abstractmethod
-    def dial(self, address: Address, timeout_s: float, load: Load, first: int) -> Session:
-        """Open a client's connection, for requests as this load has them, from key number `first` on.
+    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> Session:
+        """Open a session that sends the requests of `load`, starting at key index `first_key`.
 
         Raises:
-            OSError: nobody is there.
+            OSError: The connection failed.
         """
 
     def client_cpu_s(self) -> float:
         return time.process_time()
 
-    def load(self, load: Load, seconds: float, at_start: Callable[[], None], at_end: Callable[[], None]) -> Sample:
+    def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
         address = self.addresses()[self.leader()]
         if load.reads:
-            self._write_all(address, load._replace(reads=0))
-        dialled = 0
+            self._preload(address, load._replace(reads=0))
+        session_count = 0
 
         def dial() -> Session:
-            nonlocal dialled
-            dialled += 1
-            return self.dial(address, TIMEOUT_S, load, dialled * 7919)  # no two begin with the same key
+            nonlocal session_count
+            session_count += 1
+            # The prime stride starts each session at a different key.
+            return self.dial(address, TIMEOUT_S, load, session_count * 7919)
 
-        return run_load(dial, load.connections, load.outstanding, seconds, at_start, at_end)
+        return run_load(dial, load.connections, load.outstanding, seconds, on_start, on_end)
 
-    def _write_all(self, address: Address, load: Load) -> None:
-        """Let every key hold a value of the size that is to be read."""
-        starts = iter(range(0, KEYS, WRITTEN_IN_TURN))
-        sessions = connect(lambda: self.dial(address, TIMEOUT_S, load, next(starts)), KEYS // WRITTEN_IN_TURN)
-        for _ in range(WRITTEN_IN_TURN):
+    def _preload(self, address: Address, load: Load) -> None:
+        """Write a value of the workload's size to every key."""
+        starts = iter(range(0, KEY_COUNT, PRELOAD_KEYS_PER_SESSION))
+        sessions = connect(
+            lambda: self.dial(address, TIMEOUT_S, load, next(starts)), KEY_COUNT // PRELOAD_KEYS_PER_SESSION
+        )
+        for _ in range(PRELOAD_KEYS_PER_SESSION):
             run(sessions, 1, 0.0, TIMEOUT_S)
         disconnect(sessions)
 
-    def outage(self) -> float:
+    def measure_outage(self) -> float:
         leader, addresses = self.leader(), self.addresses()
         return run_outage(
             lambda address, timeout_s: self.dial(address, timeout_s, Load(1, 1), 0),

@@ -1,4 +1,4 @@
-"""ZooKeeper: the pinned version, else Debian's `zookeeper`."""
+"""Adapter for ZooKeeper. It uses the pinned version if available, and otherwise the Debian package."""
 
 import shutil
 import socket
@@ -8,65 +8,65 @@ from contextlib import closing
 from functools import cache, partial
 from pathlib import Path
 
-from benchmarks.compiled import Bytes
-from benchmarks.load import KEYS, Load, LoadError
-from benchmarks.systems.daemons import PINNED, DaemonSystem
-from benchmarks.systems.jute import JuteSession, get_data_body, set_data_body
+from benchmarks.compiled import ByteArray
+from benchmarks.load import KEY_COUNT, Load, LoadError
+from benchmarks.systems.daemons import PINNED_DIR, DaemonSystem
+from benchmarks.systems.jute import JuteSession, encode_get_data, encode_set_data
 from benchmarks.systems.system import TIMEOUT_S, Address, WireSystem
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.local.ports import free_ports
+from paxos_twisted_lab.local.ports import allocate_ports
 
 JAR = Path("/usr/share/java/zookeeper.jar")
-LOGGING = Path("/etc/zookeeper/conf_example")
-"""Debian's log4j.properties: the log goes to a file, as in its service."""
+LOG_CONFIG_DIR = Path("/etc/zookeeper/conf_example")
+"""Directory that contains Debian's `log4j.properties`, which logs to a file as the packaged service does."""
 
-PATHS = [f"/k{i:04d}" for i in range(KEYS)]
+PATHS = [f"/k{i:04d}" for i in range(KEY_COUNT)]
 
 
 @cache
-def _requests(load: Load) -> Bytes:
+def _build_requests(load: Load) -> ByteArray:
     value = b"v" * load.value_bytes
-    return load.mix([set_data_body(path, value) for path in PATHS], [get_data_body(path) for path in PATHS])
+    return load.mix([encode_set_data(path, value) for path in PATHS], [encode_get_data(path) for path in PATHS])
 
 
-def _class_path() -> str | None:
-    if list(PINNED.glob("zookeeper/zookeeper-[0-9]*.jar")):
-        return f"{PINNED}/zookeeper/*"
-    return f"{LOGGING}:{JAR}" if JAR.exists() else None
+def _find_class_path() -> str | None:
+    if list(PINNED_DIR.glob("zookeeper/zookeeper-[0-9]*.jar")):
+        return f"{PINNED_DIR}/zookeeper/*"
+    return f"{LOG_CONFIG_DIR}:{JAR}" if JAR.exists() else None
 
 
 class ZooKeeper(DaemonSystem, WireSystem):
-    """ZooKeeper as Debian starts it; clients speak its own protocol to the leader."""
+    """A ZooKeeper ensemble with Debian's settings. Clients connect to the leader using the native protocol."""
 
     name = "zookeeper"
     title = "ZooKeeper"
-    warm_up_s = 8.0  # until the JVM has compiled what is hot
+    warm_up_s = 8.0  # Give the JIT time to compile the hot paths.
 
     @classmethod
-    def missing(cls) -> str | None:
-        if shutil.which("java") is None or _class_path() is None:
-            return "ZooKeeper is not here; install Maven, or Debian's package: apt-get install zookeeper"
+    def unavailable_reason(cls) -> str | None:
+        if shutil.which("java") is None or _find_class_path() is None:
+            return "ZooKeeper is not installed; install Maven, or Debian's package: apt-get install zookeeper"
         return None
 
     def version(self) -> str:
-        said = subprocess.run(["java", "-version"], capture_output=True, text=True, check=True, timeout=30).stderr
-        place = PINNED / "zookeeper" if str(PINNED) in str(_class_path()) else JAR.parent
-        jars = [path.stem.removeprefix("zookeeper-") for path in place.glob("zookeeper-[0-9]*.jar")]
-        return f"{', '.join(jars) or '?'}, {said.splitlines()[0]}"
+        output = subprocess.run(["java", "-version"], capture_output=True, text=True, check=True, timeout=30).stderr
+        jar_dir = PINNED_DIR / "zookeeper" if str(PINNED_DIR) in str(_find_class_path()) else JAR.parent
+        jars = [path.stem.removeprefix("zookeeper-") for path in jar_dir.glob("zookeeper-[0-9]*.jar")]
+        return f"{', '.join(jars) or '?'}, {output.splitlines()[0]}"
 
     def settings(self) -> list[str]:
         return [
-            "the settings of Debian's zoo.cfg: the log is synced before it is spoken of (forceSync)",
-            "maxClientCnxns=0 (the default refuses more than 60 connections of one address); admin server off",
-            "setData and getData of existing nodes in its own protocol, every connection at the leader",
+            "settings from Debian's zoo.cfg: the log is fsynced before acknowledgment (forceSync)",
+            "maxClientCnxns=0 (the default allows 60 connections per address); admin server off",
+            "setData and getData on existing znodes over the native protocol, all connections to the leader",
         ]
 
     def start(self, directory: Path) -> None:
         super().start(directory)
-        self._create()
+        self._create_znodes()
 
     def _prepare(self) -> Iterable[int]:
-        ports = free_ports(3 * self.nodes)
+        ports = allocate_ports(3 * self.nodes)
         self._ports = dict(enumerate(ports[: self.nodes], 1))
         servers = [
             f"server.{node}=127.0.0.1:{quorum}:{election}"
@@ -75,63 +75,63 @@ class ZooKeeper(DaemonSystem, WireSystem):
             )
         ]
         for node, port in self._ports.items():
-            place = self._directory / f"n{node}"
-            place.mkdir()
-            (place / "myid").write_text(f"{node}\n", encoding="ascii")
+            data_dir = self._directory / f"n{node}"
+            data_dir.mkdir()
+            (data_dir / "myid").write_text(f"{node}\n", encoding="ascii")
             lines = [
                 *("tickTime=2000", "initLimit=10", "syncLimit=5"),
-                *(f"dataDir={place}", f"clientPort={port}", "clientPortAddress=127.0.0.1"),
+                *(f"dataDir={data_dir}", f"clientPort={port}", "clientPortAddress=127.0.0.1"),
                 *("maxClientCnxns=0", "admin.enableServer=false", *servers),
             ]
-            (place / "zoo.cfg").write_text("\n".join(lines) + "\n", encoding="utf-8")
+            (data_dir / "zoo.cfg").write_text("\n".join(lines) + "\n", encoding="utf-8")
         return self._ports
 
     def _start(self, node: int) -> None:
-        place = self._directory / f"n{node}"
+        data_dir = self._directory / f"n{node}"
         self._daemons.start(
             node,
             [
-                *("java", "-cp", str(_class_path())),
-                *(f"-Dzookeeper.log.dir={place}", "-Dzookeeper.root.logger=INFO,ROLLINGFILE"),
-                *("org.apache.zookeeper.server.quorum.QuorumPeerMain", str(place / "zoo.cfg")),
+                *("java", "-cp", str(_find_class_path())),
+                *(f"-Dzookeeper.log.dir={data_dir}", "-Dzookeeper.root.logger=INFO,ROLLINGFILE"),
+                *("org.apache.zookeeper.server.quorum.QuorumPeerMain", str(data_dir / "zoo.cfg")),
             ],
         )
 
-    def _create(self) -> None:
+    def _create_znodes(self) -> None:
         with closing(self.dial(self.addresses()[self.leader()], TIMEOUT_S, Load(1, 1), 0)) as session:
-            session.greet()
+            session.finish_handshake()
             try:
                 session.create(PATHS, b"v" * 16)
             except (LoadError, OSError) as error:
-                raise ClusterError(f"the nodes cannot be made: {error}") from error
-            session.socket.sendall(session.farewell())
+                raise ClusterError(f"cannot create the znodes: {error}") from error
+            session.socket.sendall(session.encode_close())
             session.receive()
 
     def _wait_ready(self) -> None:
         for node in self._ports:
-            self._daemons.until(partial(self._mode, node), f"ZooKeeper node {node} does not serve")
+            self._daemons.wait_for(partial(self._query_mode, node), f"ZooKeeper node {node} is not ready")
 
     def leader(self) -> int:
-        return self._daemons.until(
-            lambda: next((node for node in self._ports if self._mode(node) == "leader"), None),
+        return self._daemons.wait_for(
+            lambda: next((node for node in self._ports if self._query_mode(node) == "leader"), None),
             "ZooKeeper has no leader",
         )
 
     def addresses(self) -> dict[int, Address]:
         return {node: ("127.0.0.1", port) for node, port in self._ports.items()}
 
-    def dial(self, address: Address, timeout_s: float, load: Load, first: int) -> JuteSession:
-        return JuteSession(address, timeout_s, _requests(load._replace(connections=1, outstanding=1)), first)
+    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> JuteSession:
+        return JuteSession(address, timeout_s, _build_requests(load._replace(connections=1, outstanding=1)), first_key)
 
-    def _mode(self, node: int) -> str | None:
-        """leader or follower; None: it does not serve."""
+    def _query_mode(self, node: int) -> str | None:
+        """Return "leader" or "follower", or None if the node is not ready."""
         try:
             with socket.create_connection(("127.0.0.1", self._ports[node]), timeout=5) as connection:
                 connection.sendall(b"srvr")
-                said = b""
+                output = b""
                 while chunk := connection.recv(65536):
-                    said += chunk
+                    output += chunk
         except OSError:
             return None
-        modes = [line.split(b": ")[1] for line in said.splitlines() if line.startswith(b"Mode: ")]
+        modes = [line.split(b": ")[1] for line in output.splitlines() if line.startswith(b"Mode: ")]
         return modes[0].decode() if modes else None

@@ -1,6 +1,23 @@
-"""The client library and the programs people type. Knows the wire and nothing of the engines."""
+"""The client library and command-line clients. Call `connect` to create a client."""
 
-from paxos_twisted_client.exceptions import Refused, Unknown
+from paxos_twisted_client.exceptions import (
+    CompareFailedError,
+    InsufficientFundsError,
+    KeyExistsError,
+    OutcomeUnknownError,
+    PaxosError,
+    RejectedError,
+    UnavailableError,
+)
 from paxos_twisted_client.factory import connect
 
-__all__ = ["Refused", "Unknown", "connect"]
+__all__ = [
+    "CompareFailedError",
+    "InsufficientFundsError",
+    "KeyExistsError",
+    "OutcomeUnknownError",
+    "PaxosError",
+    "RejectedError",
+    "UnavailableError",
+    "connect",
+]

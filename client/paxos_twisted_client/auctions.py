@@ -1,9 +1,9 @@
-"""The auctions for programs."""
+"""Client for the auction application."""
 
 from collections.abc import AsyncIterator
 from typing import cast
 
-from paxos_twisted.apps.auction.error_messages import auction_refusal
+from paxos_twisted.apps.auction.error_messages import format_auction_error
 from paxos_twisted.apps.auction.state_machine import (
     AuctionError,
     AuctionEvent,
@@ -19,52 +19,116 @@ from paxos_twisted.apps.auction.state_machine import (
 )
 from paxos_twisted.apps.auction.state_machine import Auctions as ListAuctions
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import Refused
-from paxos_twisted_client.runners import Way, call, stream
-from paxos_twisted_client.subscriptions import follow
+from paxos_twisted_client.exceptions import RejectedError, make_rejection
+from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+from paxos_twisted_client.subscriptions import iter_events
 
 
-class Auctions(Client[Way]):
-    """Whoever opens and closes auctions needs the right `auctioneer`."""
+class AuctionClient(Client[Runner]):
+    """A client for auctions. Starting or closing an auction requires the `auctioneer` permission."""
 
-    @call
+    @runner_method
     async def bid(self, name: str, bidder: str, amount: int) -> None:
-        """Make the highest bid, or refuse: low, over, unknown, amount."""
-        await self._ask(Bid(name, bidder, amount))
+        """Place a bid, which must exceed the highest bid so far.
 
-    @call
+        Args:
+            name: The auction.
+            bidder: The name to bid under.
+            amount: The bid, in the smallest currency unit.
+
+        Raises:
+            RejectedError: The bid is too low (reason "low") or out of range ("amount"), or the auction is closed
+                ("over") or does not exist ("unknown").
+            OutcomeUnknownError: No reply arrived in time. The bid may still take effect.
+        """
+        await self._execute(Bid(name, bidder, amount))
+
+    @runner_method
     async def status(self, name: str, bidder: str = "") -> AuctionStatus:
-        """How the auction stands, and whether `bidder` leads or has won."""
-        return cast(AuctionStatus, await self._ask(Status(name, bidder)))
+        """Get the status of an auction.
 
-    @call
-    async def start(self, name: str, duration_s: float = 0) -> AuctionStatus:
-        """Open an auction; 0: until somebody closes it."""
-        return cast(AuctionStatus, await self._ask(Start(name, round(duration_s * 1000))))
+        Args:
+            name: The auction.
+            bidder: The bidder that the result's `is_yours` field refers to.
 
-    @call
+        Returns:
+            The status, including the highest bid and the time remaining.
+
+        Raises:
+            RejectedError: The auction does not exist (reason "unknown").
+            OutcomeUnknownError: No reply arrived in time. The query is safe to retry.
+        """
+        return cast(AuctionStatus, await self._execute(Status(name, bidder)))
+
+    @runner_method
+    async def start(self, name: str, duration: float = 0) -> AuctionStatus:
+        """Start an auction, or restart a closed one.
+
+        Args:
+            name: The auction.
+            duration: The number of seconds until the auction closes, or 0 for no deadline.
+
+        Returns:
+            The status of the new auction.
+
+        Raises:
+            RejectedError: The auction is already open (reason "open"), or its name is invalid ("name").
+            OutcomeUnknownError: No reply arrived in time. The auction may still start.
+        """
+        return cast(AuctionStatus, await self._execute(Start(name, round(duration * 1000))))
+
+    @runner_method
     async def close(self, name: str) -> AuctionStatus:
-        """End an auction now. Returns who has won."""
-        return cast(AuctionStatus, await self._ask(Close(name)))
+        """Close an auction immediately. This has no effect on a closed auction.
 
-    @stream
+        Args:
+            name: The auction.
+
+        Returns:
+            The final status, whose `bidder` is the winner.
+
+        Raises:
+            RejectedError: The auction does not exist (reason "unknown").
+            OutcomeUnknownError: No reply arrived in time. The auction may still be closed.
+        """
+        return cast(AuctionStatus, await self._execute(Close(name)))
+
+    @runner_iterator
     async def auctions(self) -> AsyncIterator[AuctionStatus]:
-        """All auctions, by name."""
-        after, is_all = "", False
-        while not is_all:
-            page: AuctionList = await self._ask(ListAuctions(after))
-            for one in page.auctions:
-                yield one
-                after = one.name
-            is_all = page.is_all
+        """Iterate over all auctions in name order, fetching one page at a time.
 
-    @stream
-    async def follow(self, name: str, start: int = -10) -> AsyncIterator[tuple[int, AuctionEvent]]:
-        """What happens in an auction, each event with its position, without end: it may be opened again."""
-        async for position, event in follow(self._asking.pool, name, start):
+        Yields:
+            The status of each auction.
+
+        Raises:
+            UnavailableError: No reply arrived in time.
+        """
+        after, is_last_page = "", False
+        while not is_last_page:
+            page: AuctionList = await self._execute(ListAuctions(after))
+            for auction in page.auctions:
+                yield auction
+                after = auction.name
+            is_last_page = page.is_last_page
+
+    @runner_iterator
+    async def subscribe(self, name: str, start: int = -10) -> AsyncIterator[tuple[int, AuctionEvent]]:
+        """Stream an auction's events. The stream never ends, because a closed auction can be restarted.
+
+        Args:
+            name: The auction.
+            start: The position of the first event. Negative values count from the end.
+
+        Yields:
+            (position, event) pairs, in order.
+
+        Raises:
+            ValueError: This client is already subscribed to the auction.
+        """
+        async for position, event in iter_events(self._executor.pool, name, start):
             yield position, event
 
-    def _refusal(self, op: AuctionOp, result: AuctionResult) -> Refused | None:
+    def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> RejectedError | None:
         if isinstance(result, AuctionError) or (isinstance(result, BidResult) and result.outcome != "success"):
-            return Refused(result.error, auction_refusal(op, result))
+            return make_rejection(result.error, format_auction_error(op, result))
         return None

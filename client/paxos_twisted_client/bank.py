@@ -1,39 +1,86 @@
-"""The bank for programs."""
+"""Client for the bank application."""
 
 from typing import cast
 
-from paxos_twisted.apps.bank.error_messages import bank_refusal
+from paxos_twisted.apps.bank.error_messages import format_bank_error
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp, BankResult
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import Refused
-from paxos_twisted_client.runners import Way, call
+from paxos_twisted_client.exceptions import RejectedError, make_rejection
+from paxos_twisted_client.runners import Runner, runner_method
 
 
-class Bank(Client[Way]):
-    """Accounts are numbers, and so are amounts. Each call returns the balance of `account` after it."""
+class BankClient(Client[Runner]):
+    """A client for the bank. Amounts are integers in the smallest currency unit."""
 
-    @call
+    @runner_method
     async def balance(self, account: int) -> int:
-        """What the account holds."""
-        return await self._balance(BankOp(BALANCE, account))
+        """Get the balance of an account.
 
-    @call
+        Args:
+            account: The account number.
+
+        Returns:
+            The balance, which is 0 for an unused account.
+
+        Raises:
+            UnavailableError: No reply arrived in time.
+        """
+        return await self._transact(BankOp(BALANCE, account))
+
+    @runner_method
     async def deposit(self, account: int, amount: int) -> int | None:
-        """Pay in. Everybody may, but only the owners of the account are told its balance."""
-        return await self._balance(BankOp(DEPOSIT, account, amount))
+        """Deposit money. Any user may deposit into any account.
 
-    @call
+        Args:
+            account: The account number.
+            amount: The non-negative amount to add.
+
+        Returns:
+            The new balance, or None if the user does not own the account.
+
+        Raises:
+            RejectedError: The amount is out of range (reason "amount"), or the balance would be too large ("full").
+            OutcomeUnknownError: No reply arrived in time. The deposit may still take effect.
+        """
+        return await self._transact(BankOp(DEPOSIT, account, amount))
+
+    @runner_method
     async def withdraw(self, account: int, amount: int) -> int:
-        """Pay out, or refuse: funds."""
-        return await self._balance(BankOp(WITHDRAW, account, amount))
+        """Withdraw money.
 
-    @call
+        Args:
+            account: The account number.
+            amount: The non-negative amount to subtract.
+
+        Returns:
+            The new balance.
+
+        Raises:
+            InsufficientFundsError: The balance is less than `amount`.
+            OutcomeUnknownError: No reply arrived in time. The withdrawal may still take effect.
+        """
+        return await self._transact(BankOp(WITHDRAW, account, amount))
+
+    @runner_method
     async def transfer(self, account: int, to: int, amount: int) -> int:
-        """Move money to another account, or refuse: funds."""
-        return await self._balance(BankOp(TRANSFER, account, amount, to))
+        """Atomically transfer money between two accounts.
 
-    async def _balance(self, op: BankOp) -> int:
-        return cast(int, (await self._ask(op)).balance)
+        Args:
+            account: The source account.
+            to: The destination account.
+            amount: The non-negative amount to transfer.
 
-    def _refusal(self, op: BankOp, result: BankResult) -> Refused | None:
-        return None if result.error is None else Refused(result.error, bank_refusal(op, result))
+        Returns:
+            The new balance of the source account.
+
+        Raises:
+            InsufficientFundsError: The source balance is less than `amount`.
+            OutcomeUnknownError: No reply arrived in time. The transfer may still take effect.
+        """
+        return await self._transact(BankOp(TRANSFER, account, amount, to))
+
+    async def _transact(self, op: BankOp) -> int:
+        return cast(int, (await self._execute(op)).balance)
+
+    def _get_rejection(self, op: BankOp, result: BankResult) -> RejectedError | None:
+        return None if result.error is None else make_rejection(result.error, format_bank_error(op, result))

@@ -1,4 +1,4 @@
-"""What all clients of the library share: one pool, one session, and requests that end in three ways."""
+"""The base class of all library clients, and the executor that turns request outcomes into results or exceptions."""
 
 import copy
 from collections.abc import Callable
@@ -11,182 +11,239 @@ from twisted.internet.defer import DeferredSemaphore, TimeoutError
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.protocol.command import CLIENT_ID_MAX
-from paxos_twisted.statemachine.users import session_id
-from paxos_twisted_client.exceptions import Refused, Unknown
-from paxos_twisted_client.idempotency import Named, Names
+from paxos_twisted.statemachine.users import make_session_id
+from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError, make_rejection
+from paxos_twisted_client.idempotency import IdempotencyRecord, IdempotencyStore
 from paxos_twisted_client.limits import OUTSTANDING_MAX
 from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.runners import Way, call
+from paxos_twisted_client.runners import Runner, runner_method
 from paxos_twisted_client.session import OK, REFUSED, Request, Session, WindowFullError
 
-IsSame = Callable[[Any], bool]
+OpMatcher = Callable[[Any], bool]
 
-Refusal = Callable[[Any, Any], Refused | None]
-"""Tells from an operation and its result whether the application has refused."""
+RejectionMapper = Callable[[Any, Any], RejectedError | None]
+"""A function that maps (operation, result) to an exception if the application rejected the operation, or to None."""
 
-SURE: Final = frozenset({"invalid", "quota", "failed"})
-"""Refusals that say of every copy of a request that it was not done."""
+DEFINITIVE_REJECTIONS: Final = frozenset({"invalid", "quota", "failed"})
+"""Rejection reasons that prove that no attempt of the request was applied."""
 
 _encode = msgspec.msgpack.encode
 
 
-class Asking:
-    """Asks one cluster."""
+class RequestExecutor:
+    """An executor of operations against one cluster, with session renewal and idempotency keys."""
 
-    def __init__(self, pool: Pool, reactor: Any, names: Names) -> None:
+    def __init__(self, pool: Pool, reactor: Any, idempotency_store: IdempotencyStore) -> None:
         self.pool = pool
         self.reactor = reactor
-        self.names = names
+        self.idempotency_store = idempotency_store
         application = APPLICATIONS[pool.codec.application].state_machine()
-        self._op: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(application.op_type)
-        self._result: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(application.result_type)
-        self._session = pool.session()
-        self._room = DeferredSemaphore(OUTSTANDING_MAX // 4)
-        """A program may ask for a million things at once. One that takes long must not fill the session's window."""
-        self._busy: set[str] = set()
+        self._op_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(application.op_type)
+        self._result_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(application.result_type)
+        self._session = pool.open_session()
+        self._concurrency_limit = DeferredSemaphore(OUTSTANDING_MAX // 4)
+        """A cap on concurrent requests, well below the session window so that one slow request does not fill it."""
+        self._keys_in_flight: set[str] = set()
 
-    def check(self, op: Any) -> None:
-        """Raises:
-        TypeError: nodes would not understand this operation: a key is no text, an amount no number.
+    def validate(self, op: Any) -> None:
+        """Check that `op` matches the application's schema before it is sent.
+
+        Raises:
+            TypeError: A field has the wrong type or is out of range.
         """
         try:
-            self._op.decode(_encode(op))
+            self._op_decoder.decode(_encode(op))
         except msgspec.ValidationError as error:
             raise TypeError(f"{op}: {error}") from None
 
-    async def ask(self, op: Any) -> Any:
-        """Send an operation and return its result.
+    async def execute(self, op: Any) -> Any:
+        """Send an operation and return the application's result.
 
         Raises:
-            Refused, Unknown: there is none.
+            RejectedError: The operation was not applied.
+            OutcomeUnknownError: The operation is a write that may or may not have been applied.
         """
-        async with self._room:
+        async with self._concurrency_limit:
             session = self._session
             request = await self._call(session, op)
             if request.outcome == REFUSED and session.is_expired:  # Not applied, so a new session can safely retry.
                 if session is self._session:
                     self._session = self.pool.renew(session)
                 request = await self._call(self._session, op)
-        return self._outcome(request, self.pool.codec.is_read(op))
+        return self._unwrap_result(request, self.pool.codec.is_read(op))
 
-    async def ask_once(self, name: str, op: Any, refusal: Refusal, is_same: IsSame | None) -> tuple[Any, Any]:
-        """Ask `op` under a name. If something can have been done under it before, that is asked again instead. Returns
-        both: what was done, and its result. What was refused leaves the name free. `is_same`: whether an earlier
-        operation belongs to the same call as `op`; None: only an equal one does.
+    async def execute_idempotent(
+        self, key: str, op: Any, get_rejection: RejectionMapper, matches: OpMatcher | None
+    ) -> tuple[Any, Any]:
+        """Execute an operation at most once under an idempotency key.
+
+        If the key was used before, return the stored result or resend the stored operation. A rejection releases the
+        key.
+
+        Args:
+            key: The idempotency key.
+            op: The operation to send if the key is new.
+            get_rejection: Detects results that are rejections by the application.
+            matches: Returns whether a stored operation came from the same call as `op`. If None, they must be equal.
+
+        Returns:
+            The operation that was applied, and its result.
 
         Raises:
-            Refused, Unknown: it was not done, or nobody knows.
-            ValueError: the name belongs to another call, or is being asked about.
+            RejectedError: The operation was not applied.
+            OutcomeUnknownError: The operation may or may not have been applied.
+            ValueError: The key was used for a different call, or a call with this key is in progress.
         """
-        named = self.names.get(name)
-        if named is not None and named.op != _encode(op) and not (is_same and is_same(self._op.decode(named.op))):
-            raise ValueError(f"the name {name!r} belongs to another call: {self._op.decode(named.op)}")
-        if named is not None and named.result is not None:
-            return self._op.decode(named.op), self._result.decode(named.result)
-        if name in self._busy:
-            raise ValueError(f"a call with the name {name!r} is under way")
-        self._busy.add(name)
+        record = self.idempotency_store.get(key)
+        if (
+            record is not None
+            and record.op != _encode(op)
+            and not (matches and matches(self._op_decoder.decode(record.op)))
+        ):
+            raise ValueError(
+                f"idempotency key {key!r} was used for a different call: {self._op_decoder.decode(record.op)}"
+            )
+        if record is not None and record.result is not None:
+            return self._op_decoder.decode(record.op), self._result_decoder.decode(record.result)
+        if key in self._keys_in_flight:
+            raise ValueError(f"a call with idempotency key {key!r} is already in progress")
+        self._keys_in_flight.add(key)
         try:
-            return await self._ask_named(named or await self._new_name(name, op), refusal, is_new=named is None)
+            return await self._execute_record(
+                record or await self._create_record(key, op), get_rejection, is_new=record is None
+            )
         finally:
-            self._busy.remove(name)
+            self._keys_in_flight.remove(key)
 
-    async def _ask_named(self, named: Named, refusal: Refusal, *, is_new: bool) -> tuple[Any, Any]:
-        session = self.pool.session(named.client, named.birth)
-        op = self._op.decode(named.op)
+    async def _execute_record(
+        self, record: IdempotencyRecord, get_rejection: RejectionMapper, *, is_new: bool
+    ) -> tuple[Any, Any]:
+        session = self.pool.open_session(record.client, record.session_start)
+        op = self._op_decoder.decode(record.op)
         try:
             request = await session.call(op)
         finally:
             session.close()
         if is_new and request.outcome == REFUSED and session.is_expired:
-            # The connection is older than sessions become, and so was the new one. See `Pool.renew`.
-            self.names.forget(named.name)
+            # The session took its start slot from a handshake older than the session TTL. `Pool.renew` reconnects.
+            self.idempotency_store.delete(record.key)
             self.pool.renew(session).close()
-            return await self._ask_named(await self._new_name(named.name, op), refusal, is_new=True)
+            return await self._execute_record(await self._create_record(record.key, op), get_rejection, is_new=True)
         if request.outcome == OK:
-            refused = refusal(op, request.result)
-        elif request.reason in SURE or (is_new and request.outcome == REFUSED):
-            refused = Refused(request.reason, request.text)
+            rejection = get_rejection(op, request.result)
+        elif request.reason in DEFINITIVE_REJECTIONS or (is_new and request.outcome == REFUSED):
+            rejection = make_rejection(request.reason, request.text)
         else:
-            raise Unknown(request.text)
-        if refused is not None:
-            self.names.forget(named.name)
-            raise refused
-        self.names.keep(msgspec.structs.replace(named, result=_encode(request.result)))
+            raise OutcomeUnknownError(request.text)
+        if rejection is not None:
+            self.idempotency_store.delete(record.key)
+            raise rejection
+        self.idempotency_store.put(msgspec.structs.replace(record, result=_encode(request.result)))
         return op, request.result
 
-    async def _new_name(self, name: str, op: Any) -> Named:
-        """The session must be younger than what the cluster has applied now, see
-        `paxos_twisted.statemachine.sessions`."""
-        patience_s = self.pool.patience.request_s
+    async def _create_record(self, key: str, op: Any) -> IdempotencyRecord:
+        """Allocate a session for a new idempotency key and persist its record.
+
+        This connects first, because the session's start slot comes from the node's handshake. See
+        `paxos_twisted.statemachine.sessions`.
+        """
+        timeout_s = self.pool.timeouts.request_s
         with suppress(TimeoutError):
-            await self.pool.connect().addTimeout(patience_s, self.reactor)
+            await self.pool.connect().addTimeout(timeout_s, self.reactor)
         if self.pool.current is None:
-            raise Refused("timeout", f"no node was reached within {patience_s:g} s ({self.pool.trouble})")
-        named = Named(
-            name, session_id(self.pool.user, 1 + randbelow(CLIENT_ID_MAX)), self.pool.current.birth, _encode(op)
+            raise make_rejection("timeout", f"could not reach any node within {timeout_s:g} s ({self.pool.last_error})")
+        record = IdempotencyRecord(
+            key,
+            make_session_id(self.pool.user_id, 1 + randbelow(CLIENT_ID_MAX)),
+            self.pool.current.applied_slot,
+            _encode(op),
         )
-        self.names.keep(named)
-        return named
+        self.idempotency_store.put(record)
+        return record
 
     async def close(self) -> None:
-        """End all connections. What has not ended ends as refused or unknown."""
+        """Close the connections and the idempotency store. Pending requests fail."""
         await self.pool.close()
-        self.names.close()
+        self.idempotency_store.close()
 
     async def _call(self, session: Session, op: Any) -> Request:
         try:
             return await session.call(op)
-        except WindowFullError:  # one request has waited while thousands went by
-            session = self.pool.session()
+        except WindowFullError:  # One stalled request is blocking the window, so use a temporary session.
+            session = self.pool.open_session()
             try:
                 return await session.call(op)
             finally:
                 session.close()
 
-    def _outcome(self, request: Request, is_read: bool) -> Any:
+    def _unwrap_result(self, request: Request, is_read: bool) -> Any:
         if request.outcome == OK:
             return request.result
         if request.outcome == REFUSED or is_read:
-            raise Refused(request.reason, request.text)
-        raise Unknown(request.text)
+            raise make_rejection(request.reason, request.text)
+        raise OutcomeUnknownError(request.text)
 
 
-class Client(Generic[Way]):
-    """A client of one application. Those that we know have methods; all others are asked by `ask`."""
+class Client(Generic[Runner]):
+    """Base class for application clients. Custom applications use it directly through `execute`.
 
-    def __init__(self, way: Way, asking: Asking) -> None:
-        self.way: Way = way
-        self._asking = asking
-        self._name: str | None = None
+    Methods block, return a coroutine or return a Deferred, depending on how the client was opened. Any request can
+    raise `RejectedError`, for example if the user lacks permission or the cluster is unavailable.
+    """
 
-    def once(self, name: str) -> Self:
-        """This client for one call that has a name. It takes effect once, however often the program makes it, and,
-        where `connect` was given a file for names, however often the program is started."""
-        named = copy.copy(self)
-        named._name = name
-        return named
+    def __init__(self, runner: Runner, executor: RequestExecutor) -> None:
+        self.runner: Runner = runner
+        self._executor = executor
+        self._idempotency_key: str | None = None
 
-    @call
-    async def ask(self, op: Any) -> Any:
-        """Send any operation of the application and return its result, as `state_machine.py` defines them."""
-        return await self._ask(op)
+    def with_idempotency_key(self, key: str) -> Self:
+        """Return a view of this client whose write takes effect at most once.
 
-    async def _ask(self, op: Any) -> Any:
-        """The same, from inside."""
-        return (await self._ask_any(op))[1]
+        Repeating the call with the same key and arguments returns the original result. Keys survive a restart if
+        `idempotency_file` was passed to `connect`. Reads ignore the key.
 
-    async def _ask_any(self, op: Any, is_same: IsSame | None = None) -> tuple[Any, Any]:
-        """The same for calls that ask something else each time: returns what was done under this name, too."""
-        self._asking.check(op)
-        if self._name is not None and not self._asking.pool.codec.is_read(op):
-            return await self._asking.ask_once(self._name, op, self._refusal, is_same)
-        result = await self._asking.ask(op)
-        refused = self._refusal(op, result)
-        if refused is not None:
-            raise refused
+        Args:
+            key: A string that uniquely identifies one logical call.
+
+        Returns:
+            A client that shares this client's connections.
+        """
+        clone = copy.copy(self)
+        clone._idempotency_key = key
+        return clone
+
+    @runner_method
+    async def execute(self, op: Any) -> Any:
+        """Execute an arbitrary operation.
+
+        Args:
+            op: An instance of the application's `op_type`.
+
+        Returns:
+            An instance of the application's `result_type`.
+
+        Raises:
+            TypeError: `op` does not match the application's schema.
+            RejectedError: The operation was not applied.
+            OutcomeUnknownError: No reply arrived in time. The operation may still take effect.
+        """
+        return await self._execute(op)
+
+    async def _execute(self, op: Any) -> Any:
+        """Execute `op` from a coroutine that is already running in the reactor."""
+        return (await self._execute_or_replay(op))[1]
+
+    async def _execute_or_replay(self, op: Any, matches: OpMatcher | None = None) -> tuple[Any, Any]:
+        """Return (operation, result), where the operation is `op` or an earlier one with the same idempotency key."""
+        self._executor.validate(op)
+        if self._idempotency_key is not None and not self._executor.pool.codec.is_read(op):
+            return await self._executor.execute_idempotent(self._idempotency_key, op, self._get_rejection, matches)
+        result = await self._executor.execute(op)
+        rejection = self._get_rejection(op, result)
+        if rejection is not None:
+            raise rejection
         return op, result
 
-    def _refusal(self, op: Any, result: Any) -> Refused | None:
-        """Whether the application has refused."""
+    def _get_rejection(self, op: Any, result: Any) -> RejectedError | None:
+        """Return the exception to raise if `result` is a rejection by the application, or None."""
         return None

@@ -1,36 +1,36 @@
-"""What a client reads from a cluster configuration: name, application, addresses. The nodes check the rest."""
+"""A reader for the cluster configuration keys that clients need. Nodes validate the remaining keys."""
 
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from paxos_twisted.apps.registry import APPLICATIONS, find
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
-from paxos_twisted.security.identity import FOLDER
+from paxos_twisted.security.identity import CERT_DIR_NAME
 from paxos_twisted_client.limits import ADDRESSES_MAX
 
 
 class ClusterFileError(ValueError):
-    """The file cannot be used; the text names the file and the key."""
+    """The cluster configuration is unreadable or invalid. The message names the file and the offending key."""
 
 
-class Target(NamedTuple):
-    """Which cluster to talk to."""
+class ClusterTarget(NamedTuple):
+    """The information needed to connect to a cluster."""
 
     cluster: str
     application: str
     addresses: tuple[Address, ...]
     certs: Path | None = None
-    """Where its certificates are, see `paxos_twisted.security.identity`; None: connections are in clear text."""
+    """The certificate directory, or None for plaintext connections."""
     bench_metrics_port: int | None = None
     """The default for `--metrics-port`."""
 
 
-def read_cluster_file(path: Path) -> Target:
-    """Read a cluster configuration.
+def read_cluster_file(path: Path) -> ClusterTarget:
+    """Read the connection settings from the cluster configuration at `path`.
 
     Raises:
-        ClusterFileError: there is no such file, it is not YAML, or a key that we need is missing or wrong.
+        ClusterFileError: The file cannot be read or parsed, or a required key is missing or invalid.
     """
     try:
         content: Any = parse_yaml(path.read_text("utf-8"))[0]
@@ -47,7 +47,7 @@ def read_cluster_file(path: Path) -> Target:
         raise ClusterFileError(f"{path}: cluster: expected a name, found {cluster!r}")
     application = content.get("application")
     try:
-        app = find(application, path.parent) if isinstance(application, str) else None
+        app = find_application(application, path.parent) if isinstance(application, str) else None
     except ValueError as error:
         raise ClusterFileError(f"{path}: application: {error}") from error
     if app is None:
@@ -65,9 +65,11 @@ def read_cluster_file(path: Path) -> Target:
         except ValueError as error:
             raise ClusterFileError(f"{path}: nodes[{index}].address: {error}") from error
     security = content.get("security", "tls")
-    if security not in ("tls", "clear"):
-        raise ClusterFileError(f"{path}: security: expected tls or clear, found {security!r}")
+    if security not in ("tls", "plaintext"):
+        raise ClusterFileError(f"{path}: security: expected tls or plaintext, found {security!r}")
     port = content.get("bench_metrics_port")
     if port is not None and not (type(port) is int and 1 <= port <= 65535):
         raise ClusterFileError(f"{path}: bench_metrics_port: expected a port from 1 to 65535, found {port!r}")
-    return Target(cluster, app.name, tuple(addresses), path.parent / FOLDER if security == "tls" else None, port)
+    return ClusterTarget(
+        cluster, app.name, tuple(addresses), path.parent / CERT_DIR_NAME if security == "tls" else None, port
+    )

@@ -1,4 +1,4 @@
-"""Requests to bytes, bytes to replies, with the application's own types."""
+"""MessagePack encoding of requests and decoding of replies, using the application's types."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -7,45 +7,47 @@ import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.protocol.client import (
-    Answer,
-    AnswerBundle,
-    Answers,
     Events,
-    Members,
+    MembershipUpdate,
     NoLeader,
+    OpBatchReply,
+    OpReply,
+    OutcomeUnknown,
     ProtocolError,
     Redirect,
-    Refused,
-    Unknown,
+    ReplyBatch,
+    RequestRejected,
 )
-from paxos_twisted.statemachine.application import Packed
+from paxos_twisted.statemachine.application import PackedOps
 
 
 class Codec:
-    """Encodes the commands and decodes the replies of one application."""
+    """The request encoder and reply decoder for one application."""
 
-    __slots__ = ("_series_type", "application", "decode", "encode", "is_read")
+    __slots__ = ("_batch_type", "application", "decode", "encode", "is_read")
 
     def __init__(self, application: str) -> None:
-        """`application` is a name from `paxos_twisted.apps.registry.APPLICATIONS`."""
-        known = APPLICATIONS[application].state_machine()
-        result_type: Any = known.result_type
-        reply_type: Any = Answer[result_type] | AnswerBundle[result_type] | Refused | Redirect | NoLeader | Unknown
-        reply_type |= Members | ProtocolError
-        if known.series_type is not None:
-            reply_type |= Answers[known.series_type.told_type]  # type: ignore[name-defined]
-        if known.event_type is not None:
-            reply_type |= Events[known.event_type]  # type: ignore[name-defined]
+        """Create a codec for the application registered under the name `application`."""
+        state_machine = APPLICATIONS[application].state_machine()
+        result_type: Any = state_machine.result_type
+        reply_type: Any = (
+            OpReply[result_type] | ReplyBatch[result_type] | RequestRejected | Redirect | NoLeader | OutcomeUnknown
+        )
+        reply_type |= MembershipUpdate | ProtocolError
+        if state_machine.op_batch_type is not None:
+            reply_type |= OpBatchReply[state_machine.op_batch_type.compact_result_type]  # type: ignore[name-defined]
+        if state_machine.event_type is not None:
+            reply_type |= Events[state_machine.event_type]  # type: ignore[name-defined]
         self.application = application
-        self._series_type = known.series_type
-        self.is_read = known.is_read
-        """Whether an operation only reads."""
+        self._batch_type = state_machine.op_batch_type
+        self.is_read = state_machine.is_read
+        """Return whether an operation is read-only."""
         self.encode = msgspec.msgpack.Encoder().encode
-        """Encode what a client sends."""
+        """Encode an outgoing message."""
         self.decode = msgspec.msgpack.Decoder(reply_type).decode
-        """Decode one reply. Raises msgspec.DecodeError (also a ValidationError)."""
+        """Decode one reply, or raise `msgspec.DecodeError`."""
 
-    def packed(self, ops: Sequence[Any]) -> Packed:
-        """The operations of a series, as they travel. Only for applications that take series."""
-        assert self._series_type is not None
-        return self._series_type.of(ops)
+    def pack_batch(self, ops: Sequence[Any]) -> PackedOps:
+        """Convert operations to the application's batch format. The application must support batches."""
+        assert self._batch_type is not None
+        return self._batch_type.from_ops(ops)

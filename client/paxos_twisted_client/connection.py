@@ -1,4 +1,4 @@
-"""One TCP connection to one node: handshake, frames, and the three ways in which a node can be silent."""
+"""A connection to one node, with handshake, framing and separate dial, read and write timeouts."""
 
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any, Final
@@ -12,40 +12,40 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.limits import BUNDLE_MAX, COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.limits import COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX, REQUEST_BATCH_MAX
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.client import (
-    Answer,
-    AnswerBundle,
-    Answers,
-    Bundle,
     Events,
-    Follow,
-    Members,
+    MembershipUpdate,
     NoLeader,
+    OpBatchReply,
+    OpReply,
+    OutcomeUnknown,
     ProtocolError,
-    Read,
-    Reads,
+    ReadRequest,
+    ReadRequestBatch,
     Redirect,
-    Refused,
-    Unfollow,
-    Unknown,
+    ReplyBatch,
+    RequestBatch,
+    RequestRejected,
+    Subscribe,
+    Unsubscribe,
 )
-from paxos_twisted.protocol.command import Command, Series
-from paxos_twisted.protocol.frames import FrameError, FrameReader, frame
+from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.frames import FrameError, FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
-    ClientGreeting,
+    ClientHandshakeReply,
     ClientHello,
     ClientWelcome,
-    Rejected,
+    HandshakeRejected,
     UserWelcome,
 )
-from paxos_twisted.transport.dial import why
+from paxos_twisted.transport.dial import describe_connect_failure
 from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
 from paxos_twisted.transport.tls import TlsError
 from paxos_twisted_client.codec import Codec
-from paxos_twisted_client.timeouts import Patience
+from paxos_twisted_client.timeouts import Timeouts
 
 REDIRECT: Final = "redirect"
 TIMEOUT_DIAL: Final = "timeout_dial"
@@ -55,84 +55,98 @@ CLOSED: Final = "closed"
 ERROR: Final = "error"
 NO_LEADER: Final = "no_leader"
 
-CAUSES: Final = (REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE, CLOSED, ERROR, NO_LEADER)
-"""Why a client leaves a node."""
+RECONNECT_CAUSES: Final = (REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE, CLOSED, ERROR, NO_LEADER)
+"""The reasons for which a client switches to another node."""
 
-TIMEOUTS: Final = frozenset({TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE})
+TIMEOUT_CAUSES: Final = frozenset({TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE})
 
 _log = Logger()
-_greeting = msgspec.msgpack.Decoder(ClientGreeting)
-NS: Final = 1_000_000_000
+_handshake_decoder = msgspec.msgpack.Decoder(ClientHandshakeReply)
+NS_PER_S: Final = 1_000_000_000
 
-Lone = Series[Any] | Follow | Unfollow
-"""What has a frame of its own. Commands share frames."""
+StandaloneMessage = OpBatch[Any] | Subscribe | Unsubscribe
+"""A message that is sent in its own frame, unlike commands and reads, which are batched."""
 
-CLOSE_S: Final = 1.0
-"""So long a node may take to read what is left when a connection is closed."""
+CLOSE_TIMEOUT_S: Final = 1.0
+"""Time allowed for buffered data to drain before a closing connection is aborted."""
 
-SLICES: Final = 4
-"""Parts of a timeout, see "Timers" below."""
+TIMEOUT_SLICES: Final = 4
+"""The number of slices in a timeout. A stall in this process consumes only one slice of the dial timeout."""
 
 
-class Answered(Interface):
-    """A session, as the connection knows it."""
+class ResultReceiver(Interface):
+    """The part of a session to which a connection delivers results."""
 
     def end(self, seq: int, result: Any) -> None:
-        """A node answered one of this session's requests."""
+        """Complete request `seq` with the application's result."""
         ...
 
 
-class Owner(Interface):
-    """Who dials connections: the pool."""
+class ConnectionObserver(Interface):
+    """The receiver of a connection's events, normally the `Pool`."""
 
     @property
-    def sessions(self) -> Mapping[int, Answered]:
-        """The sessions by client id."""
+    def sessions(self) -> Mapping[int, ResultReceiver]:
+        """The open sessions, by client ID."""
         ...
 
     @property
-    def reads_age_ms(self) -> int:
-        """What `Reads` say of the age of their answers."""
+    def read_staleness_ms(self) -> int:
+        """The staleness bound to send with reads that bypass the log."""
         ...
 
-    def on_open(self, connection: "NodeConnection", word: Redirect | NoLeader | None) -> None:
-        """The node welcomed us. `word` is what it said right behind: that it does not lead."""
+    def on_open(self, connection: "NodeConnection", leader_hint: Redirect | NoLeader | None) -> None:
+        """Handle a completed handshake.
+
+        Args:
+            connection: The connection that opened.
+            leader_hint: The notice that arrived with the handshake if the node is not the leader, or None.
+        """
         ...
 
-    def settle(self, connection: "NodeConnection") -> None:
-        """The node is about to answer requests: it leads."""
+    def confirm_leader(self, connection: "NodeConnection") -> None:
+        """Record that the node is serving requests. This is called before its results are delivered."""
         ...
 
-    def on_reply(self, connection: "NodeConnection", reply: Refused | Redirect | NoLeader | Unknown) -> None:
-        """A reply that is not an answer."""
+    def on_reply(
+        self, connection: "NodeConnection", reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
+    ) -> None:
+        """Handle a reply that carries no result."""
         ...
 
     def on_events(self, connection: "NodeConnection", events: Events[Any]) -> None:
-        """Events of a topic that is followed."""
+        """Handle events for a subscribed topic."""
         ...
 
-    def on_members(self, connection: "NodeConnection", members: Members) -> None:
-        """A node tells where the cluster is now."""
+    def on_members(self, connection: "NodeConnection", members: MembershipUpdate) -> None:
+        """Handle a membership update."""
         ...
 
     def on_writable(self, connection: "NodeConnection") -> None:
-        """The node takes bytes again."""
+        """Resume sending after the transport's write buffer has drained."""
         ...
 
-    def waits_since_ns(self, connection: "NodeConnection") -> int | None:
-        """When the oldest request was sent that waits for its reply there; None: none does."""
+    def get_oldest_pending_ns(self, connection: "NodeConnection") -> int | None:
+        """Return the send time of the oldest request in flight on `connection`, or None if there is none."""
         ...
 
     def on_lost(self, connection: "NodeConnection", cause: str, text: str, waited_s: float) -> None:
-        """Said once, unless we closed it: the connection ended, or never began. `waited_s` of that was waiting for a
-        timeout."""
+        """Handle a failed dial or a lost connection. This is called at most once, and never after `close`.
+
+        Args:
+            connection: The connection that failed.
+            cause: One of `RECONNECT_CAUSES`.
+            text: A human-readable description.
+            waited_s: The time spent waiting for a timeout, or 0 for other causes.
+        """
         ...
 
 
 class NodeConnection(Protocol):
-    """Dialled once, used until it ends. Frames written in one turn of the reactor leave in one write.
+    """A single-use connection to a node.
 
-    It is also its transport's push producer: the transport says when the node takes no more bytes.
+    Messages sent during one reactor turn are coalesced into one write. The connection registers as its transport's push
+    producer to receive backpressure.
     """
 
     transport: Any
@@ -141,124 +155,140 @@ class NodeConnection(Protocol):
         self,
         reactor: Clock,
         address: Address,
-        owner: Owner,
+        observer: ConnectionObserver,
         *,
         codec: Codec,
         hello: ClientHello,
-        patience: Patience,
+        timeouts: Timeouts,
         now_ns: Callable[[], int],
-        loses: Callable[[], bool] | None = None,
+        should_drop: Callable[[], bool] | None = None,
     ) -> None:
-        """`loses` is asked for each message in either direction, and says whether the network loses it: for tests."""
+        """Create a connection without dialing.
+
+        Args:
+            reactor: The scheduler for timers.
+            address: The node's address.
+            observer: The receiver of replies and connection events.
+            codec: The application's codec.
+            hello: The handshake message to send.
+            timeouts: The dial, read and write timeouts.
+            now_ns: A monotonic clock in nanoseconds.
+            should_drop: For tests. Called for each message in either direction to decide whether to discard it.
+        """
         self.address = address
         self.welcome: ClientWelcome | None = None
-        self.rejected: Rejected | None = None
-        self.birth = -1
-        """What the node had applied when it welcomed us."""
+        self.rejection: HandshakeRejected | None = None
+        self.applied_slot = -1
+        """The node's last applied slot at the time of the handshake, which becomes the start slot of new sessions."""
         self.window = 0
-        """Requests of one session that may be unanswered here."""
-        self.takes_reads = False
-        """Reads need no slot here."""
-        self.user = 0
-        """By which number the node knows us."""
+        """The maximum number of requests that each session may have in flight on this node."""
+        self.supports_read_index = False
+        """Whether the node serves reads without writing them to the log."""
+        self.user_id = 0
+        """The ID of the user that the node authenticated."""
         self.is_paused = False
-        self.is_over = False  # no more callbacks to the owner
+        self.is_closed = False  # Once set, the observer gets no more callbacks.
         self._reactor = reactor
-        self._owner = owner
+        self._observer = observer
         self._codec = codec
         self._hello = hello
-        self._patience = patience
+        self._timeouts = timeouts
         self._now_ns = now_ns
-        self._loses = loses
+        self._should_drop = should_drop
         self._reader = FrameReader(REPLY_FRAME_BYTES_MAX)
-        self._alone: list[Lone] = []  # messages for the end of this turn, each in a frame of its own
-        self._commands: list[Command[Any]] = []  # that will share frames behind those
-        self._reads: list[Read[Any]] = []  # the same for reads that need no slot
-        self._is_flush_due = False  # at the end of this turn, or of `dataReceived`
+        self._standalone: list[StandaloneMessage] = []  # Queued for the next flush, one frame each.
+        self._commands: list[Command[Any]] = []  # Queued for the next flush, batched.
+        self._reads: list[ReadRequest[Any]] = []  # Queued reads that bypass the log, batched.
+        self._is_flush_due = False  # A flush will run at the end of this turn or of `dataReceived`.
         self._flush_call: DelayedCall | None = None
-        self._dialing: Deferred[Any] | None = None
+        self._dial_attempt: Deferred[Any] | None = None
         self._dial_timer: DelayedCall | None = None
         self._read_timer: DelayedCall | None = None
         self._write_timer: DelayedCall | None = None
-        self._heard_ns = 0
-        self._reassured_until_ns = 0  # so long the node's word counts that it works on what we have asked
-        self._read_due_ns = 0  # when `_read_timer` should fire
-        self._word: Redirect | NoLeader | None = None
+        self._last_received_ns = 0
+        self._busy_until_ns = 0  # Expiry time of the last busy keepalive.
+        self._read_due_ns = 0  # Scheduled firing time of `_read_timer`.
+        self._leader_hint: Redirect | NoLeader | None = None
         self._has_opened = False
-        self._gone: Deferred[None] = Deferred()
-        self._is_gone = False
+        self._disconnected: Deferred[None] = Deferred()
+        self._is_disconnected = False
 
-    # From the owner.
+    # Public interface
 
     @property
-    def is_reassuring(self) -> bool:
-        """The node says that it works on what it was asked here: nothing needs to be repeated."""
-        return self._now_ns() < self._reassured_until_ns
+    def is_node_busy(self) -> bool:
+        """Whether the node recently sent a busy keepalive, which makes retransmission unnecessary."""
+        return self._now_ns() < self._busy_until_ns
 
     @property
     def is_open(self) -> bool:
-        """Welcomed and not ended."""
-        return self._has_opened and not self.is_over
+        """Whether the handshake has completed and the connection has not been closed."""
+        return self._has_opened and not self.is_closed
 
     @property
-    def who(self) -> Who | None:
-        """Whom the certificate of the other side names; None: it has shown none."""
-        return getattr(self.transport, "who", None)
+    def principal(self) -> Principal | None:
+        """The subject of the node's certificate, or None if it presented none."""
+        return getattr(self.transport, "principal", None)
 
     def dial(self, endpoint: Endpoint) -> None:
-        """Connect and shake hands. The owner hears `on_open` or `on_lost`, never during this call."""
-        self._dial_timer = self._reactor.callLater(self._patience.dial_s / SLICES, self._dial_slice, SLICES - 1)
+        """Connect and start the handshake. The observer's `on_open` or `on_lost` is called asynchronously."""
+        self._dial_timer = self._reactor.callLater(
+            self._timeouts.dial_s / TIMEOUT_SLICES, self._on_dial_tick, TIMEOUT_SLICES - 1
+        )
         factory = Factory.forProtocol(lambda: self)
         factory.noisy = False
-        self._dialing = endpoint.connect(factory)
-        self._dialing.addCallbacks(self._dialled, self._dial_failed)
+        self._dial_attempt = endpoint.connect(factory)
+        self._dial_attempt.addCallbacks(self._on_dial_succeeded, self._on_dial_failed)
 
-    def send(self, message: Command[Any] | Lone) -> None:
-        """Send one message with what else is sent in this turn."""
+    def send(self, message: Command[Any] | StandaloneMessage) -> None:
+        """Queue a message to be sent at the end of this reactor turn."""
         if isinstance(message, Command):
             self._commands.append(message)
         else:
-            self._alone.append(message)
+            self._standalone.append(message)
         if not self._is_flush_due:
-            self._flush_soon()
+            self._schedule_flush()
 
-    def ask(self, read: Read[Any]) -> None:
-        """Send a read that needs no slot; see `paxos_twisted.protocol.client.Reads`."""
+    def send_read(self, read: ReadRequest[Any]) -> None:
+        """Queue a read that bypasses the log."""
         self._reads.append(read)
         if not self._is_flush_due:
-            self._flush_soon()
+            self._schedule_flush()
 
     def close(self) -> "Deferred[None]":
-        """End the connection without telling the owner. Fires when the socket is closed, also if the other side has
-        stopped reading: what it has not taken after CLOSE_S goes."""
+        """Close the connection without notifying the observer.
+
+        Returns:
+            A Deferred that fires when the socket is closed. Data still unsent after `CLOSE_TIMEOUT_S` is discarded.
+        """
         done: Deferred[None] = Deferred()
-        if self._is_gone:
+        if self._is_disconnected:
             done.callback(None)
             return done
-        self._gone.addCallback(lambda _: done.callback(None))
-        if self.is_over:
+        self._disconnected.addCallback(lambda _: done.callback(None))
+        if self.is_closed:
             return done
         self._stop_timers()
-        self.is_over = True
+        self.is_closed = True
         if self.transport is None:
             self._cancel_dial()
         else:
             self.transport.unregisterProducer()
             self.transport.loseConnection()
-            patience = self._reactor.callLater(CLOSE_S, self.transport.abortConnection)
-            self._gone.addCallback(lambda _: patience.cancel() if patience.active() else None)
+            abort_timer = self._reactor.callLater(CLOSE_TIMEOUT_S, self.transport.abortConnection)
+            self._disconnected.addCallback(lambda _: abort_timer.cancel() if abort_timer.active() else None)
         return done
 
-    def leave_if_among(self, revoked: Container[str]) -> None:
-        """End the connection if the other side has shown the certificate of one of these nodes."""
-        who = self.who
-        if who is not None and who.name in revoked and not self.is_over:
-            self._end(ERROR, f"{self.address}: it is {who}, whose certificate was taken back")
+    def close_if_revoked(self, revoked: Container[str]) -> None:
+        """Abort the connection if the name in the node's certificate is in `revoked`."""
+        principal = self.principal
+        if principal is not None and principal.name in revoked and not self.is_closed:
+            self._abort(ERROR, f"{self.address}: certificate for {principal} has been revoked")
 
-    # From Twisted.
+    # Twisted callbacks
 
     def makeConnection(self, transport: Any) -> None:
-        if self.is_over:  # given up while the socket was connecting
+        if self.is_closed:  # The dial was abandoned while the socket was connecting.
             self.transport = transport
             transport.abortConnection()
             return
@@ -269,270 +299,285 @@ class NodeConnection(Protocol):
         transport.setTcpNoDelay(True)
         transport.setTcpKeepAlive(True)
         transport.registerProducer(self, True)
-        transport.write(frame(msgspec.msgpack.encode(self._hello)))
+        transport.write(encode_frame(msgspec.msgpack.encode(self._hello)))
 
     def dataReceived(self, data: bytes) -> None:
-        if self.is_over:
+        if self.is_closed:
             return
-        self._heard_ns = self._now_ns()
+        self._last_received_ns = self._now_ns()
         self._is_flush_due = True
         try:
             for payload in self._reader.feed(data):
                 if self.welcome is None:
-                    self._on_greeting(payload)
+                    self._on_handshake(payload)
                 else:
                     self._on_payload(payload)
-                if self.is_over:
+                if self.is_closed:
                     return
         except (FrameError, msgspec.DecodeError) as error:
             if self.welcome is None:
-                said = data[:60].decode(errors="replace").partition("\n")[0].strip()
-                self._end(ERROR, f"{self.address} is no node: it says {said!r}")
+                first_line = data[:60].decode(errors="replace").partition("\n")[0].strip()
+                self._abort(ERROR, f"{self.address} is not a Paxos node: received {first_line!r}")
             else:
-                self._end(ERROR, f"{self.address} does not speak our protocol: {error}")
+                self._abort(ERROR, f"{self.address} sent an invalid message: {error}")
             return
         finally:
             self._is_flush_due = self._flush_call is not None
         if self.welcome is not None and not self._has_opened:
-            # Only now, so that "I do not lead" in the same piece is known before a request is wasted on this node.
+            # Notify the observer only after processing all received frames, so that a redirect that arrived with the
+            # handshake takes effect before any request is sent.
             self._has_opened = True
-            self._owner.on_open(self, self._word)
+            self._observer.on_open(self, self._leader_hint)
         if not self._is_flush_due:
             self._flush()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if not self.is_over:
+        if not self.is_closed:
             if isinstance(reason.value, ConnectionDone):
-                instead = "" if self._has_opened else " without greeting us; is it a node?"
-                self._end(CLOSED, f"{self.address} closed the connection{instead}")
+                detail = "" if self._has_opened else " before the handshake; check that it is a Paxos node"
+                self._abort(CLOSED, f"{self.address} closed the connection{detail}")
             else:
-                if isinstance(reason.value, TlsError):  # it will be the same next time
-                    self.rejected = Rejected("certificate", str(reason.value))
-                self._end(ERROR, f"{self.address}: {why(reason)}")
-        self._has_gone()
+                if isinstance(reason.value, TlsError):  # Retrying will not help.
+                    self.rejection = HandshakeRejected("certificate", str(reason.value))
+                self._abort(ERROR, f"{self.address}: {describe_connect_failure(reason)}")
+        self._notify_disconnected()
 
     def pauseProducing(self) -> None:
-        """The transport's buffer is full: the node does not read."""
+        """Start the write timeout when the transport's buffer fills up."""
         self.is_paused = True
-        if self._write_timer is None and not self.is_over:
-            self._write_timer = self._reactor.callLater(self._patience.write_s, self._write_timeout)
+        if self._write_timer is None and not self.is_closed:
+            self._write_timer = self._reactor.callLater(self._timeouts.write_s, self._on_write_timeout)
 
     def resumeProducing(self) -> None:
-        """The transport's buffer is empty again."""
+        """Cancel the write timeout and resume sending when the transport's buffer drains."""
         self.is_paused = False
         if self._write_timer is not None:
             self._write_timer.cancel()
             self._write_timer = None
-        if not self.is_over:
-            self._owner.on_writable(self)
+        if not self.is_closed:
+            self._observer.on_writable(self)
 
     def stopProducing(self) -> None:
-        """The transport is gone; `connectionLost` follows."""
+        """Do nothing, because `connectionLost` follows and cleans up."""
 
-    # Replies.
+    # Replies
 
-    def _on_greeting(self, payload: bytes) -> None:
-        greeting = _greeting.decode(payload)
-        if isinstance(greeting, Rejected):
-            self.rejected = greeting
-            hint = "; with --nodes, name the cluster, too: --cluster NAME" if greeting.reason == "cluster" else ""
-            self._end(ERROR, f"{self.address} rejected us: {greeting.text}{hint}")
-        elif greeting.version != PROTOCOL_VERSION or greeting.cluster != self._hello.cluster:
-            self._end(
+    def _on_handshake(self, payload: bytes) -> None:
+        reply = _handshake_decoder.decode(payload)
+        if isinstance(reply, HandshakeRejected):
+            self.rejection = reply
+            hint = "; with --endpoints, also pass --cluster NAME" if reply.reason == "cluster" else ""
+            self._abort(ERROR, f"{self.address} rejected the connection: {reply.text}{hint}")
+        elif reply.version != PROTOCOL_VERSION or reply.cluster != self._hello.cluster:
+            self._abort(
                 ERROR,
-                f"{self.address} speaks version {greeting.version} for cluster {greeting.cluster!r}; "
-                f"we speak version {PROTOCOL_VERSION} for {self._hello.cluster!r}",
+                f"{self.address} uses protocol version {reply.version} and cluster "
+                f"{reply.cluster!r}; expected version {PROTOCOL_VERSION} and cluster "
+                f"{self._hello.cluster!r}",
             )
         else:
-            self.welcome = greeting
-            self.birth, self.window, self.takes_reads = greeting.applied, greeting.window, greeting.reads
-            if isinstance(greeting, UserWelcome):
-                self.user = greeting.user
+            self.welcome = reply
+            self.applied_slot, self.window, self.supports_read_index = (
+                reply.applied,
+                reply.window,
+                reply.supports_read_index,
+            )
+            if isinstance(reply, UserWelcome):
+                self.user_id = reply.user
             if self._dial_timer is not None:
                 self._dial_timer.cancel()
                 self._dial_timer = None
 
     def _on_payload(self, payload: bytes) -> None:
         reply = self._codec.decode(payload)
-        if type(reply) is AnswerBundle:
-            if not reply.answers and self._loses is None:
-                self._reassured_until_ns = self._now_ns() + int(self._patience.read_s * NS)
-            self._on_answers(reply.answers)
-        elif type(reply) is Answer or type(reply) is Answers:
-            self._on_answers((reply,))
-        elif not self._is_lost():
+        if type(reply) is ReplyBatch:
+            if not reply.replies and self._should_drop is None:
+                self._busy_until_ns = self._now_ns() + int(self._timeouts.read_s * NS_PER_S)
+            self._on_results(reply.replies)
+        elif type(reply) is OpReply or type(reply) is OpBatchReply:
+            self._on_results((reply,))
+        elif not self._simulate_loss():
             self._on_reply(reply)
 
-    def _on_answers(self, answers: Iterable[Answer[Any] | Answers[Any]]) -> None:
-        if self._loses is not None:
-            answers = [answer for answer in answers if not self._is_lost()]
-            if not answers:
+    def _on_results(self, replies: Iterable[OpReply[Any] | OpBatchReply[Any]]) -> None:
+        if self._should_drop is not None:
+            replies = [reply for reply in replies if not self._simulate_loss()]
+            if not replies:
                 return
-        self._owner.settle(self)
-        sessions = self._owner.sessions
-        for answer in answers:
-            session = sessions.get(answer.client)
+        self._observer.confirm_leader(self)
+        sessions = self._observer.sessions
+        for reply in replies:
+            session = sessions.get(reply.client)
             if session is not None:
-                session.end(answer.seq, answer.result)
+                session.end(reply.seq, reply.result)
 
     def _on_reply(self, reply: Any) -> None:
         if type(reply) is Events:
-            self._owner.on_events(self, reply)
-        elif type(reply) is Members:
-            self._owner.on_members(self, reply)
+            self._observer.on_events(self, reply)
+        elif type(reply) is MembershipUpdate:
+            self._observer.on_members(self, reply)
         elif type(reply) is ProtocolError:
-            self._end(ERROR, f"{self.address} did not understand us: {reply.text}")
+            self._abort(ERROR, f"{self.address} reported a protocol error: {reply.text}")
         elif not self._has_opened and type(reply) in (Redirect, NoLeader) and reply.seq == 0:
-            self._word = reply
+            self._leader_hint = reply
         else:
-            self._owner.on_reply(self, reply)
+            self._observer.on_reply(self, reply)
 
-    # Timers. The time in which we were stopped or busy is not the node's fault, so
-    # - each is confirmed after one more turn of the reactor, as timers run before sockets are looked at;
-    # - a stall of ours, however long, counts as one slice of a timeout at most.
+    # Timers. A stall in this process must not be mistaken for an unresponsive node, so:
+    # - Each timeout is confirmed one reactor turn later, because timers run before sockets are polled.
+    # - A local stall of any length counts as at most one slice of a timeout.
 
-    def _dial_slice(self, left: int) -> None:
-        if left:
-            self._dial_timer = self._reactor.callLater(self._patience.dial_s / SLICES, self._dial_slice, left - 1)
+    def _on_dial_tick(self, slices_left: int) -> None:
+        if slices_left:
+            self._dial_timer = self._reactor.callLater(
+                self._timeouts.dial_s / TIMEOUT_SLICES, self._on_dial_tick, slices_left - 1
+            )
         else:
             self._dial_timer = self._reactor.callLater(0, self._confirm_dial_timeout)
 
     def _confirm_dial_timeout(self) -> None:
         self._dial_timer = None
-        wait_s = self._patience.dial_s
+        timeout_s = self._timeouts.dial_s
         if self.transport is None:
-            text = f"{self.address} has not answered for {wait_s:g} s"
+            text = f"{self.address}: connection timed out after {timeout_s:g} s"
         else:
-            text = f"{self.address} takes connections, but has not greeted us for {wait_s:g} s: it hangs, or is no node"
-        self._end(TIMEOUT_DIAL, text, wait_s)
+            text = (
+                f"{self.address}: handshake timed out after {timeout_s:g} s; the server is hung or is not a Paxos node"
+            )
+        self._abort(TIMEOUT_DIAL, text, timeout_s)
 
-    def _write_timeout(self) -> None:
+    def _on_write_timeout(self) -> None:
         self._write_timer = self._reactor.callLater(0, self._confirm_write_timeout)
 
     def _confirm_write_timeout(self) -> None:
         self._write_timer = None
-        wait_s = self._patience.write_s
-        left_s = wait_s - (self._now_ns() - self._heard_ns) / NS
-        if left_s > 0:  # it has enough to do, and says so
-            self._write_timer = self._reactor.callLater(left_s, self._write_timeout)
+        timeout_s = self._timeouts.write_s
+        remaining_s = timeout_s - (self._now_ns() - self._last_received_ns) / NS_PER_S
+        if remaining_s > 0:  # The node is busy but still sending.
+            self._write_timer = self._reactor.callLater(remaining_s, self._on_write_timeout)
             return
-        self._end(TIMEOUT_WRITE, f"{self.address} has taken no bytes for {wait_s:g} s", wait_s)
+        self._abort(TIMEOUT_WRITE, f"{self.address}: write timed out after {timeout_s:g} s", timeout_s)
 
-    def _check_silence(self) -> None:
+    def _check_read_timeout(self) -> None:
         self._read_timer = None
-        if self._owner.waits_since_ns(self) is None:
+        if self._observer.get_oldest_pending_ns(self) is None:
             return
-        read_s = self._patience.read_s
-        left_s = read_s - self._silent_s()
-        if self.is_paused:  # bytes wait to be written: the write timeout is in charge
-            left_s = read_s
-        elif left_s <= 0 and self._now_ns() - self._read_due_ns > read_s / SLICES * NS:
-            left_s = read_s / SLICES
-        if left_s > 0:
-            self._watch_silence(left_s)
+        read_s = self._timeouts.read_s
+        remaining_s = read_s - self._get_idle_s()
+        if self.is_paused:  # While writes are blocked, the write timeout applies instead.
+            remaining_s = read_s
+        elif remaining_s <= 0 and self._now_ns() - self._read_due_ns > read_s / TIMEOUT_SLICES * NS_PER_S:
+            remaining_s = read_s / TIMEOUT_SLICES
+        if remaining_s > 0:
+            self._start_read_timer(remaining_s)
         else:
-            self._read_timer = self._reactor.callLater(0, self._confirm_silence)
+            self._read_timer = self._reactor.callLater(0, self._confirm_read_timeout)
 
-    def _watch_silence(self, after_s: float) -> None:
-        self._read_due_ns = self._now_ns() + int(after_s * NS)
-        self._read_timer = self._reactor.callLater(after_s, self._check_silence)
+    def _start_read_timer(self, delay_s: float) -> None:
+        self._read_due_ns = self._now_ns() + int(delay_s * NS_PER_S)
+        self._read_timer = self._reactor.callLater(delay_s, self._check_read_timeout)
 
-    def _confirm_silence(self) -> None:
+    def _confirm_read_timeout(self) -> None:
         self._read_timer = None
-        silent_s = self._silent_s()
-        if silent_s >= self._patience.read_s:
-            self._end(TIMEOUT_READ, f"{self.address} has been silent for {silent_s:.3g} s", silent_s)
+        idle_s = self._get_idle_s()
+        if idle_s >= self._timeouts.read_s:
+            self._abort(TIMEOUT_READ, f"{self.address}: read timed out after {idle_s:.3g} s", idle_s)
         else:
-            self._check_silence()
+            self._check_read_timeout()
 
-    def _silent_s(self) -> float:
-        """How long the node has owed us an answer without saying anything."""
-        since_ns = self._owner.waits_since_ns(self)
-        return 0.0 if since_ns is None else (self._now_ns() - max(self._heard_ns, since_ns)) / NS
+    def _get_idle_s(self) -> float:
+        """Return how long no data has arrived while a request was in flight."""
+        since_ns = self._observer.get_oldest_pending_ns(self)
+        return 0.0 if since_ns is None else (self._now_ns() - max(self._last_received_ns, since_ns)) / NS_PER_S
 
-    # The end.
+    # Flushing and teardown
 
-    def _flush_soon(self) -> None:
+    def _schedule_flush(self) -> None:
         self._is_flush_due = True
         self._flush_call = self._reactor.callLater(0, self._flush)
 
     def _flush(self) -> None:
         self._flush_call = None
         self._is_flush_due = False
-        alone, commands, reads = self._alone, self._commands, self._reads
-        if self.is_over or self.transport is None or not (alone or commands or reads):
+        standalone, commands, reads = self._standalone, self._commands, self._reads
+        if self.is_closed or self.transport is None or not (standalone or commands or reads):
             return
-        self._alone, self._commands, self._reads = [], [], []
+        self._standalone, self._commands, self._reads = [], [], []
         if self._read_timer is None:
-            self._watch_silence(self._patience.read_s)
-        if self._loses is not None:
-            alone = [message for message in alone if not self._is_lost()]
-            commands = [command for command in commands if not self._is_lost()]
-            reads = [read for read in reads if not self._is_lost()]
+            self._start_read_timer(self._timeouts.read_s)
+        if self._should_drop is not None:
+            standalone = [message for message in standalone if not self._simulate_loss()]
+            commands = [command for command in commands if not self._simulate_loss()]
+            reads = [read for read in reads if not self._simulate_loss()]
         frames: list[bytes] = []
-        for message in alone:
+        for message in standalone:
             self._add_frame(message, frames)
         if commands:
-            self._add_frame(Bundle(tuple(commands)) if len(commands) > 1 else commands[0], frames)
+            self._add_frame(RequestBatch(tuple(commands)) if len(commands) > 1 else commands[0], frames)
         if reads:
-            self._add_frame(Reads(self._owner.reads_age_ms, tuple(reads)), frames)
+            self._add_frame(ReadRequestBatch(self._observer.read_staleness_ms, tuple(reads)), frames)
         self.transport.write(b"".join(frames))
 
-    def _add_frame(self, message: Lone | Command[Any] | Bundle[Any] | Reads[Any], frames: list[bytes]) -> None:
-        """Where several requests cannot be one frame, their halves may be. One that cannot be one is refused here."""
-        trouble = ""
+    def _add_frame(
+        self, message: StandaloneMessage | Command[Any] | RequestBatch[Any] | ReadRequestBatch[Any], frames: list[bytes]
+    ) -> None:
+        """Append `message` to `frames`, halving batches that do not fit.
+
+        A single request that is too large or cannot be encoded is rejected locally.
+        """
+        problem = ""
         try:
             payload = self._codec.encode(message)
             if len(payload) > COMMAND_BYTES_MAX:
-                trouble = f"a request of {len(payload)} bytes; {COMMAND_BYTES_MAX} are allowed"
+                problem = f"request must be at most {COMMAND_BYTES_MAX} bytes, got {len(payload)}"
         except (OverflowError, TypeError, ValueError) as error:
-            trouble = f"a request that has no encoding: {error}"
-        several: tuple[Any, ...] = (message,)
-        if isinstance(message, Bundle | Reads):
-            several = message.commands if isinstance(message, Bundle) else message.reads
-        if not trouble and len(several) <= BUNDLE_MAX:
-            frames.append(frame(payload))
-        elif len(several) > 1:
-            middle = len(several) // 2
-            for half in several[:middle], several[middle:]:
-                if isinstance(message, Reads):
-                    self._add_frame(Reads(message.age_ms, half), frames)
+            problem = f"cannot encode request: {error}"
+        requests: tuple[Any, ...] = (message,)
+        if isinstance(message, RequestBatch | ReadRequestBatch):
+            requests = message.commands if isinstance(message, RequestBatch) else message.reads
+        if not problem and len(requests) <= REQUEST_BATCH_MAX:
+            frames.append(encode_frame(payload))
+        elif len(requests) > 1:
+            middle = len(requests) // 2
+            for half in requests[:middle], requests[middle:]:
+                if isinstance(message, ReadRequestBatch):
+                    self._add_frame(ReadRequestBatch(message.max_staleness_ms, half), frames)
                 else:
-                    self._add_frame(Bundle(half) if len(half) > 1 else half[0], frames)
-        elif isinstance(message, Follow | Unfollow):
-            _log.error("{message} was not sent: {trouble}", message=message, trouble=trouble)
+                    self._add_frame(RequestBatch(half) if len(half) > 1 else half[0], frames)
+        elif isinstance(message, Subscribe | Unsubscribe):
+            _log.error("failed to send {message}: {reason}", message=message, reason=problem)
         else:
-            refused = Refused(several[0].client, several[0].seq, "invalid", trouble)
-            self._reactor.callLater(0, self._owner.on_reply, self, refused)
+            rejection = RequestRejected(requests[0].client, requests[0].seq, "invalid", problem)
+            self._reactor.callLater(0, self._observer.on_reply, self, rejection)
 
-    def _is_lost(self) -> bool:
-        return self._loses is not None and self._loses()
+    def _simulate_loss(self) -> bool:
+        return self._should_drop is not None and self._should_drop()
 
-    def _dialled(self, _: object) -> None:
-        self._dialing = None
+    def _on_dial_succeeded(self, _: object) -> None:
+        self._dial_attempt = None
 
-    def _dial_failed(self, failure: Failure) -> None:
-        self._dialing = None
-        if not self.is_over:
-            self._end(ERROR, f"{self.address}: {why(failure)}")
-        self._has_gone()
+    def _on_dial_failed(self, failure: Failure) -> None:
+        self._dial_attempt = None
+        if not self.is_closed:
+            self._abort(ERROR, f"{self.address}: {describe_connect_failure(failure)}")
+        self._notify_disconnected()
 
-    def _end(self, cause: str, text: str, waited_s: float = 0.0) -> None:
-        """Tell the owner, once, and let go of the socket at once: what waits in it is of no use any more."""
-        assert not self.is_over
-        self.is_over = True
+    def _abort(self, cause: str, text: str, waited_s: float = 0.0) -> None:
+        """Abort the socket, discarding buffered data, and notify the observer."""
+        assert not self.is_closed
+        self.is_closed = True
         self._stop_timers()
         if self.transport is not None:
             self.transport.abortConnection()
         else:
             self._cancel_dial()
-        self._owner.on_lost(self, cause, text, waited_s)
+        self._observer.on_lost(self, cause, text, waited_s)
 
     def _cancel_dial(self) -> None:
-        if self._dialing is None:
-            self._has_gone()
+        if self._dial_attempt is None:
+            self._notify_disconnected()
         else:
-            self._dialing.cancel()
+            self._dial_attempt.cancel()
 
     def _stop_timers(self) -> None:
         for call in (self._dial_timer, self._read_timer, self._write_timer, self._flush_call):
@@ -540,7 +585,7 @@ class NodeConnection(Protocol):
                 call.cancel()
         self._dial_timer = self._read_timer = self._write_timer = self._flush_call = None
 
-    def _has_gone(self) -> None:
-        if not self._is_gone:
-            self._is_gone = True
-            self._gone.callback(None)
+    def _notify_disconnected(self) -> None:
+        if not self._is_disconnected:
+            self._is_disconnected = True
+            self._disconnected.callback(None)

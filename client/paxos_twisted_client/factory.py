@@ -1,4 +1,4 @@
-"""`connect`: from a cluster's configuration to a client that can be called."""
+"""The library's entry point, `connect`, and the context managers that open a client."""
 
 import os
 import secrets
@@ -10,163 +10,190 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeV
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
-from paxos_twisted.security.identity import Identity, my_identity
-from paxos_twisted_client.auctions import Auctions
-from paxos_twisted_client.bank import Bank
-from paxos_twisted_client.chat import Chat
-from paxos_twisted_client.client import Asking, Client
-from paxos_twisted_client.cluster_file import Target, read_cluster_file
-from paxos_twisted_client.idempotency import Names, NamesOf
-from paxos_twisted_client.kv import Store
+from paxos_twisted.security.identity import Identity, load_client_identity
+from paxos_twisted_client.auctions import AuctionClient
+from paxos_twisted_client.bank import BankClient
+from paxos_twisted_client.chat import ChatClient
+from paxos_twisted_client.client import Client, RequestExecutor
+from paxos_twisted_client.cluster_file import ClusterTarget, read_cluster_file
+from paxos_twisted_client.idempotency import IdempotencyFileHeader, IdempotencyStore
+from paxos_twisted_client.kv import KVClient
 from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.runners import Blocking, InAsyncio, InTwisted
-from paxos_twisted_client.timeouts import Patience
+from paxos_twisted_client.runners import AsyncioRunner, BlockingRunner, TwistedRunner
+from paxos_twisted_client.timeouts import Timeouts
 
-CLIENTS: Final[dict[str, Any]] = {"kv": Store, "bank": Bank, "chat": Chat, "auction": Auctions}
+CLIENT_CLASSES: Final[dict[str, Any]] = {
+    "kv": KVClient,
+    "bank": BankClient,
+    "chat": ChatClient,
+    "auction": AuctionClient,
+}
 
-Waiting = TypeVar("Waiting")
-Awaited = TypeVar("Awaited")
-Deferring = TypeVar("Deferring")
+BlockingClientT = TypeVar("BlockingClientT")
+AsyncioClientT = TypeVar("AsyncioClientT")
+TwistedClientT = TypeVar("TwistedClientT")
 
 
-class Connection(Generic[Waiting, Awaited, Deferring]):
-    """A client that is not open yet: `with` opens it for calls that wait, `async with` for asyncio, `async with
-    connection.within(reactor)` for Twisted. Nothing is sent before the first call, which looks for the leader."""
+class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
+    """A context manager that opens a client.
+
+    Use `with` for blocking calls, `async with` for asyncio, or `async with connection.with_reactor(reactor)` for
+    Twisted. The client connects and finds the leader on its first request.
+    """
 
     def __init__(
         self,
-        target: Target,
+        target: ClusterTarget,
         identity: Identity | None,
-        patience: Patience,
-        names: Path | None,
+        timeouts: Timeouts,
+        idempotency_file: Path | None,
     ) -> None:
         self._target = target
         self._identity = identity
-        self._patience = patience
-        self._names = names
-        self._open: Asking | None = None
-        self._way: Any = None
+        self._timeouts = timeouts
+        self._idempotency_file = idempotency_file
+        self._executor: RequestExecutor | None = None
+        self._runner: Any = None
 
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
             raise AttributeError(f"open the client first: with connect(…) as client: client.{name}")
 
-    def __enter__(self) -> Waiting:
-        self._way = way = Blocking()
-        return cast(Waiting, way.run(lambda: self._opened(way)))
+    def __enter__(self) -> BlockingClientT:
+        self._runner = runner = BlockingRunner()
+        return cast(BlockingClientT, runner.run(lambda: self._open_client(runner)))
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._way.run(self._closed)
+    def __exit__(
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._runner.run(self._close_client)
 
-    async def __aenter__(self) -> Awaited:
-        self._way = way = InAsyncio()
-        return cast(Awaited, await way.run(lambda: self._opened(way)))
+    async def __aenter__(self) -> AsyncioClientT:
+        self._runner = runner = AsyncioRunner()
+        return cast(AsyncioClientT, await runner.run(lambda: self._open_client(runner)))
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await self._way.run(self._closed)
+        await self._runner.run(self._close_client)
 
-    def within(self, reactor: Any) -> "Within[Deferring]":
-        """For programs that run Twisted: calls return Deferreds."""
-        return Within(self, reactor)
+    def with_reactor(self, reactor: Any) -> "TwistedConnection[TwistedClientT]":
+        """Open the client on the caller's Twisted reactor instead of a background thread.
 
-    async def _opened(self, way: Any) -> Any:
-        assert self._open is None, "one connection is one client: call connect() again"
+        Args:
+            reactor: The reactor to use.
+
+        Returns:
+            An asynchronous context manager for a client whose methods return Deferreds.
+        """
+        return TwistedConnection(self, reactor)
+
+    async def _open_client(self, runner: Any) -> Any:
+        assert self._executor is None, "this connection is already open; call connect() again for another client"
         target = self._target
-        names = Names(self._names, NamesOf(target.cluster, target.application))
+        store = IdempotencyStore(self._idempotency_file, IdempotencyFileHeader(target.cluster, target.application))
         pool = Pool(
-            way.reactor,
+            runner.reactor,
             target.addresses,
             cluster=target.cluster,
             application=target.application,
-            patience=self._patience,
+            timeouts=self._timeouts,
             rng=Random(secrets.randbits(128)),
             identity=self._identity,
         )
-        self._open = Asking(pool, way.reactor, names)
-        return CLIENTS.get(target.application, Client)(way, self._open)
+        self._executor = RequestExecutor(pool, runner.reactor, store)
+        return CLIENT_CLASSES.get(target.application, Client)(runner, self._executor)
 
-    async def _closed(self) -> None:
-        assert self._open is not None
-        asking, self._open = self._open, None
-        await asking.close()
+    async def _close_client(self) -> None:
+        assert self._executor is not None
+        executor, self._executor = self._executor, None
+        await executor.close()
 
 
-class Within(Generic[Deferring]):
-    """A client that is not open yet, for a reactor of the program's own."""
+class TwistedConnection(Generic[TwistedClientT]):
+    """An asynchronous context manager that opens a client on the caller's reactor."""
 
-    def __init__(self, connection: Connection[Any, Any, Deferring], reactor: Any) -> None:
+    def __init__(self, connection: Connection[Any, Any, TwistedClientT], reactor: Any) -> None:
         self._connection = connection
         self._reactor = reactor
 
-    async def __aenter__(self) -> Deferring:
-        return cast(Deferring, await self._connection._opened(InTwisted(self._reactor)))
+    async def __aenter__(self) -> TwistedClientT:
+        return cast(TwistedClientT, await self._connection._open_client(TwistedRunner(self._reactor)))
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await self._connection._closed()
+        await self._connection._close_client()
 
 
-class Options(TypedDict, total=False):
-    """What `connect` may be told besides."""
+class ConnectOptions(TypedDict, total=False):
+    """The keyword arguments of `connect`."""
 
-    nodes: str
-    """host:port,host:port,…: instead of a configuration."""
+    endpoints: str
+    """Comma-separated `host:port` addresses to use instead of a configuration file."""
     cluster: str
-    """The name of the cluster, with `nodes`; else "local"."""
+    """The cluster name to use with `endpoints`. The default is "local"."""
     identity: str | Path
-    """The file with your certificate or token; else what is in `certs` beside the configuration. With `nodes` also
-    "clear": connections are not encrypted."""
-    timeout_s: float
-    """For one call, with all that the client does meanwhile to reach a node that answers; else 10."""
-    names: str | Path
-    """The file that keeps the calls that have a name (`Client.once`) over restarts of the program."""
+    """The certificate or token file. The default is `PAXOS_IDENTITY`, or the one in `certs` next to the config."""
+    plaintext: bool
+    """Whether to connect to `endpoints` without TLS. It cannot be combined with `identity`."""
+    timeout: float
+    """The time limit for each request in seconds, including retries and leader discovery. The default is 10."""
+    idempotency_file: str | Path
+    """A file that preserves idempotency keys across restarts. See `Client.with_idempotency_key`."""
 
 
 @overload
 def connect(
-    config: str | Path | None = None, application: Literal["kv"] = "kv", **options: Unpack[Options]
-) -> Connection[Store[Blocking], Store[InAsyncio], Store[InTwisted]]: ...
+    config: str | Path | None = None, application: Literal["kv"] = "kv", **options: Unpack[ConnectOptions]
+) -> Connection[KVClient[BlockingRunner], KVClient[AsyncioRunner], KVClient[TwistedRunner]]: ...
 @overload
 def connect(
-    config: str | Path | None, application: Literal["bank"], **options: Unpack[Options]
-) -> Connection[Bank[Blocking], Bank[InAsyncio], Bank[InTwisted]]: ...
+    config: str | Path | None, application: Literal["bank"], **options: Unpack[ConnectOptions]
+) -> Connection[BankClient[BlockingRunner], BankClient[AsyncioRunner], BankClient[TwistedRunner]]: ...
 @overload
 def connect(
-    config: str | Path | None, application: Literal["chat"], **options: Unpack[Options]
-) -> Connection[Chat[Blocking], Chat[InAsyncio], Chat[InTwisted]]: ...
+    config: str | Path | None, application: Literal["chat"], **options: Unpack[ConnectOptions]
+) -> Connection[ChatClient[BlockingRunner], ChatClient[AsyncioRunner], ChatClient[TwistedRunner]]: ...
 @overload
 def connect(
-    config: str | Path | None, application: Literal["auction"], **options: Unpack[Options]
-) -> Connection[Auctions[Blocking], Auctions[InAsyncio], Auctions[InTwisted]]: ...
+    config: str | Path | None, application: Literal["auction"], **options: Unpack[ConnectOptions]
+) -> Connection[AuctionClient[BlockingRunner], AuctionClient[AsyncioRunner], AuctionClient[TwistedRunner]]: ...
 @overload
 def connect(
-    config: str | Path | None, application: str, **options: Unpack[Options]
-) -> Connection[Client[Blocking], Client[InAsyncio], Client[InTwisted]]: ...
+    config: str | Path | None, application: str, **options: Unpack[ConnectOptions]
+) -> Connection[Client[BlockingRunner], Client[AsyncioRunner], Client[TwistedRunner]]: ...
 def connect(
-    config: str | Path | None = None, application: str = "kv", **options: Unpack[Options]
+    config: str | Path | None = None, application: str = "kv", **options: Unpack[ConnectOptions]
 ) -> Connection[Any, Any, Any]:
-    """A client of a cluster, to be opened by `with` or `async with`.
+    """Create a client for a cluster.
 
     Args:
-        config: the cluster's configuration. None: `cluster.yml` in the current folder, or that of `paxoscluster up`.
-        application: what the cluster runs: "kv", "bank", "chat", "auction", or the name of your own.
+        config: The path to the cluster configuration. The default is `PAXOS_CONFIG`, `cluster.yml` in the working
+            directory, or the configuration created by `paxoscluster up`.
+        application: The cluster's application: "kv", "bank", "chat", "auction" or the name of a custom one.
+        **options: The settings described in `ConnectOptions`.
+
+    Returns:
+        A context manager that opens the client in a `with` or `async with` statement.
 
     Raises:
-        ValueError: the configuration or an option cannot be used, or the cluster runs another application.
+        ValueError: The configuration or an option is invalid, or the cluster runs a different application.
+        TypeError: An option is unknown.
     """
-    given = str(options.get("identity", "")) or os.environ.get("PAXOS_IDENTITY")
-    if "nodes" in options:
-        addresses = tuple(parse_address(part.strip()) for part in options["nodes"].split(","))
-        if not given:
-            raise ValueError(
-                "which certificate is yours? Say identity=…, or identity='clear' for a cluster without encryption"
-            )
-        certs = None if given == "clear" else Path()
-        target = Target(options.get("cluster", "local"), application, addresses, certs)
+    if unknown := sorted(options.keys() - ConnectOptions.__optional_keys__):
+        raise TypeError(f"connect() got an unexpected keyword argument {unknown[0]!r}")
+    identity_path = str(options.get("identity", "")) or os.environ.get("PAXOS_IDENTITY")
+    if "endpoints" in options:
+        addresses = tuple(parse_address(part.strip()) for part in options["endpoints"].split(","))
+        plaintext = options.get("plaintext", False)
+        if plaintext and options.get("identity"):
+            raise ValueError("identity and plaintext are mutually exclusive")
+        if not plaintext and not identity_path:
+            raise ValueError("endpoints requires identity=FILE, or plaintext=True if the cluster does not use TLS")
+        certs = None if plaintext else Path()
+        target = ClusterTarget(options.get("cluster", "local"), application, addresses, certs)
     else:
         path = find_config(config, application)
         if path is None:
@@ -175,14 +202,15 @@ def connect(
                 f"paxoscluster up --application {application}"
             )
         if str(path) in APPLICATIONS and not path.exists():
-            raise ValueError(f"the application comes second: connect(None, {str(path)!r})")
+            raise ValueError(f"the application is the second argument: connect(None, {str(path)!r})")
         target = read_cluster_file(path)
         if target.application != application:
             raise ValueError(
-                f"{path}: this cluster runs {target.application}; write connect({str(path)!r}, {target.application!r}) "
-                f"for that, or start one with {application}: paxoscluster up --application {application}"
+                f"{path}: this cluster runs {target.application}; use connect({str(path)!r}, "
+                f"{target.application!r}), or start another cluster: paxoscluster up --application "
+                f"{application}"
             )
-    identity = None if target.certs is None else my_identity(target.certs, given)
-    patience = Patience(request_s=options.get("timeout_s", Patience().request_s))
-    names = options.get("names")
-    return Connection(target, identity, patience, None if names is None else Path(names))
+    identity = None if target.certs is None else load_client_identity(target.certs, identity_path)
+    timeouts = Timeouts(request_s=options.get("timeout", Timeouts().request_s))
+    idempotency_file = options.get("idempotency_file")
+    return Connection(target, identity, timeouts, None if idempotency_file is None else Path(idempotency_file))

@@ -1,23 +1,25 @@
-"""What the clients asked and were told, one JSON object a line, for the linearizability check. See
-docs/linearizability.md."""
+"""Recording of requests and replies as JSON lines for the linearizability checker.
+
+See `docs/linearizability.md` for the format.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import IO, Any
 
 import msgspec
 
-from paxos_twisted.apps.cli import ClientSide
-from paxos_twisted.common.limits import SERIES_MAX
-from paxos_twisted.common.sanitize import visible_json
+from paxos_twisted.apps.cli import AppCli
+from paxos_twisted.common.limits import OP_BATCH_MAX
+from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted_client.limits import HISTORY_BUFFER_BYTES
-from paxos_twisted_client.pool import Step
+from paxos_twisted_client.pool import DiscoveryStep
 from paxos_twisted_client.session import OK, REFUSED, Request
 
 _encode = msgspec.json.Encoder().encode
 
 
-class InvokeLine(msgspec.Struct, tag_field="type", tag="invoke", gc=False):
-    """A client is about to send a request."""
+class InvokeEntry(msgspec.Struct, tag_field="type", tag="invoke", gc=False):
+    """A history entry for a request that is about to be sent."""
 
     time: int
     process: int
@@ -26,8 +28,8 @@ class InvokeLine(msgspec.Struct, tag_field="type", tag="invoke", gc=False):
     op: Any
 
 
-class OkLine(msgspec.Struct, tag_field="type", tag="ok", gc=False, omit_defaults=True):
-    """A request was answered."""
+class OkEntry(msgspec.Struct, tag_field="type", tag="ok", gc=False, omit_defaults=True):
+    """A history entry for a request that returned a result."""
 
     time: int
     process: int
@@ -37,11 +39,11 @@ class OkLine(msgspec.Struct, tag_field="type", tag="ok", gc=False, omit_defaults
     result: Any
     sent: int | None = None
     copies: int = 1
-    steps: Sequence[Step] = ()
+    steps: Sequence[DiscoveryStep] = ()
 
 
-class EndLine(msgspec.Struct, tag_field="type", tag="fail", gc=False, omit_defaults=True):
-    """A request was certainly not applied."""
+class FailEntry(msgspec.Struct, tag_field="type", tag="fail", gc=False, omit_defaults=True):
+    """A history entry for a request that was definitely not applied."""
 
     time: int
     process: int
@@ -51,62 +53,74 @@ class EndLine(msgspec.Struct, tag_field="type", tag="fail", gc=False, omit_defau
     reason: str
     sent: int | None = None
     copies: int = 1
-    steps: Sequence[Step] = ()
+    steps: Sequence[DiscoveryStep] = ()
 
 
-class UnknownLine(EndLine, tag_field="type", tag="unknown", gc=False, omit_defaults=True):
-    """A request may or may not have been applied, or be applied later."""
+class UnknownEntry(FailEntry, tag_field="type", tag="unknown", gc=False, omit_defaults=True):
+    """A history entry for a request that may have been applied, or may still be."""
 
 
-def _parts(request: Request) -> Iterator[tuple[int, Any, Any]]:
-    """(seq, operation, result or None) of a request, or of each part of a series: those have numbers of their own."""
+def _iter_operations(request: Request) -> Iterator[tuple[int, Any, Any]]:
+    """Yield (seq, operation, result or None) for a request. Each operation in a batch gets its own sequence number."""
     if type(request.op) is not tuple:
         yield request.seq, request.op, request.result
         return
     results = request.result if request.outcome == OK else [None] * len(request.op)
-    first = (request.seq - 1) * SERIES_MAX + 1
-    for number, (op, result) in enumerate(zip(request.op, results, strict=True)):
-        yield first + number, op, result
+    first_seq = (request.seq - 1) * OP_BATCH_MAX + 1
+    for offset, (op, result) in enumerate(zip(request.op, results, strict=True)):
+        yield first_seq + offset, op, result
 
 
 class HistoryWriter:
-    """Writes a history in pieces. Lines stand in the order of the calls, so times never go back."""
+    """A buffered history writer. Entries are written in call order, so their timestamps never decrease."""
 
-    def __init__(self, file: IO[bytes], side: ClientSide) -> None:
+    def __init__(self, file: IO[bytes], app_cli: AppCli) -> None:
         self._file = file
-        self._op = side.op_json
-        self._result = side.result_json
+        self._op_to_json = app_cli.op_to_json
+        self._result_to_json = app_cli.result_to_json
         self._lines: list[bytes] = []
-        self._held = 0
+        self._buffered_bytes = 0
         self.failure = ""
-        """Why the file cannot be written. Then the rest of the history is dropped."""
+        """The first write error, or "" if there was none. Entries after an error are dropped."""
         self.on_failure: Callable[[], object] = lambda: None
-        """Called once when that happens, during a call of this writer."""
+        """A callback invoked synchronously on the first write error."""
 
-    def invoked(self, process: int, request: Request, now_ns: int) -> None:
-        """Call it before the request can have been sent."""
-        for seq, op, _ in _parts(request):
-            self._write(InvokeLine(now_ns, process, request.client, seq, self._op(op)))
+    def record_invocation(self, process: int, request: Request, now_ns: int) -> None:
+        """Record the start of a request. This must be called before the request reaches the network."""
+        for seq, op, _ in _iter_operations(request):
+            self._write(InvokeEntry(now_ns, process, request.client, seq, self._op_to_json(op)))
 
-    def ended(self, process: int, request: Request, steps: Sequence[Step] = ()) -> None:
-        """Call it once the request has ended. `steps`: what its client has done meanwhile to find the leader."""
-        steps = tuple(steps)  # left out when empty
+    def record_completion(self, process: int, request: Request, steps: Sequence[DiscoveryStep] = ()) -> None:
+        """Record the outcome of a completed request.
+
+        Args:
+            process: The client's index.
+            request: The completed request.
+            steps: The leader discovery steps taken while the request was pending.
+        """
+        steps = tuple(steps)  # An empty tuple equals the default and is omitted from the JSON.
         sent = request.sent_ns if request.attempts and (steps or request.attempts > 1) else None
-        copies = max(request.attempts, 1)
+        attempts = max(request.attempts, 1)
         time_ns, client = request.finished_ns, request.client
-        line = EndLine if request.outcome == REFUSED else UnknownLine
-        for seq, op, result in _parts(request):
+        entry_type = FailEntry if request.outcome == REFUSED else UnknownEntry
+        for seq, op, result in _iter_operations(request):
             if request.outcome == OK:
-                said = self._result(result)
-                self._write(OkLine(time_ns, process, client, seq, self._op(op), said, sent, copies, steps))
+                result_json = self._result_to_json(result)
+                self._write(
+                    OkEntry(time_ns, process, client, seq, self._op_to_json(op), result_json, sent, attempts, steps)
+                )
             else:
-                self._write(line(time_ns, process, client, seq, self._op(op), request.reason, sent, copies, steps))
+                self._write(
+                    entry_type(
+                        time_ns, process, client, seq, self._op_to_json(op), request.reason, sent, attempts, steps
+                    )
+                )
 
     def flush(self) -> None:
-        """Hand everything to the operating system."""
+        """Write all buffered entries to the file, without an fsync."""
         lines = b"".join(self._lines)
         self._lines.clear()
-        self._held = 0
+        self._buffered_bytes = 0
         if not self.failure:
             try:
                 self._file.write(lines)
@@ -127,9 +141,9 @@ class HistoryWriter:
             self.failure = error.strerror or str(error)
             self.on_failure()
 
-    def _write(self, line: msgspec.Struct) -> None:
-        text = visible_json(_encode(line)) + b"\n"
+    def _write(self, entry: msgspec.Struct) -> None:
+        text = escape_json(_encode(entry)) + b"\n"
         self._lines.append(text)
-        self._held += len(text)
-        if self._held >= HISTORY_BUFFER_BYTES:
+        self._buffered_bytes += len(text)
+        if self._buffered_bytes >= HISTORY_BUFFER_BYTES:
             self.flush()

@@ -1,8 +1,8 @@
-"""Named requests: what a program asked for under a name, so that it can ask again and still have it done once.
+"""Storage for idempotency keys, which let a program repeat a call without applying it twice.
 
-Each has a session of its own, of one request: whoever repeats it, and however late, gets the first outcome. The file
-has a line for what is about to be sent, on disk before it leaves, and one for its result. So a program that was killed
-at any moment can be run again.
+Each key gets a dedicated session with a single request, so the cluster deduplicates retries. The request is fsynced to
+the file before it is sent, and its result is appended afterward. A program can therefore be killed at any point and run
+again.
 """
 
 import fcntl
@@ -16,96 +16,101 @@ from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import ClientId
 
 
-class Named(msgspec.Struct, frozen=True):
-    """A request that has a name."""
+class IdempotencyRecord(msgspec.Struct, frozen=True):
+    """A request stored under an idempotency key."""
 
-    name: str
+    key: str = msgspec.field(name="name")
     client: ClientId
-    birth: int
+    session_start: int = msgspec.field(name="birth")
     op: bytes
-    """As it travels."""
+    """The MessagePack-encoded operation. An empty value marks the key as deleted."""
     result: bytes | None = None
-    """The same; None: not known yet."""
+    """The MessagePack-encoded result, or None if it is not known yet."""
 
 
-class NamesOf(msgspec.Struct, frozen=True):
-    """The first line of a file: where its names mean something."""
+class IdempotencyFileHeader(msgspec.Struct, frozen=True):
+    """The first line of an idempotency file, which binds the file to one cluster."""
 
     cluster: str
     application: str
 
 
-class Names:
-    """The named requests of one program, the newest line of each. Without a file: while the program runs."""
+class IdempotencyStore:
+    """The latest record for each idempotency key, optionally backed by an append-only file."""
 
-    def __init__(self, path: Path | None, owner: NamesOf) -> None:
-        """
+    def __init__(self, path: Path | None, header: IdempotencyFileHeader) -> None:
+        """Open, lock and load the store.
+
+        Args:
+            path: The file, which is created if necessary, or None to keep the records only in memory.
+            header: The cluster and application that the file must belong to.
+
         Raises:
-            ValueError: the file belongs to another cluster, another program uses it, or it is something else.
-            OSError: it cannot be read or written.
+            ValueError: The file is locked, is malformed or belongs to another cluster.
+            OSError: The file cannot be read or written.
         """
-        self._named: dict[str, Named] = {}
+        self._records: dict[str, IdempotencyRecord] = {}
         self._file: Any = None
         if path is not None:
             self._file = path.open("a+b", buffering=0)
             try:
-                self._read(path, owner)
+                self._load(path, header)
             except BaseException:
                 self._file.close()
                 raise
 
-    def get(self, name: str) -> Named | None:
-        """What was asked under this name."""
-        return self._named.get(name)
+    def get(self, key: str) -> IdempotencyRecord | None:
+        """Return the record for `key`, or None if the key is unused."""
+        return self._records.get(key)
 
-    def keep(self, named: Named) -> None:
-        """Remember a request, or its result."""
-        self._write(named)
-        self._named[named.name] = named
+    def put(self, record: IdempotencyRecord) -> None:
+        """Store a record, replacing any earlier record with the same key."""
+        self._append(record)
+        self._records[record.key] = record
 
-    def forget(self, name: str) -> None:
-        """It was refused: the name is free."""
-        self._write(Named(name, ClientId(0), 0, b""))
-        self._named.pop(name)
+    def delete(self, key: str) -> None:
+        """Release a key for reuse after its request was rejected."""
+        self._append(IdempotencyRecord(key, ClientId(0), 0, b""))
+        self._records.pop(key)
 
     def close(self) -> None:
-        """Let others have the file."""
+        """Close the file, releasing its lock."""
         if self._file is not None:
             self._file.close()
 
-    def _read(self, path: Path, owner: NamesOf) -> None:
+    def _load(self, path: Path, header: IdempotencyFileHeader) -> None:
         try:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise ValueError(f"{path} is in use by another client") from error
         self._file.seek(0)
-        text: bytes = self._file.read()
-        whole = text[: text.rfind(b"\n") + 1]  # what stands behind was cut off by a crash, and never sent
-        if not whole:
+        data: bytes = self._file.read()
+        complete = data[: data.rfind(b"\n") + 1]  # Drop a line torn by a crash; nothing was sent based on it.
+        if not complete:
             self._file.truncate(0)
-            self._write(owner)
-            folder = os.open(path.parent, os.O_RDONLY)
-            sync_file(folder)  # else a loss of power may take the file with it
-            os.close(folder)
+            self._append(header)
+            directory_fd = os.open(path.parent, os.O_RDONLY)
+            sync_file(directory_fd)  # Make the new directory entry survive a power loss.
+            os.close(directory_fd)
             return
         try:
-            first, *lines = whole.splitlines()
-            found = msgspec.json.decode(first, type=NamesOf)
-            named = [msgspec.json.decode(line, type=Named) for line in lines]
+            header_line, *lines = complete.splitlines()
+            stored_header = msgspec.json.decode(header_line, type=IdempotencyFileHeader)
+            records = [msgspec.json.decode(line, type=IdempotencyRecord) for line in lines]
         except msgspec.DecodeError as error:
-            raise ValueError(f"{path} holds no names of requests: {error}") from error
-        if found != owner:
+            raise ValueError(f"{path} is not a valid idempotency file: {error}") from error
+        if stored_header != header:
             raise ValueError(
-                f"{path} belongs to cluster {found.cluster!r} with {found.application}, "
-                f"not to {owner.cluster!r} with {owner.application}"
+                f"{path} belongs to cluster {stored_header.cluster!r} with {stored_header.application}, "
+                f"not to {header.cluster!r} with {header.application}"
             )
-        self._file.truncate(len(whole))
-        for one in named:
-            self._named[one.name] = one
-            if not one.op:
-                del self._named[one.name]
+        self._file.truncate(len(complete))
+        for record in records:
+            self._records[record.key] = record
+            if not record.op:
+                del self._records[record.key]
 
-    def _write(self, line: msgspec.Struct) -> None:
+    def _append(self, entry: msgspec.Struct) -> None:
         if self._file is not None:
-            self._file.write(msgspec.json.encode(line) + b"\n")
+            self._file.write(msgspec.json.encode(entry) + b"\n")
             sync_file(self._file.fileno())

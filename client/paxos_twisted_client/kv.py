@@ -1,16 +1,16 @@
 """Client for the key-value store."""
 
 from collections.abc import AsyncIterator
-from typing import Final, cast
+from typing import cast
 
-from paxos_twisted.apps.kv.error_messages import kv_refusal
+from paxos_twisted.apps.kv.error_messages import format_kv_error
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
+    CompareFailed,
     Delete,
     Deleted,
-    Denied,
-    Different,
     Get,
+    InvalidArgument,
     KvOp,
     KvResult,
     List,
@@ -19,94 +19,164 @@ from paxos_twisted.apps.kv.state_machine import (
     Value,
 )
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import Refused
-from paxos_twisted_client.runners import Way, call, stream
+from paxos_twisted_client.exceptions import CompareFailedError, KeyExistsError, RejectedError, make_rejection
+from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 
 
-class Store(Client[Way]):
-    """Keys are text, values are bytes; text is stored as UTF-8."""
+class KVClient(Client[Runner]):
+    """A client for the key-value store. Keys are strings and values are bytes; string values are encoded as UTF-8."""
 
-    @call
+    @runner_method
     async def get(self, key: str) -> bytes | None:
-        """What the key holds; None: it does not exist."""
+        """Get the value of a key.
+
+        Args:
+            key: The key to read.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            UnavailableError: No reply arrived in time.
+        """
         return await self._get(key)
 
-    @call
+    @runner_method
     async def put(self, key: str, value: bytes | str) -> None:
-        """Set `key` to `value`, replacing any existing value."""
-        await self._ask(Put(key, _bytes(value)))
+        """Set `key` to `value`, replacing any existing value.
 
-    @call
+        Args:
+            key: The key, 1 to 512 bytes in UTF-8.
+            value: The value, at most 64 KiB.
+
+        Raises:
+            RejectedError: The key (reason "key") or the value ("value") has an invalid size.
+            OutcomeUnknownError: No reply arrived in time. The write may still take effect.
+        """
+        await self._execute(Put(key, _to_bytes(value)))
+
+    @runner_method
     async def create(self, key: str, value: bytes | str) -> None:
-        """Set the key if it does not exist, else refuse: exists."""
-        await self._ask(CompareAndSet(key, None, _bytes(value)))
+        """Atomically set `key` to `value` if the key does not exist.
 
-    @call
+        Args:
+            key: The key to create.
+            value: The initial value.
+
+        Raises:
+            KeyExistsError: The key already exists.
+            OutcomeUnknownError: No reply arrived in time. The write may still take effect.
+        """
+        await self._execute(CompareAndSet(key, None, _to_bytes(value)))
+
+    @runner_method
     async def compare_and_set(self, key: str, expected: bytes | str, value: bytes | str) -> None:
-        """Set the key if it holds what is expected, else refuse: different."""
-        await self._ask(CompareAndSet(key, _bytes(expected), _bytes(value)))
+        """Atomically set `key` to `value` if its current value equals `expected`.
 
-    @call
+        Args:
+            key: The key to update.
+            expected: The value to compare with, byte for byte.
+            value: The new value.
+
+        Raises:
+            CompareFailedError: The key is missing or has a different value.
+            OutcomeUnknownError: No reply arrived in time. The write may still take effect.
+        """
+        await self._execute(CompareAndSet(key, _to_bytes(expected), _to_bytes(value)))
+
+    @runner_method
     async def delete(self, key: str) -> bool:
-        """Delete the key. Returns whether it existed."""
-        return cast(Deleted, await self._ask(Delete(key))).was_there
+        """Delete a key if it exists.
 
-    @stream
+        Args:
+            key: The key to delete.
+
+        Returns:
+            Whether the key existed.
+
+        Raises:
+            OutcomeUnknownError: No reply arrived in time. The deletion may still take effect.
+        """
+        return cast(Deleted, await self._execute(Delete(key))).existed
+
+    @runner_iterator
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, bytes]]:
-        """All keys that begin with `prefix`, in order, with their values. They are read in pages, each at one
-        moment."""
+        """Iterate over the keys that start with `prefix`, in order.
+
+        Keys are fetched in pages. Each page is read atomically, but writes can occur between pages.
+
+        Args:
+            prefix: The key prefix. The default matches all keys.
+
+        Yields:
+            (key, value) pairs.
+
+        Raises:
+            UnavailableError: No reply arrived in time.
+        """
         after, more = "", True
         while more:
-            page: Page = await self._ask(List(prefix, after))
+            page: Page = await self._execute(List(prefix, after))
             for key, value in page.pairs:
                 yield key, value
                 after = key
             more = page.more
 
-    @call
-    async def add(self, key: str, amount: int = 1) -> int:
-        """Add to a whole number, 0 if the key does not exist, and return the sum. Nobody's addition is lost."""
-        if type(amount) is not int:
-            raise TypeError(f"add takes a whole number, not {amount!r}")
+    @runner_method
+    async def increment(self, key: str, amount: int = 1) -> int:
+        """Atomically add to an integer stored as decimal text, retrying a compare-and-set until it succeeds.
 
-        def is_same(op: KvOp) -> bool:
+        Args:
+            key: The counter's key. A missing key counts as 0.
+            amount: The amount to add, which may be negative.
+
+        Returns:
+            The new value.
+
+        Raises:
+            TypeError: `amount` is not an integer.
+            RejectedError: The current value is not an integer (reason "number").
+            OutcomeUnknownError: No reply arrived in time. The increment may still take effect.
+        """
+        if type(amount) is not int:
+            raise TypeError(f"amount must be an integer, got {amount!r}")
+
+        def is_same_increment(op: KvOp) -> bool:
             try:
                 return type(op) is CompareAndSet and (op.key, int(op.value) - int(op.expected or b"0")) == (key, amount)
             except ValueError:
                 return False
 
         while True:
-            held = await self._get(key)
+            current = await self._get(key)
             try:
-                total = int(held or b"0") + amount
+                total = int(current or b"0") + amount
             except ValueError:
-                raise Refused("number", f"{key} holds no whole number") from None
+                raise make_rejection("number", f"the value of {key} is not an integer") from None
             try:
-                done, _ = await self._ask_any(CompareAndSet(key, held, str(total).encode()), is_same)
-            except Refused as refused:
-                if refused.reason not in _MOVED:
-                    raise
-            else:
-                return int(cast(CompareAndSet, done).value)
+                applied_op, _ = await self._execute_or_replay(
+                    CompareAndSet(key, current, str(total).encode()), is_same_increment
+                )
+            except (CompareFailedError, KeyExistsError):
+                continue  # A concurrent write changed the key.
+            return int(cast(CompareAndSet, applied_op).value)
 
     async def _get(self, key: str) -> bytes | None:
-        return cast(Value, await self._ask(Get(key))).value
+        return cast(Value, await self._execute(Get(key))).value
 
-    def _refusal(self, op: KvOp, result: KvResult) -> Refused | None:
-        if isinstance(result, Denied):
-            return Refused(result.error, kv_refusal(op, result))
-        if isinstance(result, Different):
+    def _get_rejection(self, op: KvOp, result: KvResult) -> RejectedError | None:
+        if isinstance(result, InvalidArgument):
+            return make_rejection(result.error, format_kv_error(op, result))
+        if isinstance(result, CompareFailed):
             assert isinstance(op, CompareAndSet)
             key = op.key
             if op.expected is None:
-                return Refused("exists", f"{key} exists")
-            return Refused("different", f"{key} {'holds something else' if result.was_there else 'does not exist'}")
+                return make_rejection("exists", f"{key} already exists")
+            return make_rejection(
+                "different", f"{key} {'has a different value' if result.existed else 'does not exist'}"
+            )
         return None
 
 
-_MOVED: Final = frozenset({"exists", "different"})
-"""Somebody else was faster."""
-
-
-def _bytes(value: bytes | str) -> bytes:
+def _to_bytes(value: bytes | str) -> bytes:
     return value.encode() if isinstance(value, str) else value

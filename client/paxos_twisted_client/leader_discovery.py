@@ -1,81 +1,87 @@
-"""Which node a client asks next, and how long it pauses when none has helped.
+"""Node selection and backoff during leader discovery.
 
-Looking for the leader goes in rounds. In a round each node is asked at most once, so nodes that redirect to each other
-end a round instead of the client; and then comes a pause that grows from round to round.
+Discovery proceeds in rounds. Each node is tried at most once per round, which breaks redirect loops. Unsuccessful
+rounds are separated by exponential backoff.
 """
 
 from collections.abc import Sequence
 from random import Random
 
 from paxos_twisted.common.address import Address
-from paxos_twisted_client.connection import NS
+from paxos_twisted_client.connection import NS_PER_S
 from paxos_twisted_client.limits import HOPS_MAX
-from paxos_twisted_client.timeouts import Patience
+from paxos_twisted_client.timeouts import Timeouts
 
 
-class Route:
-    """What a client knows of the addresses of a cluster. Times are nanoseconds of its monotonic clock."""
+class LeaderFinder:
+    """The known addresses of a cluster and the order in which to try them. Times are monotonic nanoseconds."""
 
-    def __init__(self, addresses: Sequence[Address], patience: Patience, rng: Random) -> None:
+    def __init__(self, addresses: Sequence[Address], timeouts: Timeouts, rng: Random) -> None:
         self.addresses = tuple(dict.fromkeys(addresses))
-        """Those that we have learned, then those that we were given."""
-        self.hint: Address | None = None
-        """Where the leader is said to be."""
-        self.asked: set[Address] = set()
-        """In this round."""
-        self._given = self.addresses
-        self._patience = patience
+        """The discovered addresses, followed by the configured ones."""
+        self.leader_hint: Address | None = None
+        """The last reported address of the leader."""
+        self.tried: set[Address] = set()
+        """The addresses tried in the current round."""
+        self._seed_addresses = self.addresses
+        self._timeouts = timeouts
         self._rng = rng
-        self._pause_s = patience.pause_min_s
-        self._last = -1  # index of the listed address that was tried last
+        self._backoff_s = timeouts.backoff_min_s
+        self._last_index = -1  # Index into `addresses` of the most recent attempt.
         self._not_before_ns: dict[Address, int] = {}
-        self._distrust_until_ns: dict[Address, int] = {}
+        self._suspected_until_ns: dict[Address, int] = {}
 
-    def learn(self, addresses: Sequence[Address]) -> None:
-        """Ask these before all others. What was learned before stays for a while: a node may be behind."""
+    def add_addresses(self, addresses: Sequence[Address]) -> None:
+        """Put `addresses` first. Earlier ones are retained up to a limit, because the reporting node may be stale."""
         learned = tuple(dict.fromkeys((*addresses, *self.addresses)))[:HOPS_MAX]
-        self.addresses, self._last = tuple(dict.fromkeys((*learned, *self._given))), -1
+        self.addresses, self._last_index = tuple(dict.fromkeys((*learned, *self._seed_addresses))), -1
 
-    def settle(self, leader: Address) -> None:
-        """This node answers requests: the next trouble is a new one."""
-        self.hint = leader
-        if leader not in self.addresses:  # one day all that we were given may be gone
-            self.learn([leader])
-            self._last = 0
-        self._pause_s = self._patience.pause_min_s
-        self.asked.clear()
+    def confirm_leader(self, leader: Address) -> None:
+        """Record that `leader` is serving requests, and reset the round and the backoff."""
+        self.leader_hint = leader
+        if leader not in self.addresses:  # Membership changes may replace all configured addresses.
+            self.add_addresses([leader])
+            self._last_index = 0
+        self._backoff_s = self._timeouts.backoff_min_s
+        self.tried.clear()
         self._not_before_ns.clear()
 
     def postpone(self, address: Address, wait_ms: int, now_ns: int) -> None:
-        """A node has asked us to come back later."""
-        self._not_before_ns[address] = now_ns + min(max(wait_ms, 0), int(self._patience.request_s * 1000)) * 1_000_000
+        """Honor a node's retry-after delay, capped at the request timeout."""
+        self._not_before_ns[address] = now_ns + min(max(wait_ms, 0), int(self._timeouts.request_s * 1000)) * 1_000_000
 
-    def distrust(self, address: Address, now_ns: int) -> None:
-        """A node was silent. Its fellows may not know yet, so for a while we follow no hint to it."""
-        self._distrust_until_ns = {one: end_ns for one, end_ns in self._distrust_until_ns.items() if end_ns > now_ns}
-        self._distrust_until_ns[address] = now_ns + int(self._patience.read_s * NS)
+    def suspect(self, address: Address, now_ns: int) -> None:
+        """Ignore redirects to an unresponsive node for one read timeout, since its peers may not have noticed yet."""
+        self._suspected_until_ns = {
+            node: expiry_ns for node, expiry_ns in self._suspected_until_ns.items() if expiry_ns > now_ns
+        }
+        self._suspected_until_ns[address] = now_ns + int(self._timeouts.read_s * NS_PER_S)
 
-    def choose(self, now_ns: int) -> Address | None:
-        """The next node of this round; None: the round is over."""
-        if len(self.asked) >= HOPS_MAX:
+    def choose_next(self, now_ns: int) -> Address | None:
+        """Return the next address to try, or None if the round is over."""
+        if len(self.tried) >= HOPS_MAX:
             return None
-        hint = self.hint
-        if hint is not None and hint not in self.asked and self._distrust_until_ns.get(hint, 0) <= now_ns:
-            if hint in self.addresses:
-                self._last = self.addresses.index(hint)
-            return hint
+        leader_hint = self.leader_hint
+        if (
+            leader_hint is not None
+            and leader_hint not in self.tried
+            and self._suspected_until_ns.get(leader_hint, 0) <= now_ns
+        ):
+            if leader_hint in self.addresses:
+                self._last_index = self.addresses.index(leader_hint)
+            return leader_hint
         count = len(self.addresses)
-        for step in range(1, count + 1):
-            index = (self._last + step) % count
+        for offset in range(1, count + 1):
+            index = (self._last_index + offset) % count
             address = self.addresses[index]
-            if address not in self.asked and self._not_before_ns.get(address, 0) <= now_ns:
-                self._last = index
+            if address not in self.tried and self._not_before_ns.get(address, 0) <= now_ns:
+                self._last_index = index
                 return address
         return None
 
-    def next_pause_s(self, now_ns: int) -> float:
-        """No node of this round helped: wait a little, and until at least one node wants to be asked again."""
-        wait_s = self._pause_s * self._rng.uniform(0.5, 1)
-        self._pause_s = min(self._pause_s * self._patience.pause_growth, self._patience.pause_max_s)
+    def next_backoff_s(self, now_ns: int) -> float:
+        """Return the jittered delay before the next round, extended until at least one node may be retried."""
+        wait_s = self._backoff_s * self._rng.uniform(0.5, 1)
+        self._backoff_s = min(self._backoff_s * self._timeouts.backoff_factor, self._timeouts.backoff_max_s)
         earliest_ns = min(self._not_before_ns.get(address, 0) for address in self.addresses)
-        return max(wait_s, (earliest_ns - now_ns) / NS)
+        return max(wait_s, (earliest_ns - now_ns) / NS_PER_S)

@@ -1,43 +1,48 @@
-"""Every bound of the client in one place, where the number comes from, and what happens at it."""
+"""Limits of the client library and the benchmark."""
 
 from typing import Final
 
 from paxos_twisted.common.limits import LIMITS, NODES_MAX
 
 HOPS_MAX: Final = 2 * NODES_MAX
-"""Nodes asked in one round of looking for the leader. After them the client pauses, however the nodes redirect. It
-keeps as many connections; the oldest one that nothing is expected from is closed."""
+"""Maximum number of nodes tried in one round of leader discovery before backing off.
 
-SPARES_MAX: Final = 2
-"""Encrypted connections to other nodes that a client keeps, so that it need not shake hands when the leader dies."""
+It also limits a pool's connections: at the limit, the oldest one is closed if it is idle.
+"""
 
-SPARE_S: Final = 0.1
-"""It makes them so long after its first answer: a program that asks for one thing is gone by then."""
+STANDBY_CONNECTIONS_MAX: Final = 2
+"""Maximum number of idle TLS connections kept to other nodes, so that a failover needs no handshake."""
 
-SPARE_PAUSE_S: Final = (0.1, 30.0)
-"""The shortest and the longest pause before it tries a missing one again. In between, the pause is a tenth of the time
-that the trouble has lasted: a node that restarts is found soon, and one that stays away is hardly asked."""
+STANDBY_DIAL_DELAY_S: Final = 0.1
+"""Delay between the first result and dialing standby connections. One-shot programs exit before it elapses."""
+
+STANDBY_BACKOFF_RANGE_S: Final = (0.1, 30.0)
+"""The minimum and maximum delay before redialing a standby connection.
+
+Within this range, the delay is a tenth of the outage so far. A restarting node is found quickly, while a node that
+stays down is rarely dialed.
+"""
 
 ADDRESSES_MAX: Final = 4 * NODES_MAX
-"""Addresses in `--nodes` or in a cluster file: a cluster, and some that are left over from an older one."""
+"""Maximum number of configured addresses. It allows for leftover addresses of former members."""
 
 OUTSTANDING_MAX: Final = LIMITS.session_window
-"""Unanswered requests of one session. `Session.submit` raises beyond it."""
+"""Maximum number of pending requests per session. Beyond it, `Session.submit` raises `WindowFullError`."""
 
-MOVES_KEPT: Final = 10_000
-"""Moves from one node to another that a pool remembers for its report. The oldest are forgotten; counts stay."""
+RECONNECT_EVENTS_MAX: Final = 10_000
+"""Number of recent reconnect events that a pool retains for reports. The counters include older events."""
 
-STEPS_KEPT: Final = 10_000
-"""Steps on the way to the leader that a pool remembers for histories and reports. The oldest are forgotten."""
+DISCOVERY_STEPS_MAX: Final = 10_000
+"""Number of recent leader discovery steps that a pool retains for histories and reports."""
 
 RESEND_FACTOR: Final = 3
-"""A request whose connection talks to us but never about it is repeated after this many read timeouts."""
+"""Number of read timeouts after which an unanswered request is resent on a connection that is otherwise active."""
 
 HISTORY_BUFFER_BYTES: Final = 1024 * 1024
-"""A history is written to its file in pieces of this size."""
+"""The buffer size at which a history is flushed to its file."""
 
 BENCH_REQUESTS_MAX: Final = 100_000_000
-"""Requests per client in one bench: eight bytes each are kept for the statistics."""
+"""Maximum number of requests per benchmark client. Each latency sample uses eight bytes of memory."""
 
 BENCH_CLIENTS_MAX: Final = 4096
-"""Clients in one bench: as many as one node accepts connections."""
+"""Maximum number of benchmark clients, matching a node's connection limit."""

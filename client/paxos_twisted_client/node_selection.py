@@ -1,7 +1,7 @@
-"""Where clients begin: the first node, all nodes in turns, or the nearest one. From there a failure moves them on.
+"""Strategies for choosing a client's initial node: first, round-robin or nearest.
 
-With an engine that has a leader every way ends at the leader: the other nodes redirect. A leaderless engine serves
-clients at every node, and this choice decides who serves whom.
+With a leader-based engine, redirects send every client to the leader regardless of the strategy. With a leaderless
+engine, the strategy determines which node serves the client until that node fails.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -16,109 +16,108 @@ from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.interfaces import Clock, Endpoint
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.codec import Codec
-from paxos_twisted_client.connection import Answered, NodeConnection
-from paxos_twisted_client.timeouts import Patience
+from paxos_twisted_client.connection import NodeConnection, ResultReceiver
+from paxos_twisted_client.timeouts import Timeouts
 
 FIRST: Final = "first"
 ROUND_ROBIN: Final = "round-robin"
 NEAREST: Final = "nearest"
-TARGETS: Final = (FIRST, ROUND_ROBIN, NEAREST)
+SELECTION_STRATEGIES: Final = (FIRST, ROUND_ROBIN, NEAREST)
 
-PROBES: Final = 3
-"""Greetings by which a node's distance is measured. The shortest counts: a busy moment says nothing about distance."""
+PROBE_COUNT: Final = 3
+"""Number of handshakes timed per node. The fastest one is used, to filter out transient load."""
 
 
-def starts(target: str, addresses: Sequence[Address]) -> list[tuple[Address, ...]]:
-    """The orders in which the pools of one client try the addresses: one pool, or one for each node."""
-    if target != ROUND_ROBIN:
+def make_address_orders(strategy: str, addresses: Sequence[Address]) -> list[tuple[Address, ...]]:
+    """Return one address order for each of a client's pools: every rotation for round-robin, otherwise just one."""
+    if strategy != ROUND_ROBIN:
         return [tuple(addresses)]
-    return [(*addresses[at:], *addresses[:at]) for at in range(len(addresses))]
+    return [(*addresses[offset:], *addresses[:offset]) for offset in range(len(addresses))]
 
 
-class Probe:
-    """Dials one node a few times and measures how long its welcome takes. The owner of these connections."""
+class LatencyProbe:
+    """A `ConnectionObserver` that measures a node's handshake latency. It sends no requests."""
 
-    sessions: Mapping[int, Answered] = {}
-    reads_age_ms = 0
+    sessions: Mapping[int, ResultReceiver] = {}
+    read_staleness_ms = 0
 
-    def __init__(self, dial: "Callable[[Probe], NodeConnection]", now_ns: Callable[[], int]) -> None:
-        self.shortest_ns: int | None = None
+    def __init__(self, dial: "Callable[[LatencyProbe], NodeConnection]", now_ns: Callable[[], int]) -> None:
+        self.min_latency_ns: int | None = None
         self.done: Deferred[None] = Deferred()
         self._dial = dial
         self._now_ns = now_ns
-        self._left = PROBES
+        self._remaining = PROBE_COUNT
         self._started_ns = 0
-        self._again()
+        self._probe_next()
 
-    def on_open(self, connection: NodeConnection, word: Redirect | NoLeader | None) -> None:
-        """Welcomed. Whether it leads is another question."""
-        taken_ns = self._now_ns() - self._started_ns
-        self.shortest_ns = taken_ns if self.shortest_ns is None else min(taken_ns, self.shortest_ns)
-        connection.close().addCallback(lambda _: self._again())
+    def on_open(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
+        """Record the handshake latency, whether or not the node is the leader, and start the next probe."""
+        elapsed_ns = self._now_ns() - self._started_ns
+        self.min_latency_ns = elapsed_ns if self.min_latency_ns is None else min(elapsed_ns, self.min_latency_ns)
+        connection.close().addCallback(lambda _: self._probe_next())
 
     def on_lost(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
-        """Not welcomed: one attempt is enough to know."""
+        """Stop probing after the first failure."""
         self.done.callback(None)
 
-    def settle(self, connection: NodeConnection) -> None:
-        """Nothing is asked that could be answered."""
+    def confirm_leader(self, connection: NodeConnection) -> None:
+        pass
 
     def on_reply(self, connection: NodeConnection, reply: Any) -> None:
-        """A word about the leader that comes late."""
+        pass
 
     def on_members(self, connection: NodeConnection, members: Any) -> None:
-        """Only this node is asked."""
+        pass
 
     def on_events(self, connection: NodeConnection, events: Any) -> None:
-        """Nothing is followed."""
+        pass
 
-    def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        """Nothing is asked but for the welcome."""
+    def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
         return None
 
     def on_writable(self, connection: NodeConnection) -> None:
-        """Nothing waits."""
+        pass
 
-    def _again(self) -> None:
-        if not self._left:
+    def _probe_next(self) -> None:
+        if not self._remaining:
             self.done.callback(None)
             return
-        self._left -= 1
+        self._remaining -= 1
         self._started_ns = self._now_ns()
         self._dial(self)
 
 
-async def by_distance(
+async def sort_by_latency(
     reactor: Clock,
     addresses: Sequence[Address],
     *,
     cluster: str,
     application: str,
-    patience: Patience,
+    timeouts: Timeouts,
     now_ns: Callable[[], int],
     identity: Identity | None = None,
     endpoint: Callable[[Address], Endpoint] | None = None,
 ) -> tuple[Address, ...]:
-    """The addresses, those first that welcome us soonest. Nodes that do not come last, in their order."""
-    dials = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
+    """Return `addresses` sorted by handshake latency, with unreachable nodes last in their original order."""
+    make_endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
     codec = Codec(application)
     hello = ClientHello(PROTOCOL_VERSION, cluster, application, 0, "" if identity is None else identity.token)
 
-    def dial(address: Address) -> Callable[[Probe], NodeConnection]:
-        def one(probe: Probe) -> NodeConnection:
+    def make_dialer(address: Address) -> Callable[[LatencyProbe], NodeConnection]:
+        def dial_probe(probe: LatencyProbe) -> NodeConnection:
             connection = NodeConnection(
-                reactor, address, probe, codec=codec, hello=hello, patience=patience, now_ns=now_ns
+                reactor, address, probe, codec=codec, hello=hello, timeouts=timeouts, now_ns=now_ns
             )
-            connection.dial(dials(address))
+            connection.dial(make_endpoint(address))
             return connection
 
-        return one
+        return dial_probe
 
-    probes = [Probe(dial(address), now_ns) for address in addresses]
+    probes = [LatencyProbe(make_dialer(address), now_ns) for address in addresses]
     await DeferredList([probe.done for probe in probes])
-    times = {address: probe.shortest_ns for address, probe in zip(addresses, probes, strict=True)}
-    return tuple(sorted(addresses, key=lambda address: _distance(times[address])))
+    latencies = {address: probe.min_latency_ns for address, probe in zip(addresses, probes, strict=True)}
+    return tuple(sorted(addresses, key=lambda address: _latency_sort_key(latencies[address])))
 
 
-def _distance(shortest_ns: int | None) -> tuple[bool, int]:
-    return shortest_ns is None, shortest_ns or 0
+def _latency_sort_key(min_latency_ns: int | None) -> tuple[bool, int]:
+    return min_latency_ns is None, min_latency_ns or 0

@@ -1,13 +1,13 @@
-"""The client's view of a cluster: at most one connection to each node, one of them in use, and when to leave it.
+"""The connection pool, which keeps at most one connection per node and routes requests to the leader.
 
-Looking for the leader goes in rounds, see `paxos_twisted_client.leader_discovery`. The first round begins at once when
-a connection is lost: a process that died refuses us at once, and a redirect to it costs nothing.
+Leader discovery proceeds in rounds; see `paxos_twisted_client.leader_discovery`. The first round starts as soon as a
+connection is lost, because a redirect to a dead process fails immediately and costs little::
 
-    look_for_leader ─> ask: dial, or use the connection that is there
-                        ├─ welcomed ─────────────> in use ── answers ──> settled: the next trouble starts a new round
-                        ├─ refused, rejected, timeout ─> next                      │
-                        └─ redirect, no leader <───────────────────────────────────┘
-                             └─> the named node, or next; none left: pause, then a new round
+    discover_leader ─> try a node (dial, or reuse an open connection)
+                        ├─ handshake done ─> current ── result ─> confirmed; a failure starts a new round
+                        ├─ refused, rejected, timeout ─> next node    │
+                        └─ redirect, no leader <──────────────────────┘
+                             └─> hinted or next node; if none is left, back off and start a new round
 """
 
 from collections import deque
@@ -21,46 +21,68 @@ from typing import Any, Final, NamedTuple
 from twisted.internet.defer import Deferred, DeferredList
 
 from paxos_twisted.common.address import Address, parse_address
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import AT_LEADER, Events, Members, NoLeader, Redirect, Refused, Unknown
+from paxos_twisted.protocol.client import (
+    LEADER_ONLY,
+    Events,
+    MembershipUpdate,
+    NoLeader,
+    OutcomeUnknown,
+    Redirect,
+    RequestRejected,
+)
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.codec import Codec
-from paxos_twisted_client.connection import CAUSES, NO_LEADER, NS, REDIRECT, TIMEOUTS, NodeConnection
-from paxos_twisted_client.leader_discovery import Route
-from paxos_twisted_client.limits import HOPS_MAX, MOVES_KEPT, SPARE_PAUSE_S, SPARE_S, SPARES_MAX, STEPS_KEPT
+from paxos_twisted_client.connection import (
+    NO_LEADER,
+    NS_PER_S,
+    RECONNECT_CAUSES,
+    REDIRECT,
+    TIMEOUT_CAUSES,
+    NodeConnection,
+)
+from paxos_twisted_client.leader_discovery import LeaderFinder
+from paxos_twisted_client.limits import (
+    DISCOVERY_STEPS_MAX,
+    HOPS_MAX,
+    RECONNECT_EVENTS_MAX,
+    STANDBY_BACKOFF_RANGE_S,
+    STANDBY_CONNECTIONS_MAX,
+    STANDBY_DIAL_DELAY_S,
+)
 from paxos_twisted_client.session import Session
-from paxos_twisted_client.subscription import Feed
-from paxos_twisted_client.timeouts import Patience
+from paxos_twisted_client.subscription import Subscription
+from paxos_twisted_client.timeouts import Timeouts
 
-NOBODY: Final = ClientId(0)
-"""Who connects without asking for anything."""
+STANDBY_CLIENT_ID: Final = ClientId(0)
+"""The client ID in the handshake of a standby connection, which belongs to no session."""
 
 
-class Move(NamedTuple):
-    """The client left a node, or did not reach it."""
+class ReconnectEvent(NamedTuple):
+    """A record of the client switching away from a node or failing to reach it."""
 
     time_ns: int
     address: Address
     cause: str
-    """One of `paxos_twisted_client.connection.CAUSES`."""
+    """One of `paxos_twisted_client.connection.RECONNECT_CAUSES`."""
     text: str
     waited_s: float
-    """How long we had waited for a timeout; 0 for other causes."""
+    """The time spent waiting for a timeout, or 0 for other causes."""
 
 
-class Step(NamedTuple):
-    """What the client did on its way to a node that answers."""
+class DiscoveryStep(NamedTuple):
+    """One step of leader discovery, recorded for failover analysis."""
 
     time_ns: int
-    what: str
-    """dial, welcome (the node greets us), use (a connection that is there), left, pause (no node helped), resume."""
+    action: str
+    """One of "dial", "welcome" (handshake done), "use" (connection reused), "left", "pause" (backoff) or "resume"."""
     address: str = ""
     cause: str = ""
-    """Why it left, see `Move`."""
+    """The reconnect cause of a "left" step."""
 
 
 class Pool:
@@ -73,339 +95,383 @@ class Pool:
         *,
         cluster: str,
         application: str,
-        patience: Patience | None = None,
+        timeouts: Timeouts | None = None,
         rng: Random | None = None,
         identity: Identity | None = None,
         now_ns: Callable[[], int] = monotonic_ns,
         endpoint: Callable[[Address], Endpoint] | None = None,
-        on_move: Callable[[Move], None] | None = None,
+        on_reconnect: Callable[[ReconnectEvent], None] | None = None,
         loss: float = 0.0,
-        age_ms: int | None = None,
+        max_staleness_ms: int | None = None,
     ) -> None:
-        """`identity`: how we prove who we are, to nodes that do the same; None: nobody does, and all is in clear text.
-        `endpoint` makes what dials an address: TCP by default. `rng` draws client ids and jitter. `loss` is the
-        share of messages, in either direction, that this client treats as lost by the network: for tests. `age_ms`: any
-        node may answer reads, and lack what is younger (ANY_AGE: whatever it lacks); None: the leader answers them."""
+        """Create a pool. It connects on demand.
+
+        Args:
+            reactor: The reactor for timers and sockets.
+            addresses: The nodes to try, in order. There must be at least one.
+            cluster: The cluster name, which is checked in the handshake.
+            application: The name of the cluster's application.
+            timeouts: The timeouts and backoff settings, or None for the defaults.
+            rng: The source of client IDs and jitter.
+            identity: The TLS credentials, or None for plaintext connections.
+            now_ns: A monotonic clock in nanoseconds.
+            endpoint: Creates the endpoint for an address. The default uses TCP.
+            on_reconnect: Called whenever the pool leaves a node or fails to reach one.
+            loss: For tests, the fraction of messages to drop in each direction.
+            max_staleness_ms: If set, any node may serve reads that are at most this stale, or arbitrarily stale for
+                `ANY_STALENESS`. If None, the leader serves reads.
+        """
         assert addresses
-        self.patience = patience or Patience()
+        self.timeouts = timeouts or Timeouts()
         self.now_ns = now_ns
-        self.age_ms = age_ms
+        self.max_staleness_ms = max_staleness_ms
         self.codec = Codec(application)
         self.sessions: dict[int, Session] = {}
-        self.feeds: dict[str, Feed] = {}
-        """What is followed, by topic."""
-        self.current: NodeConnection | None = None  # open, and as far as we know the leader's
-        self.is_settled = False  # the current node has answered a request
-        self.reconnects = dict.fromkeys(CAUSES, 0)  # how often we left a node, or did not reach it
-        self.moves: deque[Move] = deque(maxlen=MOVES_KEPT)
-        self.steps: deque[Step] = deque(maxlen=STEPS_KEPT)
-        self.trouble = ""  # what went wrong last, for people; "" while all is well
+        self.subscriptions: dict[str, Subscription] = {}
+        """The active subscriptions, by topic."""
+        self.current: NodeConnection | None = None  # The open connection to the presumed leader.
+        self.is_confirmed = False  # The current node has returned a result.
+        self.reconnects = dict.fromkeys(RECONNECT_CAUSES, 0)  # Counts by cause.
+        self.reconnect_events: deque[ReconnectEvent] = deque(maxlen=RECONNECT_EVENTS_MAX)
+        self.steps: deque[DiscoveryStep] = deque(maxlen=DISCOVERY_STEPS_MAX)
+        self.last_error = ""  # Human-readable; cleared once a node returns a result.
         self._reactor = reactor
         self._cluster = cluster
         self._identity = identity
         self._rng = rng or Random()
-        self._route = Route(addresses, self.patience, self._rng)
-        self._loses = None if not loss else lambda: self._rng.random() < loss
+        self._finder = LeaderFinder(addresses, self.timeouts, self._rng)
+        self._should_drop = None if not loss else lambda: self._rng.random() < loss
         self._endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
-        self.on_move = on_move
-        self._connections: dict[Address, NodeConnection] = {}  # at most one for each node; dialling or open
-        self._candidate: NodeConnection | None = None  # the one that is dialling, to be used
-        self._spares = SPARES_MAX if identity is not None else 0
-        self._spare_call: DelayedCall | None = None
-        self._spares_lost_ns = (0, 0)  # the first and the last time in a row
-        self._pause: DelayedCall | None = None
+        self.on_reconnect = on_reconnect
+        self._connections: dict[Address, NodeConnection] = {}  # At most one per node, dialing or open.
+        self._candidate: NodeConnection | None = None  # Becomes `current` when its handshake completes.
+        self._standby_limit = STANDBY_CONNECTIONS_MAX if identity is not None else 0
+        self._standby_timer: DelayedCall | None = None
+        self._standby_outage_ns = (0, 0)  # Times of the first and latest consecutive standby failures.
+        self._backoff_timer: DelayedCall | None = None
         self._rejections: dict[Address, str] = {}
-        self._opening: list[Deferred[None]] = []  # fire when a node is in use that may lead
+        self._connect_waiters: list[Deferred[None]] = []  # Deferreds returned by `connect`.
         self._is_closed = False
-        self.user = 0
-        """By which number the nodes know us."""
+        self.user_id = 0
+        """The ID of the authenticated user, as reported in the handshake."""
 
-    # From the program.
+    # Public interface
 
-    def session(self, client: ClientId | None = None, birth: int | None = None) -> Session:
-        """Open a session: a new random client id, or one that an earlier run of the program has kept, with its birth.
-        Nothing is sent before its first request."""
-        assert not self._is_closed, "the client was closed: call it inside its `with` block"
+    def open_session(self, client: ClientId | None = None, session_start: int | None = None) -> Session:
+        """Open a session. Nothing is sent until its first request.
+
+        Args:
+            client: The ID of a session to resume, or None for a new random ID.
+            session_start: The start slot of the resumed session.
+
+        Returns:
+            The session.
+        """
+        assert not self._is_closed, "the client is closed; use it inside its `with` block"
         session = Session(self, self._reactor, self._rng)
         if client is not None:
-            session.client, session.birth = client, birth
+            session.client, session.session_start = client, session_start
         self.sessions[session.client] = session
         return session
 
-    def follow(
+    def subscribe(
         self,
         topic: str,
         start: int,
         on_events: Callable[[int, Sequence[Any]], None],
         on_gap: Callable[[int, int], None] | None = None,
-    ) -> Feed:
-        """Get the events of a topic from position `start` on (-10: the last ten), whatever node is in use.
+    ) -> Subscription:
+        """Subscribe to a topic. The subscription continues across failovers.
 
-        `on_events(first, events)` gets each event once and in order; an empty list once says that there are none yet.
-        `on_gap(first, stop)` is told of positions that the cluster had forgotten before they reached us.
+        Args:
+            topic: A topic to which this pool is not yet subscribed.
+            start: The position of the first event. Negative values count from the end.
+            on_events: Called with (first position, events), delivering each event once and in order. The first call has
+                no events if none exist yet.
+            on_gap: Called with the range (start, stop) of any positions that were evicted before delivery.
+
+        Returns:
+            The subscription. Close it to unsubscribe.
         """
-        assert topic not in self.feeds
-        feed = Feed(self, self._reactor, topic, start, on_events, on_gap)
-        self.feeds[topic] = feed
-        self._pump()
-        self.look_for_leader()
-        return feed
+        assert topic not in self.subscriptions
+        subscription = Subscription(self, self._reactor, topic, start, on_events, on_gap)
+        self.subscriptions[topic] = subscription
+        self._send_pending()
+        self.discover_leader()
+        return subscription
 
-    def forget(self, session: Session) -> None:
-        """Replies to this session are strays from now on."""
+    def remove_session(self, session: Session) -> None:
+        """Unregister a session, so that later replies to it are ignored."""
         self.sessions.pop(session.client, None)
 
     def connect(self) -> "Deferred[None]":
-        """Look for the leader now, without a request. Fires when a node is in use that has not sent us elsewhere, or
-        when the pool gives up: all nodes reject us, or it was closed. `current` tells."""
+        """Start leader discovery without sending a request.
+
+        Returns:
+            A Deferred that fires when a node accepts the connection without redirecting, when all nodes reject it, or
+            when the pool is closed. On failure, `current` is None.
+        """
         done: Deferred[None] = Deferred()
         if self.current is not None:
             done.callback(None)
         else:
-            self._opening.append(done)
-            self.look_for_leader()
+            self._connect_waiters.append(done)
+            self.discover_leader()
         return done
 
     def renew(self, session: Session) -> Session:
-        """Open a session in the place of one that has expired. What is unanswered in the old one ends there."""
+        """Open a replacement for an expired session. Pending requests complete in the old session."""
         if not session.outstanding:
             session.close()
         if self.current is not None:
-            self.prefer(self.current.address)  # over a new connection: a new session needs a recent welcome
-        return self.session()
+            self.switch_to(self.current.address)  # Reconnect, so that the new session gets a recent start slot.
+        return self.open_session()
 
-    def prefer(self, address: Address) -> None:
-        """Leave the current connection, and ask this node first. What is under way is sent again."""
+    def switch_to(self, address: Address) -> None:
+        """Close the current connection and try `address` first. Requests in flight are resent."""
         connection, self.current = self.current, None
         if connection is not None:
             self._drop(connection)
-            self._new_trouble()
-        self._route.hint = address
-        self.look_for_leader()
+            self._clear_confirmation()
+        self._finder.leader_hint = address
+        self.discover_leader()
 
-    def steps_since(self, time_ns: int) -> Sequence[Step]:
-        """What the client has done since then to reach a node that answers: nothing, as a rule."""
+    def steps_since(self, time_ns: int) -> Sequence[DiscoveryStep]:
+        """Return the leader discovery steps taken at or after `time_ns`, oldest first."""
         steps = self.steps
         if not steps or steps[-1].time_ns < time_ns:
             return ()
         return list(takewhile(lambda step: step.time_ns >= time_ns, reversed(steps)))[::-1]
 
-    def troubles_since(self, time_ns: int) -> str:
-        """What kept us from each node since then, the last trouble of each, for people."""
-        texts: dict[Address, str] = {}
-        for move in reversed(self.moves):
-            if move.time_ns < time_ns:
+    def format_errors_since(self, time_ns: int) -> str:
+        """Return a message that lists the latest error for each node since `time_ns`."""
+        errors: dict[Address, str] = {}
+        for event in reversed(self.reconnect_events):
+            if event.time_ns < time_ns:
                 break
-            texts.setdefault(move.address, move.text)
-        return "; ".join(texts.values())
+            errors.setdefault(event.address, event.text)
+        return "; ".join(errors.values())
 
     @property
     def leader(self) -> str:
-        """The node in use, for people; "" when there is none."""
+        """A description of the current node, or "" if there is none."""
         if self.current is None or self.current.welcome is None:
             return ""
         return f"node {self.current.welcome.node} at {self.current.address}"
 
     def close(self) -> "Deferred[None]":
-        """End all requests and connections. Fires when every socket is closed."""
+        """Fail all pending requests and close all connections.
+
+        Returns:
+            A Deferred that fires when every socket is closed.
+        """
         self._is_closed = True
-        for call in self._pause, self._spare_call:
+        for call in self._backoff_timer, self._standby_timer:
             if call is not None:
                 call.cancel()
-        self._pause = self._spare_call = None
-        for feed in list(self.feeds.values()):
-            feed.close()
+        self._backoff_timer = self._standby_timer = None
+        for subscription in list(self.subscriptions.values()):
+            subscription.close()
         for session in list(self.sessions.values()):
             session.close()
         connections, self._connections = list(self._connections.values()), {}
         self.current = self._candidate = None
-        self._opened()
+        self._notify_connect_waiters()
         return DeferredList([connection.close() for connection in connections]).addCallback(lambda _: None)
 
-    # From sessions.
+    # Called by sessions
 
-    def look_for_leader(self) -> None:
-        """Begin a round, unless one is under way."""
-        if self._is_closed or self.current or self._candidate or self._pause:
+    def discover_leader(self) -> None:
+        """Start a discovery round, unless the pool is closed, connected or already searching."""
+        if self._is_closed or self.current or self._candidate or self._backoff_timer:
             return
-        self._route.asked.clear()
-        self._ask_next()
+        self._finder.tried.clear()
+        self._try_next_node()
 
-    # From connections.
+    # ConnectionObserver
 
     @property
-    def reads_age_ms(self) -> int:
-        """Over a spare connection we ask without knowing who leads. Just after a failover a follower would take the
-        reads, and need up to 100 ms for them: it had better send us on."""
-        if self.age_ms is None:
-            return AT_LEADER if self._spares and not self.is_settled else 0
-        return self.age_ms
+    def read_staleness_ms(self) -> int:
+        """The staleness bound to send with reads.
 
-    def settle(self, connection: NodeConnection) -> None:
-        """A node answers requests: it leads, and the next trouble is a new one."""
-        if self.is_settled or connection is not self.current:
+        A standby connection is used without knowing whether its node leads. Just after a failover, a follower could
+        take up to 100 ms to serve a read, so `LEADER_ONLY` makes it redirect the client instead.
+        """
+        if self.max_staleness_ms is None:
+            return LEADER_ONLY if self._standby_limit and not self.is_confirmed else 0
+        return self.max_staleness_ms
+
+    def confirm_leader(self, connection: NodeConnection) -> None:
+        """End leader discovery, close surplus idle connections and schedule standby connections."""
+        if self.is_confirmed or connection is not self.current:
             return
-        self.is_settled = True
-        self.trouble = ""
-        self._route.settle(connection.address)
+        self.is_confirmed = True
+        self.last_error = ""
+        self._finder.confirm_leader(connection.address)
         others = [other for other in self._connections.values() if other is not connection]
-        for other in others[self._spares :]:
-            if self.waits_since_ns(other) is None:
+        for other in others[self._standby_limit :]:
+            if self.get_oldest_pending_ns(other) is None:
                 self._drop(other)
-        self._spares_lost_ns = (self.now_ns(),) * 2
-        self._dial_spares_in(SPARE_S)
+        self._standby_outage_ns = (self.now_ns(),) * 2
+        self._schedule_standby_dial(STANDBY_DIAL_DELAY_S)
 
-    def on_open(self, connection: NodeConnection, word: Redirect | NoLeader | None) -> None:
-        """A node has welcomed us."""
+    def on_open(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
+        """Make the candidate the current connection and send pending requests, unless the node is not the leader."""
         if connection is not self._candidate:
-            return  # a spare one
+            return  # A standby connection.
         self._candidate = None
-        self._step("welcome", connection.address)
+        self._record_step("welcome", connection.address)
         self._rejections.clear()
         self.current = connection
-        if connection.user != self.user:
-            self.user = connection.user
+        if connection.user_id != self.user_id:
+            self.user_id = connection.user_id
             for client, session in list(self.sessions.items()):
-                session.belong_to(self.user)
+                session.bind_user(self.user_id)
                 if session.client != client:
                     self.sessions[session.client] = self.sessions.pop(client)
-        if word is not None and self.age_ms is None:
-            self._on_word(connection, word)
+        if leader_hint is not None and self.max_staleness_ms is None:
+            self._on_not_leader(connection, leader_hint)
         else:
-            self._pump()
-            self._opened()
+            self._send_pending()
+            self._notify_connect_waiters()
 
-    def on_reply(self, connection: NodeConnection, reply: Refused | Redirect | NoLeader | Unknown) -> None:
-        """A node did not answer a request, or says by itself (seq 0) that it does not lead."""
+    def on_reply(
+        self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
+    ) -> None:
+        """Handle a reply without a result, or an unsolicited notice (seq 0) that the node is not the leader."""
         if reply.seq == 0:
-            # Requests under way there get their own replies, which decide.
-            is_idle = _oldest_ns(self.sessions, connection) is None
-            if isinstance(reply, Redirect | NoLeader) and is_idle and self.age_ms is None:
-                self._on_word(connection, reply)
+            # If requests are in flight, wait for their replies before leaving the node.
+            is_idle = _get_oldest_pending_ns(self.sessions, connection) is None
+            if isinstance(reply, Redirect | NoLeader) and is_idle and self.max_staleness_ms is None:
+                self._on_not_leader(connection, reply)
             return
         session = self.sessions.get(reply.client)
         if session is None:
             return
         if not session.on_reply(connection, reply):
             return
-        is_again = self.is_settled and isinstance(reply, Redirect) and reply.address == str(connection.address)
-        if not (is_again or isinstance(reply, Refused)):  # a node names itself when the members have changed
-            self._on_word(connection, reply)
-        session.pump()  # another node may be in use already
+        is_self_redirect = (
+            self.is_confirmed and isinstance(reply, Redirect) and reply.address == str(connection.address)
+        )
+        # A node may redirect to itself after a membership change.
+        if not (is_self_redirect or isinstance(reply, RequestRejected)):
+            self._on_not_leader(connection, reply)
+        session.send_pending()  # The pool may already have switched to another node.
 
-    def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        """When the oldest request was sent that waits for its reply there; None: none does."""
-        oldest_ns = [_oldest_ns(asking, connection) for asking in (self.sessions, self.feeds)]
+    def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
+        oldest_ns = [
+            _get_oldest_pending_ns(requesters, connection) for requesters in (self.sessions, self.subscriptions)
+        ]
         return min((sent_ns for sent_ns in oldest_ns if sent_ns is not None), default=None)
 
     def on_events(self, connection: NodeConnection, events: Events[Any]) -> None:
-        """A node tells what happened in a topic."""
-        feed = self.feeds.get(events.topic)
-        if feed is not None and feed.connection is connection:
-            feed.take(events)
+        subscription = self.subscriptions.get(events.topic)
+        if subscription is not None and subscription.connection is connection:
+            subscription.handle_events(events)
 
-    def on_members(self, connection: NodeConnection, members: Members) -> None:
-        """A node tells where the cluster is now, and whom we must not believe any more."""
+    def on_members(self, connection: NodeConnection, members: MembershipUpdate) -> None:
+        """Learn the members' addresses and disconnect from nodes whose certificates are revoked."""
         with suppress(ValueError):
-            self._route.learn([parse_address(address) for address in members.addresses])
-        if self._identity is not None and members.revoked and connection.who is not None:
-            self._identity.revoke(members.revoked, connection.who.name)
-            for each in list(self._connections.values()):
-                each.leave_if_among(self._identity.papers.revoked)
+            self._finder.add_addresses([parse_address(address) for address in members.addresses])
+        if self._identity is not None and members.revoked and connection.principal is not None:
+            self._identity.revoke(members.revoked, connection.principal.name)
+            for pooled in list(self._connections.values()):
+                pooled.close_if_revoked(self._identity.credentials.revoked)
 
     def on_writable(self, connection: NodeConnection) -> None:
-        """Send what was kept back."""
         if connection is self.current:
-            self._pump()
+            self._send_pending()
 
     def on_lost(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
-        """A connection ended, or never began."""
-        address, text = connection.address, visible(text)
+        """Requeue the connection's requests, and continue discovery if the connection was in use."""
+        address, text = connection.address, escape_control_chars(text)
         self._connections.pop(address, None)
-        if not self.is_settled or connection is self.current:
-            self.trouble = text
-        if cause in TIMEOUTS:
-            self._route.distrust(address, self.now_ns())
-        if connection.rejected is not None and connection.rejected.reason != "full":
+        if not self.is_confirmed or connection is self.current:
+            self.last_error = text
+        if cause in TIMEOUT_CAUSES:
+            self._finder.suspect(address, self.now_ns())
+        if connection.rejection is not None and connection.rejection.reason != "full":
             self._rejections[address] = text
-        was_used = connection is self.current or connection is self._candidate
+        was_active = connection is self.current or connection is self._candidate
         if connection is self._candidate:
             self._candidate = None
         if connection is self.current:
             self.current = None
-            self._new_trouble()
-        if was_used:
-            if self._route.hint == address:
-                self._route.hint = None
-            self._count(address, cause, text, waited_s)
-        self._forget_connection(connection)
-        if not was_used:
-            self._pump()
+            self._clear_confirmation()
+        if was_active:
+            if self._finder.leader_hint == address:
+                self._finder.leader_hint = None
+            self._record_reconnect(address, cause, text, waited_s)
+        self._detach_connection(connection)
+        if not was_active:
+            self._send_pending()
             if address not in self._rejections:
-                self._dial_spares_in(self._spare_pause_s())
-        elif self._is_wanted():
-            self._ask_next()
+                self._schedule_standby_dial(self._next_standby_backoff_s())
+        elif self._needs_connection():
+            self._try_next_node()
 
-    # Inside.
+    # Internals
 
-    def _on_word(self, connection: NodeConnection, word: Redirect | NoLeader | Unknown) -> None:
-        """A node does not lead: leave it, keep the connection, for later or for replies that are under way."""
+    def _on_not_leader(self, connection: NodeConnection, reply: Redirect | NoLeader | OutcomeUnknown) -> None:
+        """Switch away from a node that is not the leader, keeping its connection for pending replies and reuse."""
         if connection is not self.current:
             return
         address = connection.address
         self.current = None
-        self._new_trouble()
-        self._route.asked.add(address)
-        self._route.hint = None
+        self._clear_confirmation()
+        self._finder.tried.add(address)
+        self._finder.leader_hint = None
         cause = NO_LEADER
-        if isinstance(word, Redirect):
+        if isinstance(reply, Redirect):
             cause = REDIRECT
-            text = f"{address} says that node {word.leader} at {visible(word.address)} leads"
+            text = f"{address} redirected to node {reply.leader} at {escape_control_chars(reply.address)}"
             try:
-                self._route.hint = parse_address(word.address)
+                self._finder.leader_hint = parse_address(reply.address)
             except ValueError:
-                text = f"{address} redirects to {word.address!r}, which is no address"
+                text = f"{address} redirected to invalid address {reply.address!r}"
         else:
-            text = f"{address}: {visible(word.text)}"
-            if isinstance(word, NoLeader):
-                self._route.postpone(address, word.retry_after_ms, self.now_ns())
-        self.trouble = text
-        self._count(address, cause, text, 0.0)
-        if self._is_wanted():
-            self._ask_next()
+            text = f"{address}: {escape_control_chars(reply.text)}"
+            if isinstance(reply, NoLeader):
+                self._finder.postpone(address, reply.retry_after_ms, self.now_ns())
+        self.last_error = text
+        self._record_reconnect(address, cause, text, 0.0)
+        if self._needs_connection():
+            self._try_next_node()
 
-    def _new_trouble(self) -> None:
-        if self.is_settled:
-            self.is_settled = False
-            self._route.asked.clear()
+    def _clear_confirmation(self) -> None:
+        if self.is_confirmed:
+            self.is_confirmed = False
+            self._finder.tried.clear()
 
-    def _is_wanted(self) -> bool:
+    def _needs_connection(self) -> bool:
         return not self._is_closed and (
-            bool(self._opening) or bool(self.feeds) or any(session.outstanding for session in self.sessions.values())
+            bool(self._connect_waiters)
+            or bool(self.subscriptions)
+            or any(session.outstanding for session in self.sessions.values())
         )
 
-    def _ask_next(self) -> None:
-        """Ask the next node of this round, or end the round."""
+    def _try_next_node(self) -> None:
+        """Try the next node in this round, or end the round if none is left."""
         now_ns = self.now_ns()
-        address = self._route.choose(now_ns)
+        address = self._finder.choose_next(now_ns)
         if address is None:
             self._end_round(now_ns)
             return
-        self._route.asked.add(address)
+        self._finder.tried.add(address)
         connection = self._connections.get(address)
         if connection is not None and connection.is_open:
-            self._step("use", address)
+            self._record_step("use", address)
             self.current = connection
-            self._pump()
+            self._send_pending()
             return
-        if connection is not None:  # a spare one that is being made
+        if connection is not None:  # A standby connection is already dialing.
             self._candidate = connection
             return
         for other in list(self._connections.values())[: max(len(self._connections) + 1 - HOPS_MAX, 0)]:
-            if self.waits_since_ns(other) is None:
+            if self.get_oldest_pending_ns(other) is None:
                 self._drop(other)
-        self._step("dial", address)
-        self._candidate = self._dial(address, self._some_client())
+        self._record_step("dial", address)
+        self._candidate = self._dial(address, self._pick_client_id())
 
     def _dial(self, address: Address, client: ClientId) -> NodeConnection:
         token = "" if self._identity is None else self._identity.token
@@ -416,92 +482,92 @@ class Pool:
             self,
             codec=self.codec,
             hello=hello,
-            patience=self.patience,
+            timeouts=self.timeouts,
             now_ns=self.now_ns,
-            loses=self._loses,
+            should_drop=self._should_drop,
         )
         self._connections[address] = connection
         connection.dial(self._endpoint(address))
         return connection
 
-    def _spare_pause_s(self) -> float:
-        """A spare connection was lost, or not made."""
-        (shortest_s, longest_s), (first_ns, last_ns), now_ns = SPARE_PAUSE_S, self._spares_lost_ns, self.now_ns()
-        if now_ns - last_ns > 2 * longest_s * NS:
+    def _next_standby_backoff_s(self) -> float:
+        """Record a standby connection failure and return the delay before redialing."""
+        (min_s, max_s), (first_ns, last_ns), now_ns = STANDBY_BACKOFF_RANGE_S, self._standby_outage_ns, self.now_ns()
+        if now_ns - last_ns > 2 * max_s * NS_PER_S:
             first_ns = now_ns
-        self._spares_lost_ns = first_ns, now_ns
-        return min(max((now_ns - first_ns) / NS / 10, shortest_s), longest_s)
+        self._standby_outage_ns = first_ns, now_ns
+        return min(max((now_ns - first_ns) / NS_PER_S / 10, min_s), max_s)
 
-    def _dial_spares_in(self, delay_s: float) -> None:
-        if self._spares and self._spare_call is None and not self._is_closed:
-            self._spare_call = self._reactor.callLater(delay_s, self._dial_spares)
+    def _schedule_standby_dial(self, delay_s: float) -> None:
+        if self._standby_limit and self._standby_timer is None and not self._is_closed:
+            self._standby_timer = self._reactor.callLater(delay_s, self._dial_standbys)
 
-    def _dial_spares(self) -> None:
-        """Be ready for the death of the node in use: a handshake takes a busy node milliseconds for each client."""
-        self._spare_call = None
-        if self.is_settled:
-            missing = [address for address in self._route.addresses if address not in self._connections]
-            for address in missing[: max(self._spares + 1 - len(self._connections), 0)]:
-                self._dial(address, NOBODY)
+    def _dial_standbys(self) -> None:
+        """Connect to other nodes ahead of a failover, because each TLS handshake costs a busy node milliseconds."""
+        self._standby_timer = None
+        if self.is_confirmed:
+            missing = [address for address in self._finder.addresses if address not in self._connections]
+            for address in missing[: max(self._standby_limit + 1 - len(self._connections), 0)]:
+                self._dial(address, STANDBY_CLIENT_ID)
 
     def _end_round(self, now_ns: int) -> None:
-        """No node of this round helped: pause, or give up if all have rejected us."""
-        if all(address in self._rejections for address in self._route.addresses):
+        """Back off after an unsuccessful round, or fail all requests if every node rejected the handshake."""
+        if all(address in self._rejections for address in self._finder.addresses):
             text = "; ".join(dict.fromkeys(self._rejections.values()))
             self._rejections.clear()
-            self._opened()
+            self._notify_connect_waiters()
             for session in list(self.sessions.values()):
-                session.end_all("rejected", text)
+                session.fail_all("rejected", text)
             return
-        self._pause = self._reactor.callLater(self._route.next_pause_s(now_ns), self._new_round)
-        self._step("pause")
+        self._backoff_timer = self._reactor.callLater(self._finder.next_backoff_s(now_ns), self._start_round)
+        self._record_step("pause")
 
-    def _new_round(self) -> None:
-        self._pause = None
-        self._step("resume")
-        self._route.asked.clear()
-        if self._is_wanted():
-            self._ask_next()
+    def _start_round(self) -> None:
+        self._backoff_timer = None
+        self._record_step("resume")
+        self._finder.tried.clear()
+        if self._needs_connection():
+            self._try_next_node()
 
-    def _opened(self) -> None:
-        opening, self._opening = self._opening, []
-        for done in opening:
+    def _notify_connect_waiters(self) -> None:
+        waiters, self._connect_waiters = self._connect_waiters, []
+        for done in waiters:
             done.callback(None)
 
-    def _pump(self) -> None:
+    def _send_pending(self) -> None:
         for session in list(self.sessions.values()):
             if session.outstanding:
-                session.pump()
-        for feed in list(self.feeds.values()):
-            feed.pump()
+                session.send_pending()
+        for subscription in list(self.subscriptions.values()):
+            subscription.resubscribe()
 
     def _drop(self, connection: NodeConnection) -> None:
         self._connections.pop(connection.address, None)
         connection.close()
-        self._forget_connection(connection)
+        self._detach_connection(connection)
 
-    def _forget_connection(self, connection: NodeConnection) -> None:
+    def _detach_connection(self, connection: NodeConnection) -> None:
         for session in list(self.sessions.values()):
             session.on_lost(connection)
-        for feed in list(self.feeds.values()):
-            feed.on_lost(connection)
+        for subscription in list(self.subscriptions.values()):
+            subscription.on_lost(connection)
 
-    def _some_client(self) -> ClientId:
-        """The hello names one session; others on the same connection name themselves in their requests."""
+    def _pick_client_id(self) -> ClientId:
+        """Return any session's ID for the handshake. Each request carries its own client ID."""
         return ClientId(next(iter(self.sessions), 0))
 
-    def _count(self, address: Address, cause: str, text: str, waited_s: float) -> None:
+    def _record_reconnect(self, address: Address, cause: str, text: str, waited_s: float) -> None:
         self.reconnects[cause] += 1
-        self._step("left", address, cause)
-        move = Move(self.now_ns(), address, cause, text, waited_s)
-        self.moves.append(move)
-        if self.on_move is not None:
-            self.on_move(move)
+        self._record_step("left", address, cause)
+        event = ReconnectEvent(self.now_ns(), address, cause, text, waited_s)
+        self.reconnect_events.append(event)
+        if self.on_reconnect is not None:
+            self.on_reconnect(event)
 
-    def _step(self, what: str, address: Address | None = None, cause: str = "") -> None:
-        self.steps.append(Step(self.now_ns(), what, "" if address is None else str(address), cause))
+    def _record_step(self, action: str, address: Address | None = None, cause: str = "") -> None:
+        self.steps.append(DiscoveryStep(self.now_ns(), action, "" if address is None else str(address), cause))
 
 
-def _oldest_ns(asking: Mapping[Any, Session | Feed], connection: NodeConnection) -> int | None:
-    waits = (each.waits_since_ns(connection) for each in asking.values())
-    return min((sent_ns for sent_ns in waits if sent_ns is not None), default=None)
+def _get_oldest_pending_ns(requesters: Mapping[Any, Session | Subscription], connection: NodeConnection) -> int | None:
+    send_times = (requester.get_oldest_pending_ns(connection) for requester in requesters.values())
+    return min((sent_ns for sent_ns in send_times if sent_ns is not None), default=None)

@@ -1,4 +1,4 @@
-"""One operation at a time for programs that wait for each: sessions that expire are renewed by themselves."""
+"""A self-renewing session for the command-line clients, and the formatting of its request outcomes."""
 
 from collections.abc import Callable
 from typing import Any
@@ -6,75 +6,75 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from paxos_twisted.apps.cli import ClientSide
-from paxos_twisted_client.connection import NS
+from paxos_twisted.apps.cli import AppCli
+from paxos_twisted_client.connection import NS_PER_S
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import OK, REFUSED, Request
 
 _log = Logger()
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE, EXIT_UNKNOWN = 0, 1, 2, 4
-"""Exit codes of all our programs: done; refused; wrong arguments; no answer in time, or outcome unknown."""
+"""Exit codes for success, rejection, invalid arguments, and a timeout or unknown outcome."""
 
 
-class Teller:
-    """A session that lives as long as the program."""
+class RenewingSession:
+    """A session that is replaced transparently when it expires."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
-        self._session = pool.session()
+        self._session = pool.open_session()
 
     async def execute(self, op: Any) -> Request:
-        """Send one operation and wait for its end."""
+        """Send an operation and return the completed request, whatever its outcome."""
         request = await self._session.call(op)
         if self._session.is_expired:
             self._session = self._pool.renew(self._session)
-            if request.outcome == REFUSED:  # certainly not applied: no harm in asking again under a new name
+            if request.outcome == REFUSED:  # Not applied, so the new session can safely retry.
                 request = await self._session.call(op)
         return request
 
-    def execute_soon(self, op: Any, on_done: Callable[[Request], object]) -> None:
-        """Send one operation and call `on_done` at its end. Several may be under way."""
+    def submit(self, op: Any, on_done: Callable[[Request], object]) -> None:
+        """Send an operation without waiting, and call `on_done` with the completed request."""
         Deferred.fromCoroutine(self.execute(op)).addCallback(on_done).addErrback(_log_failure)
 
 
 def _log_failure(failure: Any) -> None:
-    _log.failure("what followed an answer failed", failure)
+    _log.failure("request callback failed", failure)
 
 
-def exit_code(side: ClientSide, request: Request) -> int:
-    """How a program that made only this request ends."""
+def get_exit_code(app_cli: AppCli, request: Request) -> int:
+    """Return the process exit code for a completed request."""
     if request.outcome == OK:
-        return EXIT_OK if side.did(request.op, request.result) else EXIT_FAILED
+        return EXIT_OK if app_cli.succeeded(request.op, request.result) else EXIT_FAILED
     if request.outcome == REFUSED and request.reason not in {"timeout", "overloaded", "disk-full"}:
         return EXIT_FAILED
     return EXIT_UNKNOWN
 
 
-def sentence(side: ClientSide, request: Request) -> str:
-    """The outcome for people."""
+def format_outcome(app_cli: AppCli, request: Request) -> str:
+    """Return a human-readable description of a completed request's outcome."""
     if request.outcome == OK:
-        return side.say(request.op, request.result)
+        return app_cli.format_result(request.op, request.result)
     if request.outcome == REFUSED:
-        return f"not done: {request.text}"
-    return f"unknown: it may or may not have been done; {request.text}"
+        return f"not applied: {request.text}"
+    return f"unknown: the request may or may not have been applied; {request.text}"
 
 
-def as_json(side: ClientSide, request: Request, node: str) -> dict[str, Any]:
-    """The outcome for programs."""
-    said: dict[str, Any] = {"outcome": request.outcome, "op": side.op_json(request.op)}
+def outcome_to_json(app_cli: AppCli, request: Request, node: str) -> dict[str, Any]:
+    """Convert a completed request to the object printed by `--output json`."""
+    fields: dict[str, Any] = {"outcome": request.outcome, "op": app_cli.op_to_json(request.op)}
     if request.outcome == OK:
-        said["result"] = side.result_json(request.result)
-        if side.is_rejected(request.op, request.result):
-            said["text"] = side.say(request.op, request.result)
+        fields["result"] = app_cli.result_to_json(request.result)
+        if app_cli.is_rejected(request.op, request.result):
+            fields["text"] = app_cli.format_result(request.op, request.result)
     else:
-        said["reason"] = request.reason
-        said["text"] = request.text
-    said |= {
+        fields["reason"] = request.reason
+        fields["text"] = request.text
+    fields |= {
         "client": request.client,
         "seq": request.seq,
         "attempts": request.attempts,
-        "rtt_ms": round((request.finished_ns - request.started_ns) / NS * 1000, 3),
+        "rtt_ms": round((request.finished_ns - request.started_ns) / NS_PER_S * 1000, 3),
         "node": node,
     }
-    return said
+    return fields

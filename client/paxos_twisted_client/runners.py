@@ -1,8 +1,8 @@
-"""Three ways to call: wait for the result, await it in asyncio, or await it in Twisted. Each call is written once.
+"""Adapters that expose one implementation of each client method to blocking, asyncio and Twisted callers.
 
-A call is a coroutine that runs in a Twisted reactor. Programs without one get a reactor in a daemon thread, the same
-for all their clients. It is no global one (`twisted.internet.reactor`), so it is in nobody's way: a program may run
-Twisted besides, or install what it likes. Between the threads go a function and its outcome, nothing else.
+Every method is a coroutine that runs in a Twisted reactor. Blocking and asyncio clients share one reactor in a daemon
+thread. It is not installed as `twisted.internet.reactor`, so the program remains free to run its own. Only callables
+and their outcomes cross between threads.
 """
 
 import asyncio
@@ -18,108 +18,118 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overloa
 from twisted.internet.defer import Deferred
 
 from paxos_twisted.common.portability import create_reactor
-from paxos_twisted_client.exceptions import Refused, Unknown
+from paxos_twisted_client.exceptions import PaxosError
 
 P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-Work = Callable[[], Awaitable[T]]
-"""Something to do in the reactor."""
+AsyncTask = Callable[[], Awaitable[T]]
+"""An asynchronous function to run in the reactor."""
 
 
-class Crossing:
-    """Calls that one thread asks another one to make. Many are made by one wake-up: each lets go of the interpreter's
-    lock, and it takes milliseconds to get that back from a busy thread."""
+class CrossThreadQueue:
+    """A queue of calls to run in another thread.
+
+    Wakeups are coalesced because each one releases the GIL, which can take milliseconds to regain from a busy thread.
+    """
 
     def __init__(self, wake: Callable[[Callable[[], None]], object]) -> None:
         self._wake = wake
         self._calls: deque[Callable[[], object]] = deque()
-        self._is_woken = False
+        self._wakeup_pending = False
 
-    def call(self, function: Callable[[], object]) -> None:
-        """Have a call made, in the order in which they are asked for."""
+    def put(self, function: Callable[[], object]) -> None:
+        """Schedule `function` in the target thread, in FIFO order."""
         self._calls.append(function)
-        if not self._is_woken:
-            self._is_woken = True
-            self._wake(self._make)
+        if not self._wakeup_pending:
+            self._wakeup_pending = True
+            self._wake(self._drain)
 
-    def _make(self) -> None:
-        self._is_woken = False  # first, so that whoever comes from now on wakes us again
+    def _drain(self) -> None:
+        self._wakeup_pending = False  # Clear the flag before draining, so that no wakeup is lost.
         while self._calls:
             self._calls.popleft()()
 
 
-class Background:
-    """A reactor in a daemon thread, which runs until the process ends."""
+class ReactorThread:
+    """A reactor that runs in a daemon thread until the process exits."""
 
     def __init__(self) -> None:
         self.reactor = create_reactor()
-        self.reactor.seconds = time.monotonic  # see `paxos_twisted.common.clock`
-        self._crossing = Crossing(self.reactor.callFromThread)
-        self._process = os.getpid()
-        loop = threading.Thread(target=self.reactor.run, args=(False,), name="paxos-twisted client", daemon=True)
-        loop.start()
+        self.reactor.seconds = time.monotonic  # Keep timers independent of wall-clock changes.
+        self._queue = CrossThreadQueue(self.reactor.callFromThread)
+        self._pid = os.getpid()
+        thread = threading.Thread(target=self.reactor.run, args=(False,), name="paxos-twisted client", daemon=True)
+        thread.start()
 
-    def start(self, work: Work[T], tell: Callable[[Any, BaseException | None], object]) -> Callable[[], None]:
-        """Do the work there, and tell its result or its error, there. Returns what ends it early; what it has sent by
-        then may still be done.
+    def submit(self, task: AsyncTask[T], on_done: Callable[[Any, BaseException | None], object]) -> Callable[[], None]:
+        """Run a task in the reactor thread.
+
+        Args:
+            task: The function to run.
+            on_done: Called in the reactor thread with (result, None) or (None, exception).
+
+        Returns:
+            A function that cancels the task. Requests that were already sent may still be applied.
 
         Raises:
-            RuntimeError: the thread stayed behind when this process was forked.
+            RuntimeError: The process has forked, so the thread no longer exists.
         """
-        if os.getpid() != self._process:
+        if os.getpid() != self._pid:
             raise RuntimeError("this client was opened before the process was forked; open another one")
         running: list[Deferred[T]] = []
 
-        def begin() -> None:
-            running.append(Deferred.fromCoroutine(_await(work)))
-            running[0].addCallbacks(lambda result: tell(result, None), lambda why: tell(None, _short(why.value)))
+        def start_task() -> None:
+            running.append(Deferred.fromCoroutine(_await(task)))
+            running[0].addCallbacks(
+                lambda result: on_done(result, None), lambda failure: on_done(None, _strip_traceback(failure.value))
+            )
 
-        def end() -> None:
+        def cancel() -> None:
             running[0].cancel()
 
-        self._crossing.call(begin)
-        return partial(self._crossing.call, end)
+        self._queue.put(start_task)
+        return partial(self._queue.put, cancel)
 
 
 _lock = threading.Lock()
-_one = cache(Background)
+_cached_thread = cache(ReactorThread)
 
 
-def background() -> Background:
-    """The one of this process, made when it is needed first."""
+def get_reactor_thread() -> ReactorThread:
+    """Return the process-wide reactor thread, starting it on first use."""
     with _lock:
-        return _one()
+        return _cached_thread()
 
 
-def _forget() -> None:
-    _one.cache_clear()
+def _reset_after_fork() -> None:
+    _cached_thread.cache_clear()
     _lock.release()
 
 
-os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_forget)
+os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_reset_after_fork)
 
 
-class Blocking:
-    """A call returns when it has ended. It may be made from any thread."""
+class BlockingRunner:
+    """A runner that blocks the caller until the result is available. It can be used from any thread."""
 
     def __init__(self) -> None:
-        self._background = background()
-        self.reactor = self._background.reactor
+        self._thread = get_reactor_thread()
+        self.reactor = self._thread.reactor
 
-    def run(self, work: Work[T]) -> T:
-        """Wait for the outcome."""
+    def run(self, task: AsyncTask[T]) -> T:
+        """Run `task` and return its result, canceling it on `KeyboardInterrupt`."""
         future: concurrent.futures.Future[T] = concurrent.futures.Future()
-        end = self._background.start(work, partial(_end, future))
+        cancel = self._thread.submit(task, partial(_resolve_future, future))
         try:
             return future.result()
         except KeyboardInterrupt:
-            end()
+            cancel()
             raise
 
-    def each(self, items: AsyncIterator[T]) -> Iterator[T]:
-        """Wait for each item."""
+    def iterate(self, items: AsyncIterator[T]) -> Iterator[T]:
+        """Adapt an asynchronous iterator to a blocking one."""
         while True:
             try:
                 yield self.run(items.__anext__)
@@ -127,29 +137,29 @@ class Blocking:
                 return
 
 
-class InAsyncio:
-    """A call is awaited in asyncio, in the loop in which the client was opened."""
+class AsyncioRunner:
+    """A runner for the asyncio event loop in which the client was opened."""
 
     def __init__(self) -> None:
-        self._background = background()
-        self.reactor = self._background.reactor
+        self._thread = get_reactor_thread()
+        self.reactor = self._thread.reactor
         self._loop = asyncio.get_running_loop()
-        self._crossing = Crossing(self._loop.call_soon_threadsafe)
+        self._queue = CrossThreadQueue(self._loop.call_soon_threadsafe)
 
-    async def run(self, work: Work[T]) -> T:
-        """Await the outcome."""
+    async def run(self, task: AsyncTask[T]) -> T:
+        """Run `task` in the reactor thread and return its result, propagating cancellation."""
         future: asyncio.Future[T] = self._loop.create_future()
-        end = self._background.start(
-            work, lambda result, error: self._crossing.call(lambda: _end(future, result, error))
+        cancel = self._thread.submit(
+            task, lambda result, error: self._queue.put(lambda: _resolve_future(future, result, error))
         )
         try:
             return await future
         except asyncio.CancelledError:
-            end()
+            cancel()
             raise
 
-    async def each(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
-        """Await each item."""
+    async def iterate(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+        """Yield the items of an iterator that runs in the reactor thread."""
         while True:
             try:
                 item = await self.run(items.__anext__)
@@ -158,80 +168,82 @@ class InAsyncio:
             yield item
 
 
-class InTwisted:
-    """A call returns a Deferred. All happens in the program's own reactor, without threads."""
+class TwistedRunner:
+    """A runner that uses the caller's reactor and returns Deferreds, with no extra thread."""
 
     def __init__(self, reactor: Any) -> None:
         self.reactor = reactor
 
-    def run(self, work: Work[T]) -> "Deferred[T]":
-        """Begin at once."""
-        return Deferred.fromCoroutine(_await(work))
+    def run(self, task: AsyncTask[T]) -> "Deferred[T]":
+        """Start `task` immediately and return a Deferred for its result."""
+        return Deferred.fromCoroutine(_await(task))
 
-    def each(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
-        """As they are."""
+    def iterate(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+        """Return `items` unchanged."""
         return items
 
 
-Way = TypeVar("Way", Blocking, InAsyncio, InTwisted)
+Runner = TypeVar("Runner", BlockingRunner, AsyncioRunner, TwistedRunner)
 
 
-class Client(Protocol[T_co]):
-    """What can be called in the way that its type says."""
+class HasRunner(Protocol[T_co]):
+    """An object whose runner type determines the return types of its methods."""
 
     @property
-    def way(self) -> T_co: ...
+    def runner(self) -> T_co: ...
 
 
-class Call(Protocol[P, T_co]):  # type: ignore[misc]  # a Deferred's type is invariant, though all of ours are only read
-    """A method whose result comes in the way of its client."""
-
-    @overload
-    def __get__(self, client: Client[Blocking], kind: Any = None) -> Callable[P, T_co]: ...
-    @overload
-    def __get__(self, client: Client[InAsyncio], kind: Any = None) -> Callable[P, Coroutine[Any, Any, T_co]]: ...
-    @overload
-    def __get__(self, client: Client[InTwisted], kind: Any = None) -> "Callable[P, Deferred[T_co]]": ...
-
-
-class Stream(Protocol[P, T_co]):
-    """A method whose items come in the way of its client: `for` or `async for`."""
+class RunnerMethod(Protocol[P, T_co]):  # type: ignore[misc]  # Deferred is invariant, but these Deferreds are only read.
+    """A method that returns a value, a coroutine or a Deferred, depending on the client's runner."""
 
     @overload
-    def __get__(self, client: Client[Blocking], kind: Any = None) -> Callable[P, Iterator[T_co]]: ...
+    def __get__(self, client: HasRunner[BlockingRunner], owner: Any = None) -> Callable[P, T_co]: ...
     @overload
-    def __get__(self, client: Client[InAsyncio], kind: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
+    def __get__(
+        self, client: HasRunner[AsyncioRunner], owner: Any = None
+    ) -> Callable[P, Coroutine[Any, Any, T_co]]: ...
     @overload
-    def __get__(self, client: Client[InTwisted], kind: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
+    def __get__(self, client: HasRunner[TwistedRunner], owner: Any = None) -> "Callable[P, Deferred[T_co]]": ...
 
 
-def call(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Call[P, T]:
-    """Let a coroutine be called in each of the three ways."""
+class RunnerIterator(Protocol[P, T_co]):
+    """A method that returns a blocking or asynchronous iterator, depending on the client's runner."""
+
+    @overload
+    def __get__(self, client: HasRunner[BlockingRunner], owner: Any = None) -> Callable[P, Iterator[T_co]]: ...
+    @overload
+    def __get__(self, client: HasRunner[AsyncioRunner], owner: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
+    @overload
+    def __get__(self, client: HasRunner[TwistedRunner], owner: Any = None) -> Callable[P, AsyncIterator[T_co]]: ...
+
+
+def runner_method(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> RunnerMethod[P, T]:
+    """Decorate a coroutine method so that it runs through the client's runner."""
 
     @wraps(method)
-    def begin(client: Any, *arguments: P.args, **named: P.kwargs) -> Any:
-        return client.way.run(lambda: method(client, *arguments, **named))
+    def wrapper(client: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
+        return client.runner.run(lambda: method(client, *args, **kwargs))
 
-    return cast(Call[P, T], begin)
+    return cast(RunnerMethod[P, T], wrapper)
 
 
-def stream(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Stream[P, T]:
-    """The same for an asynchronous generator."""
+def runner_iterator(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> RunnerIterator[P, T]:
+    """Decorate an asynchronous generator method so that it is iterated through the client's runner."""
 
     @wraps(method)
-    def begin(client: Any, *arguments: P.args, **named: P.kwargs) -> Any:
-        return client.way.each(method(client, *arguments, **named))
+    def wrapper(client: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
+        return client.runner.iterate(method(client, *args, **kwargs))
 
-    return cast(Stream[P, T], begin)
-
-
-def _short(error: BaseException) -> BaseException:
-    """Of a call that was not done people want to see where they made it, not how we found out."""
-    return error.with_traceback(None) if isinstance(error, Refused | Unknown) else error
+    return cast(RunnerIterator[P, T], wrapper)
 
 
-def _end(future: Any, result: Any, error: BaseException | None) -> None:
-    if future.done():  # cancelled meanwhile
+def _strip_traceback(error: BaseException) -> BaseException:
+    """Remove library frames from a request error, so that its traceback points to the call site."""
+    return error.with_traceback(None) if isinstance(error, PaxosError) else error
+
+
+def _resolve_future(future: Any, result: Any, error: BaseException | None) -> None:
+    if future.done():  # The caller canceled it.
         return
     if error is None:
         future.set_result(result)
@@ -239,5 +251,5 @@ def _end(future: Any, result: Any, error: BaseException | None) -> None:
         future.set_exception(error)
 
 
-async def _await(work: Work[T]) -> T:
-    return await work()
+async def _await(task: AsyncTask[T]) -> T:
+    return await task()

@@ -1,13 +1,14 @@
-"""A client session: numbered requests, each with exactly one of three ends. [Raft dissertation, 6.3]
+"""Client sessions, which number requests so that the cluster can deduplicate retries [Raft dissertation, 6.3].
 
-A request ends as
-- `OK`: a node answered it. The application's result may still be "not enough funds".
-- `REFUSED`: it certainly was not applied, and never will be.
-- `UNKNOWN`: it may or may not have been applied, or be applied later.
+Every request completes with exactly one outcome:
 
-How do we know the difference when time runs out? A request is *in doubt* from the moment on which a copy of it was sent
-and not accounted for: its connection ended, or the node said `Unknown`. A copy that was answered by `Redirect`,
-`NoLeader` or a refusal was not applied. A request that was never in doubt and has no copy under way was not applied.
+- `OK`: a node returned a result, which may itself be an application error such as insufficient funds.
+- `REFUSED`: the request was not applied and never will be.
+- `UNKNOWN`: the request may have been applied, or may still be.
+
+A request is *in doubt* once any attempt is unaccounted for, because its connection was lost or the node reported an
+unknown outcome. An attempt answered by `Redirect`, `NoLeader` or a rejection was not applied. On timeout, a request
+that was never in doubt and has no attempt in flight is therefore `REFUSED`.
 """
 
 from bisect import insort
@@ -20,13 +21,20 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import FINAL_REFUSALS, NoLeader, Read, Redirect, Refused, Unknown
-from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, Series
-from paxos_twisted.statemachine.users import session_id, user_of
+from paxos_twisted.protocol.client import (
+    FINAL_REJECTIONS,
+    NoLeader,
+    OutcomeUnknown,
+    ReadRequest,
+    Redirect,
+    RequestRejected,
+)
+from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, OpBatch
+from paxos_twisted.statemachine.users import extract_user_id, make_session_id
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
-from paxos_twisted_client.connection import NS, NodeConnection
+from paxos_twisted_client.connection import NS_PER_S, NodeConnection
 from paxos_twisted_client.limits import OUTSTANDING_MAX, RESEND_FACTOR
 
 if TYPE_CHECKING:
@@ -38,22 +46,23 @@ REFUSED: Final = "refused"
 UNKNOWN: Final = "unknown"
 
 _log = Logger()
-_seq_of = attrgetter("seq")
+_get_seq = attrgetter("seq")
 
 
 class WindowFullError(Exception):
-    """The session has as many unanswered requests as it may have; submit again after one has ended."""
+    """The session's request window is full. Retry after the oldest request completes."""
 
 
 class Request:
-    """One request from `Session.submit` to its end."""
+    """The state of one request, from `Session.submit` until it completes."""
 
     __slots__ = (
         "attempts",
+        "backoff_count",
         "client",
         "command",
+        "connection",
         "finished_ns",
-        "holds",
         "in_doubt",
         "on_done",
         "op",
@@ -64,7 +73,6 @@ class Request:
         "seq",
         "started_ns",
         "text",
-        "via",
     )
 
     def __init__(
@@ -83,113 +91,121 @@ class Request:
         self.finished_ns = 0
         self.outcome: Outcome | None = None
         self.result: Any = None
-        """The application's result, when `outcome` is "ok"."""
+        """The application's result, if `outcome` is `OK`."""
         self.reason = ""
-        """One word, when it is not: see `paxos_twisted.protocol.client.Refused`; or timeout, closed."""
+        """The error code for other outcomes: a node's rejection reason, "timeout", "rejected" or "closed"."""
         self.text = ""
-        """The same for people."""
-        self.attempts = 0  # copies sent
-        self.holds = 0  # times that a node asked us to repeat it later
-        self.in_doubt = False  # a copy was sent and not accounted for; never goes back to False
-        self.command: Command[Any] | Series[Any] | None = None  # made once: all copies are the same; None: a read
-        self.via: NodeConnection | None = None  # where a copy is under way that is not yet accounted for
+        """The human-readable error message."""
+        self.attempts = 0
+        self.backoff_count = 0  # Number of retryable rejections.
+        self.in_doubt = False  # An attempt is unaccounted for. Never reset.
+        # Built once, so that all attempts are identical. None for reads that bypass the log.
+        self.command: Command[Any] | OpBatch[Any] | None = None
+        self.connection: NodeConnection | None = None  # Set while an attempt is in flight.
         self.sent_ns = 0
 
 
 class Session:
-    """One client id and its numbered requests, many of which may be unanswered. Made by `Pool.session`.
+    """A client ID and its pipelined requests. Create one with `Pool.open_session`.
 
-    The id is drawn when the session is made; its `birth` is what the first node that welcomes us has applied, and no
-    request leaves before. That is what the replicated session table needs: birth lies before the first command.
-    Requests that are unanswered at the same time may be applied in any order.
+    `session_start` is the last applied slot that a node reported in its handshake, before the first command was sent.
+    The replicated session table relies on that slot preceding the command. Requests that are pending at the same time
+    may be applied in any order.
     """
 
     def __init__(self, pool: "Pool", reactor: Clock, rng: Random) -> None:
-        self.client = session_id(pool.user, rng.randint(1, CLIENT_ID_MAX))
-        self.birth: int | None = None
-        self.is_expired = False  # the cluster has forgotten this session: open another one
-        self.strays = 0  # replies about requests that have ended or were repeated elsewhere: ignored
+        self.client = make_session_id(pool.user_id, rng.randint(1, CLIENT_ID_MAX))
+        self.session_start: int | None = None
+        self.is_expired = False  # The cluster has expired this session; the caller must open a new one.
+        self.stray_replies = 0  # Ignored replies to completed or rerouted requests.
         self._pool = pool
         self._reactor = reactor
-        self._patience = pool.patience
+        self._timeouts = pool.timeouts
         self._rng = rng
         self._now_ns = pool.now_ns
-        self._outstanding: dict[int, Request] = {}  # submitted and not ended, the oldest first
+        self._outstanding: dict[int, Request] = {}  # Pending requests by seq, oldest first.
         self._is_closed = False
         self._next_seq = 1
-        self._unsent: deque[Request] = deque()  # the oldest first; may hold some that have ended meanwhile
-        self._held: list[Request] = []  # to be sent when `_hold_timer` fires
-        self._hold_timer: DelayedCall | None = None
-        self._age_timer: DelayedCall | None = None
+        self._unsent: deque[Request] = deque()  # Oldest first; may include completed requests.
+        self._delayed: list[Request] = []  # Resent when `_backoff_timer` fires.
+        self._backoff_timer: DelayedCall | None = None
+        self._timeout_timer: DelayedCall | None = None
 
-    # From the program.
+    # Public interface
 
     @property
     def outstanding(self) -> int:
-        """Requests that have not ended."""
+        """The number of pending requests."""
         return len(self._outstanding)
 
     def submit(self, op: Any, on_done: Callable[[Request], None], started_ns: int | None = None) -> Request:
-        """Send `op` and call `on_done(request)` at its end; never during this call.
+        """Send an operation, retrying until it completes or times out.
 
-        A tuple of operations is a series: they are applied in order with nothing between them, and the result is a
-        tuple, too. It leaves when every older request of this session has ended.
+        Args:
+            op: An operation, or a tuple of operations to apply consecutively as a batch. A batch is sent only after all
+                earlier requests have completed, and its result is a tuple.
+            on_done: Called with the request when it completes, never from within this call.
+            started_ns: The time at which the request was due, for open-loop latency measurement. The default is now.
 
-        `started_ns` is when the request should have been made, for measuring what the user would have seen.
+        Returns:
+            The pending request.
 
         Raises:
-            WindowFullError: too many requests have not ended, or the oldest one has not for too long.
+            WindowFullError: The request would be `OUTSTANDING_MAX` or more ahead of the oldest pending one.
         """
         assert not self._is_closed
         seq, outstanding = self._next_seq, self._outstanding
         oldest = next(iter(outstanding)) if outstanding else seq
         if seq - oldest >= OUTSTANDING_MAX:
-            raise WindowFullError(f"{len(outstanding)} requests are unanswered, the oldest is {oldest}")
+            raise WindowFullError(f"request window is full: {len(outstanding)} pending, oldest seq {oldest}")
         now_ns = self._now_ns()
         request = Request(self.client, seq, op, now_ns if started_ns is None else started_ns, on_done)
         self._next_seq = seq + 1
         outstanding[seq] = request
         connection = self._pool.current
-        if self._unsent or connection is None or not self._send(connection, request, oldest, now_ns):
+        if self._unsent or connection is None or not self._try_send(connection, request, oldest, now_ns):
             self._unsent.append(request)
             if connection is None:
-                self._pool.look_for_leader()
-        if self._age_timer is None:
-            self._age_timer = self._reactor.callLater(self._age_check_s(), self._check_ages)
+                self._pool.discover_leader()
+        if self._timeout_timer is None:
+            self._timeout_timer = self._reactor.callLater(self._next_check_delay_s(), self._check_timeouts)
         return request
 
     def call(self, op: Any) -> "Deferred[Request]":
-        """Like `submit`, for programs that are not in a hurry: fires with the request at its end, whatever the end.
+        """Send an operation like `submit`, with the convenience and overhead of a Deferred.
+
+        Returns:
+            A Deferred that fires with the completed request, whatever its outcome.
 
         Raises:
-            WindowFullError: as `submit`.
+            WindowFullError: The request window is full.
         """
         done: Deferred[Request] = Deferred()
         self.submit(op, done.callback)
         return done
 
     def close(self) -> None:
-        """Forget the session. Requests that have not ended end as refused or unknown now. Nothing may be submitted."""
+        """Fail all pending requests and remove the session from its pool. It cannot be used afterward."""
         self._is_closed = True
-        self.end_all("closed", "the client was closed")
-        self._pool.forget(self)
+        self.fail_all("closed", "the client was closed")
+        self._pool.remove_session(self)
 
-    # From the pool.
+    # Called by the pool
 
-    def belong_to(self, user: int) -> None:
-        """The nodes know us by this number: the id must say so. A session that has asked for something has expired."""
-        if user_of(self.client) == user:
+    def bind_user(self, user_id: int) -> None:
+        """Embed `user_id` in the client ID, or expire the session if it has already been used under another user."""
+        if extract_user_id(self.client) == user_id:
             return
-        if self.birth is None and not any(request.attempts for request in self._outstanding.values()):
-            self.client = session_id(user, self.client)
+        if self.session_start is None and not any(request.attempts for request in self._outstanding.values()):
+            self.client = make_session_id(user_id, self.client)
             for request in self._outstanding.values():
                 request.client = self.client
         else:
             self.is_expired = True
-            self.end_all("expired", "the nodes take us for another user than before")
+            self.fail_all("expired", "the authenticated user has changed")
 
-    def pump(self) -> None:
-        """Send what waits, if there is a node to send it to."""
+    def send_pending(self) -> None:
+        """Send queued requests as far as the window allows, or start leader discovery if there is no connection."""
         unsent = self._unsent
         while unsent and unsent[0].outcome is not None:
             unsent.popleft()
@@ -197,173 +213,187 @@ class Session:
             return
         connection = self._pool.current
         if connection is None:
-            self._pool.look_for_leader()
+            self._pool.discover_leader()
             return
         now_ns = self._now_ns()
         while unsent:
             request = unsent[0]
-            if request.outcome is None and not self._send(connection, request, next(iter(self._outstanding)), now_ns):
+            if request.outcome is None and not self._try_send(
+                connection, request, next(iter(self._outstanding)), now_ns
+            ):
                 return
             unsent.popleft()
 
-    def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        """When the oldest request was sent that waits for its reply there; None: none does."""
-        sent_ns = (request.sent_ns for request in self._outstanding.values() if request.via is connection)
+    def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
+        """Return the send time of the oldest request in flight on `connection`, or None if there is none."""
+        sent_ns = (request.sent_ns for request in self._outstanding.values() if request.connection is connection)
         return min(sent_ns, default=None)
 
     def on_lost(self, connection: NodeConnection) -> None:
-        """Every copy under way there is in doubt and has to be repeated."""
-        again = [request for request in self._outstanding.values() if request.via is connection]
-        for request in again:
-            request.via = None
+        """Mark the requests in flight on `connection` as in doubt and requeue them."""
+        in_flight = [request for request in self._outstanding.values() if request.connection is connection]
+        for request in in_flight:
+            request.connection = None
             request.in_doubt = True
-            self._put_back(request)
+            self._requeue(request)
 
-    def end_all(self, reason: str, text: str) -> None:
-        """End every request, as refused if it certainly was not applied."""
-        for timer in (self._hold_timer, self._age_timer):
+    def fail_all(self, reason: str, text: str) -> None:
+        """Complete every pending request as `REFUSED`, or as `UNKNOWN` if it may have been applied."""
+        for timer in (self._backoff_timer, self._timeout_timer):
             if timer is not None:
                 timer.cancel()
-        self._hold_timer = self._age_timer = None
+        self._backoff_timer = self._timeout_timer = None
         self._unsent.clear()
-        self._held.clear()
-        for request in list(self._outstanding.values()):  # last: callbacks may submit again
-            self._end_without_answer(request, reason, text)
+        self._delayed.clear()
+        for request in list(self._outstanding.values()):  # Do this last, because callbacks may submit requests.
+            self._fail(request, reason, text)
 
-    # From a connection.
+    # Replies
 
     def end(self, seq: int, result: Any, outcome: Outcome = OK) -> None:
-        """A request has its answer, whichever copy of it; or will have none.
+        """Complete request `seq` and invoke its callback. A result from any attempt is accepted.
 
         Raises:
-            msgspec.ValidationError: the answer does not fit the request, which goes on.
+            msgspec.ValidationError: A batch result does not match the request, which stays pending.
         """
         request = self._outstanding.get(seq)
-        if request is None or (outcome == OK and not request.attempts):  # nobody can have answered what was not sent
-            self.strays += 1
+        if request is None or (outcome == OK and not request.attempts):  # An unsent request cannot have a result.
+            self.stray_replies += 1
             return
         if type(request.op) is tuple and outcome == OK:
-            assert type(request.command) is Series
-            result = request.command.ops.results(result)
+            assert type(request.command) is OpBatch
+            result = request.command.ops.expand_results(result)
         del self._outstanding[seq]
         request.outcome, request.result = outcome, result
         request.finished_ns = self._now_ns()
         try:
             request.on_done(request)
         except Exception:
-            # The connection and the other requests have no part in the program's mistake.
-            _log.failure("the callback of request {seq} failed", seq=seq)
+            # A faulty callback must not affect the connection or other requests.
+            _log.failure("callback failed for request {seq}", seq=seq)
         if self._unsent:
-            self.pump()  # the window has moved
+            self.send_pending()  # The window may have advanced.
 
-    def on_reply(self, connection: NodeConnection, reply: Refused | Redirect | NoLeader | Unknown) -> bool:
-        """Anything but an answer. Returns whether it was about a copy that is under way there."""
+    def on_reply(
+        self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
+    ) -> bool:
+        """Handle a reply without a result, and return whether it matched an attempt in flight on `connection`."""
         request = self._outstanding.get(reply.seq)
-        if request is None or request.via is not connection:
-            self.strays += 1
+        if request is None or request.connection is not connection:
+            self.stray_replies += 1
             return False
-        request.via = None
-        if isinstance(reply, Refused):
-            self._on_refused(request, reply)
+        request.connection = None
+        if isinstance(reply, RequestRejected):
+            self._on_rejected(request, reply)
             return True
-        if isinstance(reply, Unknown):
+        if isinstance(reply, OutcomeUnknown):
             request.in_doubt = True
-        self._put_back(request)
+        self._requeue(request)
         return True
 
-    # Inside.
+    # Internals
 
-    def _send(self, connection: NodeConnection, request: Request, oldest: int, now_ns: int) -> bool:
-        """Send a copy, unless the connection or the window have no room for it. `oldest` is the first request that has
-        not ended; a series waits until it is the oldest itself."""
+    def _try_send(self, connection: NodeConnection, request: Request, oldest: int, now_ns: int) -> bool:
+        """Send one attempt, or return False if the connection is paused or the window is full.
+
+        `oldest` is the lowest pending sequence number. A batch is sent only when it is the oldest request.
+        """
         seq, op = request.seq, request.op
-        is_series = type(op) is tuple
-        if connection.is_paused or seq >= oldest + (1 if is_series else connection.window):
+        is_batch = type(op) is tuple
+        if connection.is_paused or seq >= oldest + (1 if is_batch else connection.window):
             return False
         command = request.command
-        if command is None and connection.takes_reads and not is_series and self._pool.codec.is_read(op):
-            connection.ask(Read(self.client, seq, op))
+        if command is None and connection.supports_read_index and not is_batch and self._pool.codec.is_read(op):
+            connection.send_read(ReadRequest(self.client, seq, op))
             request.attempts += 1
             request.sent_ns = now_ns
-            request.via = connection
+            request.connection = connection
             return True
         if command is None:
-            if self.birth is None:
-                self.birth = connection.birth
-            if is_series:
-                command = Series(self.client, self.birth, seq, oldest, self._pool.codec.packed(op))
+            if self.session_start is None:
+                self.session_start = connection.applied_slot
+            if is_batch:
+                command = OpBatch(self.client, self.session_start, seq, oldest, self._pool.codec.pack_batch(op))
             else:
-                command = Command(self.client, self.birth, seq, oldest, op)
+                command = Command(self.client, self.session_start, seq, oldest, op)
             request.command = command
         request.attempts += 1
         request.sent_ns = now_ns
-        request.via = connection
+        request.connection = connection
         connection.send(command)
         return True
 
-    def _put_back(self, request: Request) -> None:
-        """Send it again, before all younger ones: they may have to wait for it, see `_send`."""
-        insort(self._unsent, request, key=_seq_of)
+    def _requeue(self, request: Request) -> None:
+        """Queue a request for resending in sequence order, because later requests may be waiting for it."""
+        insort(self._unsent, request, key=_get_seq)
 
-    def _on_refused(self, request: Request, reply: Refused) -> None:
+    def _on_rejected(self, request: Request, reply: RequestRejected) -> None:
         if reply.reason == "expired":
             self.is_expired = True
-        if reply.reason in FINAL_REFUSALS:
-            self._end_without_answer(request, reply.reason, reply.text)
+        if reply.reason in FINAL_REJECTIONS:
+            self._fail(request, reply.reason, reply.text)
             return
-        request.holds += 1
-        request.reason, request.text = reply.reason, visible(reply.text)  # said to the user if time runs out
-        self._held.append(request)
-        if self._hold_timer is None:
-            patience = self._patience
-            pause_s = min(patience.pause_max_s, patience.pause_min_s * patience.pause_growth**request.holds)
-            self._hold_timer = self._reactor.callLater(pause_s * self._rng.uniform(0.5, 1), self._send_held)
+        request.backoff_count += 1
+        request.reason, request.text = (
+            reply.reason,
+            escape_control_chars(reply.text),
+        )  # Reported if the request times out.
+        self._delayed.append(request)
+        if self._backoff_timer is None:
+            timeouts = self._timeouts
+            backoff_s = min(
+                timeouts.backoff_max_s, timeouts.backoff_min_s * timeouts.backoff_factor**request.backoff_count
+            )
+            self._backoff_timer = self._reactor.callLater(backoff_s * self._rng.uniform(0.5, 1), self._send_delayed)
 
-    def _send_held(self) -> None:
-        self._hold_timer = None
-        for request in self._held:
-            self._put_back(request)
-        self._held.clear()
-        self.pump()
+    def _send_delayed(self) -> None:
+        self._backoff_timer = None
+        for request in self._delayed:
+            self._requeue(request)
+        self._delayed.clear()
+        self.send_pending()
 
-    def _check_ages(self) -> None:
-        """End what is too old; repeat what a talking node has left unanswered for long (it may have been lost)."""
-        self._age_timer = None
+    def _check_timeouts(self) -> None:
+        """Fail timed-out requests, and resend those that appear to have been lost on an active connection."""
+        self._timeout_timer = None
         now_ns = self._now_ns()
-        patience = self._patience
-        request_ns = int(patience.request_s * NS)
-        resend_ns = int(patience.read_s * RESEND_FACTOR * NS)
+        timeouts = self._timeouts
+        request_ns = int(timeouts.request_s * NS_PER_S)
+        resend_ns = int(timeouts.read_s * RESEND_FACTOR * NS_PER_S)
         for request in list(self._outstanding.values()):
             if now_ns - request.started_ns >= request_ns:
                 text = (
-                    request.text or self._pool.troubles_since(request.started_ns) or self._pool.trouble or "no answer"
+                    request.text
+                    or self._pool.format_errors_since(request.started_ns)
+                    or self._pool.last_error
+                    or "no reply"
                 )
                 reason = request.reason or "timeout"
-                self._end_without_answer(request, reason, f"no answer within {patience.request_s:g} s ({text})")
+                self._fail(request, reason, f"no reply within {timeouts.request_s:g} s ({text})")
             elif (
-                request.via is not None
+                request.connection is not None
                 and now_ns - request.sent_ns >= resend_ns * request.attempts
-                and not request.via.is_reassuring
+                and not request.connection.is_node_busy
             ):
-                request.via = None
+                request.connection = None
                 request.in_doubt = True
-                self._put_back(request)
-        self.pump()
-        if self._outstanding and self._age_timer is None:
-            self._age_timer = self._reactor.callLater(self._age_check_s(), self._check_ages)
+                self._requeue(request)
+        self.send_pending()
+        if self._outstanding and self._timeout_timer is None:
+            self._timeout_timer = self._reactor.callLater(self._next_check_delay_s(), self._check_timeouts)
 
-    def _age_check_s(self) -> float:
-        """Until the oldest request is too old, but soon enough for repeating lost ones."""
-        check_s = self._patience.read_s
+    def _next_check_delay_s(self) -> float:
+        """Return the time until the oldest request times out, capped at the read timeout to allow for resends."""
+        delay_s = self._timeouts.read_s
         oldest = next(iter(self._outstanding.values()), None)
         if oldest is not None:
-            left_s = self._patience.request_s - (self._now_ns() - oldest.started_ns) / NS
-            check_s = max(0.001, min(check_s, left_s))
-        return check_s
+            remaining_s = self._timeouts.request_s - (self._now_ns() - oldest.started_ns) / NS_PER_S
+            delay_s = max(0.001, min(delay_s, remaining_s))
+        return delay_s
 
-    def _end_without_answer(self, request: Request, reason: str, text: str) -> None:
+    def _fail(self, request: Request, reason: str, text: str) -> None:
         if request.outcome is not None:
             return
-        request.reason, request.text = reason, visible(text)
-        is_open = request.command is not None and (request.in_doubt or request.via is not None)
-        self.end(request.seq, None, UNKNOWN if is_open else REFUSED)
+        request.reason, request.text = reason, escape_control_chars(text)
+        may_be_applied = request.command is not None and (request.in_doubt or request.connection is not None)
+        self.end(request.seq, None, UNKNOWN if may_be_applied else REFUSED)

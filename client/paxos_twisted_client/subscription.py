@@ -1,7 +1,7 @@
-"""A feed: the events of one topic, each once and in order, from whichever node the pool uses.
+"""Topic subscriptions that deliver each event once and in order.
 
-The position is the client's: it asks every node that it comes to for the events from there on. So a failover costs no
-event and repeats none, and a node that has not applied them yet tells them when it has.
+The client tracks its position and resubscribes from there on each new connection, so a failover neither loses nor
+duplicates events. A lagging node sends the events once it has applied them.
 """
 
 from collections.abc import Callable, Sequence
@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
-from paxos_twisted.protocol.client import Events, Follow, Unfollow
+from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 from paxos_twisted_client.connection import NodeConnection
 
 if TYPE_CHECKING:
     from paxos_twisted_client.pool import Pool
 
-PROBE_S: Final = 2.0
-"""A node that has told no events for so long is asked whether it is still there; the read timeout watches over that."""
+PROBE_INTERVAL_S: Final = 2.0
+"""Idle time after which the subscription is resent as a liveness probe, subject to the read timeout."""
 
 _log = Logger()
 
 
-class Feed:
-    """Made by `Pool.follow`."""
+class Subscription:
+    """A subscription to one topic. Create one with `Pool.subscribe`."""
 
     def __init__(
         self,
@@ -36,110 +36,110 @@ class Feed:
     ) -> None:
         self.topic = topic
         self.position = start
-        """Of the next event; negative until the first answer: counted from the end."""
+        """The position of the next event. Before the first reply it may be negative, counting from the end."""
         self.connection: NodeConnection | None = None
-        """Over which it is followed now."""
+        """The connection that currently carries the subscription."""
         self.is_closed = False
         self._pool = pool
         self._reactor = reactor
         self._on_events = on_events
         self._on_gap = on_gap
-        self._asked_ns: int | None = None  # when, if the node has not answered yet
-        self._has_begun = False
-        self._probe: DelayedCall | None = None
+        self._requested_ns: int | None = None  # Send time of the unanswered subscribe request, if any.
+        self._has_delivered = False
+        self._probe_timer: DelayedCall | None = None
 
-    # From the program
+    # Public interface
 
     def close(self) -> None:
-        """No more events."""
+        """Unsubscribe and stop delivering events."""
         if self.is_closed:
             return
         self.is_closed = True
-        self._pool.feeds.pop(self.topic, None)
+        self._pool.subscriptions.pop(self.topic, None)
         connection = self.connection
-        self._asked_ns = None
-        self._stop_probe()
+        self._requested_ns = None
+        self._cancel_probe()
         self.connection = None
         if connection is not None and connection.is_open:
-            connection.send(Unfollow(self.topic))
+            connection.send(Unsubscribe(self.topic))
 
-    # From the pool
+    # Called by the pool
 
-    def pump(self) -> None:
-        """Follow over the connection in use, if that is another one than before."""
+    def resubscribe(self) -> None:
+        """Move the subscription to the pool's current connection if that has changed."""
         connection = self._pool.current
         if connection is None or connection is self.connection or self.is_closed:
             return
-        self._asked_ns = None
+        self._requested_ns = None
         self.connection = connection
-        self._ask()
+        self._send_subscribe()
 
     def on_lost(self, connection: NodeConnection) -> None:
-        """A connection has ended."""
+        """Detach from `connection` if it carries this subscription."""
         if connection is self.connection:
-            self._asked_ns = None
-            self._stop_probe()
+            self._requested_ns = None
+            self._cancel_probe()
             self.connection = None
 
-    def take(self, events: Events[Any]) -> None:
-        """What the node in use tells."""
-        was_asked = self._asked_ns is not None
-        self._asked_ns = None
-        first, told = events.first, events.events
+    def handle_events(self, events: Events[Any]) -> None:
+        """Deliver new events, skipping duplicates and reporting evicted positions."""
+        was_requested = self._requested_ns is not None
+        self._requested_ns = None
+        first, received = events.first, events.events
         if self.position < 0:
             self.position = first
-        if events.kept > self.position:
-            gap = self.position
-            self.position = events.kept
+        if events.oldest_retained > self.position:
+            gap_start = self.position
+            self.position = events.oldest_retained
             if self._on_gap is not None:
-                self._call(self._on_gap, gap, events.kept)
+                self._run_callback(self._on_gap, gap_start, events.oldest_retained)
         skip = self.position - first
-        if skip < 0:  # a message was lost on the way: a node tells everything in order
-            self._ask()
+        if skip < 0:  # Nodes send events in order, so a message was lost.
+            self._send_subscribe()
             return
-        fresh = told[skip:]
-        self.position += len(fresh)
-        if fresh or (was_asked and not self._has_begun):
-            self._has_begun = True
-            self._call(self._on_events, self.position - len(fresh), fresh)
+        new_events = received[skip:]
+        self.position += len(new_events)
+        if new_events or (was_requested and not self._has_delivered):
+            self._has_delivered = True
+            self._run_callback(self._on_events, self.position - len(new_events), new_events)
         if not self.is_closed and self.connection is not None:
-            self._watch()
+            self._schedule_probe()
 
-    def waits_since_ns(self, connection: NodeConnection) -> int | None:
-        """When that node was asked for events, if it has not answered yet."""
-        return self._asked_ns if connection is self.connection else None
+    def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
+        """Return the send time of the unanswered subscribe request on `connection`, or None."""
+        return self._requested_ns if connection is self.connection else None
 
-    # Inside
+    # Internals
 
-    def _call(self, function: Callable[..., None], *arguments: Any) -> None:
+    def _run_callback(self, callback: Callable[..., None], *args: Any) -> None:
         try:
-            function(*arguments)
+            callback(*args)
         except Exception:
-            # The connection and the other feeds have no part in the program's mistake.
-            _log.failure("the callback of the feed of {topic} failed", topic=self.topic)
+            # A faulty callback must not affect the connection or other subscriptions.
+            _log.failure("subscription callback failed for topic {topic}", topic=self.topic)
 
-    def _ask(self) -> None:
+    def _send_subscribe(self) -> None:
         connection = self.connection
         assert connection is not None
-        self._stop_probe()
-        if self._asked_ns is not None or not connection.is_open:
+        self._cancel_probe()
+        if self._requested_ns is not None or not connection.is_open:
             return
-        self._asked_ns = self._pool.now_ns()
-        connection.send(Follow(self.topic, self.position))
-        self._watch()
+        self._requested_ns = self._pool.now_ns()
+        connection.send(Subscribe(self.topic, self.position))
+        self._schedule_probe()
 
-    def _watch(self) -> None:
-        self._stop_probe()
-        self._probe = self._reactor.callLater(PROBE_S, self._check)
+    def _schedule_probe(self) -> None:
+        self._cancel_probe()
+        self._probe_timer = self._reactor.callLater(PROBE_INTERVAL_S, self._on_probe_timer)
 
-    def _check(self) -> None:
-        self._probe = None
+    def _on_probe_timer(self) -> None:
+        self._probe_timer = None
         if self.connection is None:
             return
-        self._asked_ns = None  # the wish or its answer was lost: ask once more
-        self._ask()
+        self._requested_ns = None  # Resend even if a request is pending, since it or its reply may have been lost.
+        self._send_subscribe()
 
-    def _stop_probe(self) -> None:
-        probe, self._probe = self._probe, None
-        if probe is not None and probe.active():
-            probe.cancel()
+    def _cancel_probe(self) -> None:
+        timer, self._probe_timer = self._probe_timer, None
+        if timer is not None and timer.active():
+            timer.cancel()

@@ -1,4 +1,4 @@
-"""Events of a topic, one after the other, for whoever takes them in their own time."""
+"""A pull-based iterator over a topic's events."""
 
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
@@ -8,30 +8,38 @@ from twisted.internet.defer import Deferred
 from paxos_twisted_client.pool import Pool
 
 
-async def follow(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:
-    """Positions and events, without end. The next ones are asked for when all are taken, so none pile up here.
+async def iter_events(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:
+    """Iterate over a topic indefinitely, fetching more events only after the previous ones are consumed.
+
+    Args:
+        pool: The connection pool.
+        topic: The topic to read.
+        start: The position of the first event. Negative values count from the end.
+
+    Yields:
+        (position, event) pairs, in order.
 
     Raises:
-        ValueError: this client follows the topic already.
+        ValueError: The pool is already subscribed to the topic.
     """
     while True:
-        if topic in pool.feeds:
-            raise ValueError(f"this client follows {topic!r} already; open another one")
-        first, events = await _next(pool, topic, start)
+        if topic in pool.subscriptions:
+            raise ValueError(f"already subscribed to {topic!r}; open another client for a second subscription")
+        first, events = await _fetch_events(pool, topic, start)
         for position, event in enumerate(events, first):
             yield position, event
         start = first + len(events)
 
 
-async def _next(pool: Pool, topic: str, start: int) -> tuple[int, Sequence[Any]]:
-    some: Deferred[tuple[int, Sequence[Any]]] = Deferred()
+async def _fetch_events(pool: Pool, topic: str, start: int) -> tuple[int, Sequence[Any]]:
+    received: Deferred[tuple[int, Sequence[Any]]] = Deferred()
 
-    def take(first: int, events: Sequence[Any]) -> None:
-        if events and not some.called:
-            some.callback((first, events))
+    def on_events(first: int, events: Sequence[Any]) -> None:
+        if events and not received.called:
+            received.callback((first, events))
 
-    feed = pool.follow(topic, start, take)
+    subscription = pool.subscribe(topic, start, on_events)
     try:
-        return await some
+        return await received
     finally:
-        feed.close()
+        subscription.close()

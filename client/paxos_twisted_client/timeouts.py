@@ -1,31 +1,31 @@
-"""How patient a client is."""
+"""Client timeout and backoff settings."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
-    """Times after which a client gives up something. Dial, read and write are apart, as they mean different things."""
+class Timeouts:
+    """A client's timeouts and retry backoff, in seconds."""
 
     dial_s: float = 0.5
-    """From the first SYN to the node's welcome."""
+    """The time limit for connecting, including the handshake."""
     read_s: float = 1.0
-    """Silence of a node that owes us an answer."""
+    """The maximum time without data from a node while a request is in flight."""
     write_s: float = 1.0
-    """A node that does not take our bytes."""
+    """The maximum time that writes may stay blocked on a node that sends nothing."""
     request_s: float = 10.0
-    """One request, over all attempts. Then its outcome is unknown, or refused when it certainly was not applied."""
-    pause_min_s: float = 0.010
-    """First pause after all nodes were asked for the leader in vain. An election takes a few times this."""
-    pause_max_s: float = 0.200
-    """Longest such pause."""
-    pause_growth: float = 1.5
-    """Each pause is that much longer than the one before it: a leader is found at most half an outage late."""
+    """The time limit for a request, including all retries."""
+    backoff_min_s: float = 0.010
+    """The initial delay between leader discovery rounds. An election takes a small multiple of this."""
+    backoff_max_s: float = 0.200
+    """The maximum delay between leader discovery rounds."""
+    backoff_factor: float = 1.5
+    """The multiplier for successive delays. At 1.5, backoff prolongs an outage by at most about half."""
 
     def __post_init__(self) -> None:
         assert self.dial_s > 0
         assert self.read_s > 0
         assert self.write_s > 0
         assert self.request_s > 0
-        assert 0 < self.pause_min_s <= self.pause_max_s
-        assert self.pause_growth > 1
+        assert 0 < self.backoff_min_s <= self.backoff_max_s
+        assert self.backoff_factor > 1

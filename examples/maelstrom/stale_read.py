@@ -1,17 +1,19 @@
 #!/usr/bin/env python3
-"""A wrong store: paxoscluster judge examples/maelstrom/stale_read.py -w lin-kv
+"""A deliberately broken key-value store that serves stale reads.
 
-n1 does all writes, and copies them to the others. But each node answers reads from its own copy, which may be old.
+    paxoscluster maelstrom examples/maelstrom/stale_read.py -w lin-kv
+
+Node n1 handles all writes and replicates them asynchronously, but every node serves reads from its local copy.
 """
 
 import json
 import sys
 
-me, nodes, data = "", [], {}
+node_id, nodes, data = "", [], {}
 
 
 def send(dest, **body):
-    print(json.dumps({"src": me, "dest": dest, "body": body}), flush=True)
+    print(json.dumps({"src": node_id, "dest": dest, "body": body}), flush=True)
 
 
 def write(key, value):
@@ -20,7 +22,7 @@ def write(key, value):
         send(node, type="copy", key=key, value=value)
 
 
-def answer(body):
+def handle_request(body):
     match body["type"]:
         case "read" if body["key"] in data:
             return {"type": "read_ok", "value": data[body["key"]]}
@@ -37,13 +39,13 @@ for line in sys.stdin:
     message = json.loads(line)
     src, body = message["src"], message["body"]
     if body["type"] == "init":
-        me, nodes = body["node_id"], body["node_ids"]
+        node_id, nodes = body["node_id"], body["node_ids"]
         send(src, type="init_ok", in_reply_to=body["msg_id"])
     elif body["type"] == "copy":
         data[body["key"]] = body["value"]
-    elif body["type"] in ("write", "cas") and me != nodes[0]:
+    elif body["type"] in ("write", "cas") and node_id != nodes[0]:
         send(nodes[0], type="forward", client=src, request=body)
     else:
         if body["type"] == "forward":
             src, body = body["client"], body["request"]
-        send(src, **answer(body), in_reply_to=body["msg_id"])
+        send(src, **handle_request(body), in_reply_to=body["msg_id"])

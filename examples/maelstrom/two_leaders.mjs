@@ -1,28 +1,28 @@
 #!/usr/bin/env node
-// A wrong store: paxoscluster judge examples/maelstrom/two_leaders.mjs -w lin-kv
+// A deliberately broken store: paxoscluster maelstrom examples/maelstrom/two_leaders.mjs -w lin-kv
 //
-// Whoever hears no lower node leads. So when the network is cut there are two leaders, and both answer.
+// A node acts as leader if it receives no heartbeats from a lower-numbered node, so a partition causes split brain.
 import { createInterface } from "node:readline";
 
 let me, nodes = [];
-const data = new Map(), heard = new Map();
+const data = new Map(), lastHeartbeat = new Map();
 
 const send = (dest, body) => console.log(JSON.stringify({ src: me, dest, body }));
-const leader = () => nodes.find((node) => node === me || Date.now() - heard.get(node) < 1000);
+const leader = () => nodes.find((node) => node === me || Date.now() - lastHeartbeat.get(node) < 1000);
 
-function hear(src, body) {
+function receive(src, body) {
   const { type, key, msg_id: in_reply_to } = body;
   if (type === "init") {
     [me, nodes] = [body.node_id, body.node_ids];
-    nodes.forEach((node) => heard.set(node, Date.now()));
-    setInterval(() => nodes.forEach((node) => node !== me && send(node, { type: "alive" })), 200);
+    nodes.forEach((node) => lastHeartbeat.set(node, Date.now()));
+    setInterval(() => nodes.forEach((node) => node !== me && send(node, { type: "heartbeat" })), 200);
     send(src, { type: "init_ok", in_reply_to });
-  } else if (type === "alive") {
-    heard.set(src, Date.now());
+  } else if (type === "heartbeat") {
+    lastHeartbeat.set(src, Date.now());
   } else if (type === "copy") {
     data.set(key, body.value);
   } else if (type === "forward") {
-    hear(body.client, body.request);
+    receive(body.client, body.request);
   } else if (leader() !== me) {
     send(leader(), { type: "forward", client: src, request: body });
   } else if (type !== "write" && !data.has(key)) {
@@ -41,5 +41,5 @@ function hear(src, body) {
 
 createInterface({ input: process.stdin }).on("line", (line) => {
   const { src, body } = JSON.parse(line);
-  hear(src, body);
+  receive(src, body);
 }).on("close", () => process.exit());

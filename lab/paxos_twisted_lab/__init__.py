@@ -1,1 +1,1 @@
-"""Where clusters are tried: simulated ones and real ones, under load and faults, and judged."""
+"""Tools for testing real and simulated clusters under load and injected faults."""

@@ -1,7 +1,7 @@
-"""A cluster somewhere that a story can load, break and ask: processes of this machine, machines, or a simulated one.
+"""The interface between experiments and the cluster under test.
 
-Stories are written for a `World`, with the help of `paxos_twisted_lab.experiment.Play`; so the same one runs in each
-world, as far as that world can do what is asked.
+Experiments use a `Backend` through `paxos_twisted_lab.experiment.Experiment`. The same script therefore runs on local
+processes, on remote hosts and in the simulator, provided that the backend supports its faults.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -13,94 +13,98 @@ from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.trace_types import Line
+from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.interfaces import Clock, Endpoint
-from paxos_twisted_lab.faults import Blow, Fault
+from paxos_twisted_lab.faults import Fault, InjectedFault
 
 Value = TypeVar("Value")
 
 
 class ClusterError(Exception):
-    """The cluster did not do what was asked. The text is a sentence for people."""
+    """A cluster operation failed or timed out. The message is suitable for display."""
 
 
-class Cannot(ClusterError):
-    """A story asks for a fault that its world does not have. That says nothing about the cluster."""
+class UnsupportedFaultError(ClusterError):
+    """The backend does not support the requested fault. This does not indicate a bug in the cluster."""
 
 
-class World(Protocol):
-    """One cluster. What takes time is awaited, and raises `ClusterError` when it does not come true."""
+class Backend(Protocol):
+    """A cluster under test. Its coroutine methods raise `ClusterError` on failure or timeout."""
 
     config: Config
     identity: Identity | None
-    """What clients prove who they are with; None: connections are in clear text."""
+    """The TLS identity for clients, or None if connections are plaintext."""
     uncertainty_ns: int
-    """By how much the times of nodes may be wrong."""
+    """Maximum error of node timestamps relative to `now_ns`."""
 
     @property
     def clock(self) -> Clock:
-        """What the client library takes as its reactor."""
+        """The reactor to pass to the client library."""
         ...
 
     def now_ns(self) -> int:
-        """The clock of every time in a record."""
+        """Return the current time on the clock used for all recorded timestamps."""
         ...
 
-    def crowd(self) -> float:
-        """How many times longer things may take than on an idle machine."""
+    def load_factor(self) -> float:
+        """Return the factor by which to scale timeouts to allow for a busy host."""
         ...
 
     def dial(self, address: Address) -> Endpoint:
-        """How clients reach a node."""
+        """Return a client endpoint for a node's address."""
         ...
 
-    async def up(self, *nodes: NodeId) -> None:
-        """Start nodes (all, if none is named), and wait until they serve."""
+    async def start_nodes(self, *nodes: NodeId) -> None:
+        """Start the given nodes (all by default), and wait until they are ready."""
         ...
 
-    async def status(self) -> Statuses:
-        """What every node says of itself, or why it does not."""
+    async def fetch_statuses(self) -> Statuses:
+        """Return each node's status, or the error that prevented fetching it."""
         ...
 
-    async def events(self) -> tuple[Event, ...]:
-        """What the running nodes remember of links and leaders, by `now_ns`."""
+    async def fetch_events(self) -> tuple[Event, ...]:
+        """Return the connection and leadership events of the running nodes, with times on the `now_ns` clock."""
         ...
 
-    async def lines(self) -> Sequence[Line]:
-        """What the running nodes have said to each other and gone through since this was asked last, by `now_ns`."""
+    async def fetch_trace(self) -> Sequence[TraceLine]:
+        """Return the trace lines produced since the previous call, with times on the `now_ns` clock."""
         ...
 
-    async def film(self) -> str:
-        """What has just happened, as a page that plays it; "": this world does not remember."""
+    async def export_recording(self) -> str:
+        """Return an HTML page that replays recent activity, or "" if no recording is available."""
         ...
 
-    def cannot(self, fault: Fault) -> str:
-        """Why this world cannot do it, as a sentence; empty when it can."""
+    def unsupported_reason(self, fault: Fault) -> str:
+        """Return why this backend cannot inject `fault`, or "" if it can."""
         ...
 
-    async def strike(self, fault: Fault) -> Blow:
-        """Break it now, and say when."""
+    async def inject(self, fault: Fault) -> InjectedFault:
+        """Inject a fault, and return a record of when it took effect."""
         ...
 
-    async def mend(self, blow: Blow) -> None:
-        """Undo it, and wait until all nodes serve again."""
+    async def heal(self, injected: InjectedFault) -> None:
+        """Undo a fault, and wait until any restarted nodes are ready."""
         ...
 
-    async def restored(self) -> tuple[str, str] | None:
-        """The digest of a backup that is taken now, and that of a second cluster that is made of it; None: this world
-        makes no backups."""
+    async def back_up_and_restore(self) -> tuple[str, str] | None:
+        """Take a backup and restore it into a second cluster.
+
+        Returns:
+            The state digests of the backup and of the restored cluster, or None if the backend does not support
+            backups.
+        """
         ...
 
-    def facts(self) -> Mapping[str, str]:
-        """Versions and machines, for reports."""
+    def describe_environment(self) -> Mapping[str, str]:
+        """Return version and host information for reports."""
         ...
 
     @property
-    def folder(self) -> Path:
-        """Where the record is kept."""
+    def directory(self) -> Path:
+        """The directory for histories, logs and reports."""
         ...
 
-    def play(self, story: Callable[[], Awaitable[Value]]) -> Value:
-        """Let time pass until the story has ended."""
+    def run(self, script: Callable[[], Awaitable[Value]]) -> Value:
+        """Run the event loop until `script` completes, and return its result."""
         ...

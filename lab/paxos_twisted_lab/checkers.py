@@ -1,120 +1,141 @@
-"""The properties that every experiment must show, each with its verdict. What nodes say of each other when all is quiet
-is judged in `paxos_twisted.admin.consistency_check`."""
+"""Checks of the properties that experiments must satisfy.
+
+Consistency between quiescent nodes is checked in `paxos_twisted.admin.consistency_check`.
+"""
 
 import math
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from paxos_twisted.admin.admin_client import NodeStatus
-from paxos_twisted.admin.consistency_check import Check, Statuses, Verdict
+from paxos_twisted.admin.consistency_check import CheckResult, Statuses, Verdict
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted_lab.report.model import Scenario
+from paxos_twisted_lab.report.model import ScenarioResult
 
 
-class Counts(NamedTuple):
-    """What clients know of commands that take slots."""
+class CommandCounts(NamedTuple):
+    """Client-side counts of the commands that go through the log."""
 
-    answered: int
-    maybe: int
-    """So many more may have taken effect: those with an unknown outcome, and reads that were repeated."""
-
-
-def answered_all(answered: int, wanted: int, refused: int, unknown: int) -> Check:
-    """Whether every request was answered."""
-    text = f"{answered:,} of {wanted:,}"
-    if answered != wanted:
-        text += f"; {refused:,} refused, {unknown:,} unknown"
-    return Check("every request was answered", Verdict.OK if answered == wanted else Verdict.VIOLATION, text)
+    completed: int
+    indeterminate: int
+    """Number of additional commands that may have been applied: unknown outcomes and retried reads."""
 
 
-def linearizable(verdict: Verdict, operations: int, clients: int, why: Sequence[str]) -> Check:
-    """Whether one correct application could have given these answers."""
-    text = "\n".join(why) or f"{operations:,} operations of {clients} clients"
-    return Check("what clients saw is linearizable", verdict, text)
+def check_all_completed(completed: int, expected: int, rejected: int, unknown: int) -> CheckResult:
+    """Check that every request completed successfully."""
+    text = f"{completed:,} of {expected:,}"
+    if completed != expected:
+        text += f"; {rejected:,} rejected, {unknown:,} unknown"
+    return CheckResult("all requests completed", Verdict.OK if completed == expected else Verdict.VIOLATION, text)
 
 
-def took_effect_once(before: Statuses, after: Statuses, counts: Counts) -> Check:
-    """Whether each node has executed what was answered, and nothing twice. Where nodes propose commands of their own,
-    as at the end of an auction, there may be more."""
-    name = "each request took effect once"
-    grown = growth(before, after)
-    if not grown:
-        return Check(name, Verdict.SKIPPED, "on every node the beginning came with a snapshot")
-    seen = " and ".join(f"{count:,}" for count in sorted(set(grown.values())))
-    upto = f" to {counts.answered + counts.maybe:,}" if counts.maybe else ""
-    text = f"{counts.answered:,}{upto} that write, {seen} on {len(grown)} nodes"
-    known = [status for status in after.values() if isinstance(status, NodeStatus)]
-    has_own = any(APPLICATIONS[status.application].state_machine().has_deadlines for status in known)
-    most = math.inf if has_own else counts.answered + counts.maybe
-    is_well = all(counts.answered <= count <= most for count in grown.values())
-    return Check(name, Verdict.OK if is_well else Verdict.VIOLATION, text)
+def make_linearizability_check(
+    verdict: Verdict, operations: int, clients: int, explanation: Sequence[str]
+) -> CheckResult:
+    """Convert a linearizability verdict to a `CheckResult`."""
+    text = "\n".join(explanation) or f"{operations:,} operations from {clients} clients"
+    return CheckResult("the client history is linearizable", verdict, text)
 
 
-def took_one_slot(before: Statuses, after: Statuses, answered: int) -> Check:
-    """Whether the log grew by exactly what clients have asked for: so it is where nothing goes wrong."""
+def check_exactly_once(before: Statuses, after: Statuses, counts: CommandCounts) -> CheckResult:
+    """Check that each node's count of applied commands matches the count that clients observed.
+
+    The upper bound is skipped for applications whose nodes propose commands themselves, for example to close an
+    auction.
+    """
+    name = "each request was applied exactly once"
+    applied = count_applied(before, after)
+    if not applied:
+        return CheckResult(name, Verdict.SKIPPED, "every node loaded a snapshot, so the counts are not comparable")
+    observed = " and ".join(f"{count:,}" for count in sorted(set(applied.values())))
+    range_suffix = f" to {counts.completed + counts.indeterminate:,}" if counts.indeterminate else ""
+    text = f"{counts.completed:,}{range_suffix} writes, {observed} on {len(applied)} nodes"
+    statuses = [status for status in after.values() if isinstance(status, NodeStatus)]
+    proposes_commands = any(APPLICATIONS[status.application].state_machine().has_deadlines for status in statuses)
+    maximum = math.inf if proposes_commands else counts.completed + counts.indeterminate
+    passed = all(counts.completed <= count <= maximum for count in applied.values())
+    return CheckResult(name, Verdict.OK if passed else Verdict.VIOLATION, text)
+
+
+def check_one_slot_each(before: Statuses, after: Statuses, completed: int) -> CheckResult:
+    """Check that the log grew by exactly one slot per write, as it should in a run without faults."""
     slots = {
-        now.applied - then.applied
-        for node, now in after.items()
-        if isinstance(now, NodeStatus) and isinstance(then := before.get(node), NodeStatus)
+        current.applied - previous.applied
+        for node, current in after.items()
+        if isinstance(current, NodeStatus) and isinstance(previous := before.get(node), NodeStatus)
     }
-    text = f"{answered:,} that write, {' and '.join(f'{count:,}' for count in sorted(slots))} slots"
-    return Check("each request took one slot", Verdict.OK if slots == {answered} else Verdict.VIOLATION, text)
+    text = f"{completed:,} writes, {' and '.join(f'{count:,}' for count in sorted(slots))} slots"
+    return CheckResult("each request used one slot", Verdict.OK if slots == {completed} else Verdict.VIOLATION, text)
 
 
-def growth(before: Statuses, after: Statuses) -> dict[int, int]:
-    """How many commands have taken effect on each node meanwhile, if none of them came with a snapshot."""
-    pairs = [(before.get(node), now) for node, now in after.items()]
+def count_applied(before: Statuses, after: Statuses) -> dict[int, int]:
+    """Return the number of commands that each node applied, omitting nodes that loaded a newer snapshot."""
+    pairs = [(before.get(node), current) for node, current in after.items()]
     return {
-        now.node: now.commands.applied - then.commands.applied
-        for then, now in pairs
-        if isinstance(then, NodeStatus) and isinstance(now, NodeStatus)
-        if now.commands.from_snapshot == then.commands.from_snapshot
+        current.node: current.commands.applied - previous.commands.applied
+        for previous, current in pairs
+        if isinstance(previous, NodeStatus) and isinstance(current, NodeStatus)
+        if current.commands.from_snapshot == previous.commands.from_snapshot
     }
 
 
-def no_worse_than(scene: Scenario, median_ms: float | None, worst_ms: float | None, changes: int | None) -> list[Check]:
-    """Whether clients waited no longer than promised, and leadership moved no more often."""
-    moved = sum(strike.leader_changed for strike in scene.strikes)
-    seen = (
-        ("median wait", scene.median_ms, median_ms, " ms"),
-        ("longest wait", scene.worst_ms, worst_ms, " ms"),
-        ("leader changes", moved, changes, ""),
+def check_limits(
+    scenario: ScenarioResult, median_ms: float | None, worst_ms: float | None, changes: int | None
+) -> list[CheckResult]:
+    """Check outage durations and the number of leader changes against the limits that are not None."""
+    leader_changes = sum(impact.leader_changed for impact in scenario.faults)
+    observed = (
+        ("median outage", scenario.median_ms, median_ms, " ms"),
+        ("longest outage", scenario.worst_ms, worst_ms, " ms"),
+        ("leader changes", leader_changes, changes, ""),
     )
     return [
-        Check(
+        CheckResult(
             name,
             Verdict.OK if value <= limit else Verdict.MISSED,
-            f"{value:.0f}{unit}, at most {limit:.0f}{unit} are promised",
+            f"{value:.0f}{unit}, limit {limit:.0f}{unit}",
         )
-        for name, value, limit, unit in seen
+        for name, value, limit, unit in observed
         if limit is not None
     ]
 
 
-def led_as_expected(before: Statuses, after: Statuses, struck: Collection[int], least: int, most: int) -> Check:
-    """Whether leadership moved as often as expected, by the word of nodes that ran on and were left alone: one
-    that is cut off loses sight of its leader, and finds it again."""
-    name = "leadership moved as expected"
-    seen = [
-        now.leader_changes - then.leader_changes
-        for node, now in after.items()
-        if isinstance(now, NodeStatus) and isinstance(then := before.get(node), NodeStatus)
-        if (node not in struck or len(struck) == len(after)) and then.pid == now.pid and then.uptime_s <= now.uptime_s
+def check_leader_changes(
+    before: Statuses, after: Statuses, faulted: Collection[int], minimum: int, maximum: int
+) -> CheckResult:
+    """Check that the number of leader changes is within the expected range.
+
+    Restarted nodes are ignored. So are faulted nodes, unless the fault affected all nodes, because a partitioned node
+    counts rediscovering the same leader as a change.
+    """
+    name = "the leader changed as expected"
+    observed = [
+        current.leader_changes - previous.leader_changes
+        for node, current in after.items()
+        if isinstance(current, NodeStatus) and isinstance(previous := before.get(node), NodeStatus)
+        if (node not in faulted or len(faulted) == len(after))
+        and previous.pid == current.pid
+        and previous.uptime_s <= current.uptime_s
     ]
-    if not seen:
-        return Check(name, Verdict.OK if most > 1 else Verdict.UNKNOWN, "all nodes were restarted: nobody can tell")
-    moved = max(seen)
-    expected = f"{least}" if least == most else f"{least} to {most}"
-    text = f"{moved} time{'s' * (moved != 1)}, expected {expected}"
-    return Check(name, Verdict.OK if least <= moved <= most else Verdict.VIOLATION, text)
+    if not observed:
+        return CheckResult(
+            name,
+            Verdict.OK if maximum > 1 else Verdict.UNKNOWN,
+            "cannot be determined: every node was faulted or restarted",
+        )
+    leader_changes = max(observed)
+    expected = f"{minimum}" if minimum == maximum else f"{minimum} to {maximum}"
+    text = f"{leader_changes} time{'s' * (leader_changes != 1)}, expected {expected}"
+    return CheckResult(name, Verdict.OK if minimum <= leader_changes <= maximum else Verdict.VIOLATION, text)
 
 
-def explained(scene: Scenario) -> list[Check]:
-    """Whether the phases of each failover make up the wait that it caused."""
-    if not scene.anatomies:
+def check_breakdowns(scenario: ScenarioResult) -> list[CheckResult]:
+    """Check that the phases of each failover account for the outage."""
+    if not scenario.breakdowns:
         return []
     text = "; ".join(
-        f"{one.gap_ms:.1f} ms, of which {abs(one.remainder_ms):.1f} ms belong to no phase" for one in scene.anatomies
+        f"{breakdown.gap_ms:.1f} ms, of which {abs(breakdown.remainder_ms):.1f} ms are unattributed"
+        for breakdown in scenario.breakdowns
     )
-    is_well = all(anatomy.is_explained for anatomy in scene.anatomies)
-    return [Check("the phases make up the wait", Verdict.OK if is_well else Verdict.MISSED, text)]
+    passed = all(breakdown.is_explained for breakdown in scenario.breakdowns)
+    return [CheckResult("the phases account for the outage", Verdict.OK if passed else Verdict.MISSED, text)]

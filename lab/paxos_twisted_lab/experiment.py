@@ -1,14 +1,15 @@
-"""What a story is told with: begin, until, strike, mend, prove, pause, expect. The stories are in
-`lab/paxos_twisted_lab/experiments`.
+"""The scripting API for fault injection experiments.
 
-    async def story(play):
-        load = await play.begin(clients=3)
-        await play.until(lambda: load.answered >= 750)
-        blow = await play.strike("kill leader")
-        await play.mend(blow)
-        await play.prove()
+An experiment script is a coroutine function. The built-in ones are in `paxos_twisted_lab.experiments`::
 
-Whatever happens is noted in `play.run`, which the terminal, the JSON and the page are drawn from.
+    async def script(experiment):
+        load = await experiment.start(clients=3)
+        await experiment.wait_until(lambda: load.completed >= 750)
+        fault = await experiment.inject("kill-leader")
+        await experiment.heal(fault)
+        await experiment.verify()
+
+Results accumulate in `Experiment.report`, from which the terminal, JSON and HTML output is generated.
 """
 
 import contextlib
@@ -20,442 +21,486 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from paxos_twisted.admin.admin_client import NodeStatus, who_leads
+from paxos_twisted.admin.admin_client import NodeStatus, find_leader
 from paxos_twisted.admin.consistency_check import (
-    LEADERLESS,
-    Check,
+    LEADERLESS_ENGINES,
+    CheckResult,
     Statuses,
     Verdict,
-    is_quiet,
-    judge,
-    verdict_of,
+    check_consistency,
+    is_quiescent,
+    overall_verdict,
 )
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab import faults
-from paxos_twisted_lab.backend import Cannot, ClusterError, World
-from paxos_twisted_lab.checkers import Counts, answered_all, linearizable, no_worse_than, took_effect_once
-from paxos_twisted_lab.faults import HANDOVER, Fault
+from paxos_twisted_lab.backend import Backend, ClusterError, UnsupportedFaultError
+from paxos_twisted_lab.checkers import (
+    CommandCounts,
+    check_all_completed,
+    check_exactly_once,
+    check_limits,
+    make_linearizability_check,
+)
+from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault
 from paxos_twisted_lab.load import Load, LoadError
-from paxos_twisted_lab.report.analysis import Record, depict
-from paxos_twisted_lab.report.model import Run, Scenario, Strike
-from paxos_twisted_lab.windowed_checker import Judge
+from paxos_twisted_lab.report.analysis import Observations, analyze
+from paxos_twisted_lab.report.model import FaultImpact, Report, ScenarioResult
+from paxos_twisted_lab.windowed_checker import WindowedChecker
 
-SERVED_S: Final = 30.0
-"""With a majority up, clients must be served again by then: a hundred times longer than it takes."""
+RECOVERY_TIMEOUT_S: Final = 30.0
+"""Time within which a cluster with a quorum must serve clients again. It is about 100 times the typical value."""
 
-QUIET_S: Final = 30.0
-"""At rest all nodes hold the same within milliseconds."""
+QUIESCENCE_TIMEOUT_S: Final = 30.0
+"""Maximum time to wait for idle nodes to converge, which normally takes milliseconds."""
 
-LINKED_S: Final = 3.0
-"""A node that has returned is found again by all others within a second. Only pictures wait for it."""
+PEER_CONNECT_TIMEOUT_S: Final = 3.0
+"""Maximum time to wait for all peer connections before displaying the node table."""
 
-HANDOVER_S: Final = 0.5
-"""Whom a leader hands over to is known to all by then."""
+LEADER_TRANSFER_WAIT_S: Final = 0.5
+"""Time allowed for all nodes to learn of a leadership transfer."""
 
-POLL_S: Final = 0.005
-ASK_S: Final = 0.03
-"""Between two looks at the nodes."""
+POLL_INTERVAL_S: Final = 0.005
+STATUS_POLL_INTERVAL_S: Final = 0.03
+"""Interval between status requests to the nodes."""
 
 
-class Show:
-    """Where a play is watched. This one shows nothing."""
+class Reporter:
+    """An observer of an experiment's progress. The base class ignores all events."""
 
     is_detailed = False
-    """Whether it wants to see the nodes after each step."""
+    """Whether the reporter displays every step, including node statuses."""
 
     async def attach(self, load: Load) -> None:
         """Start observing the clients, before they send their first request."""
 
-    def doing(self, what: str) -> contextlib.AbstractContextManager[object]:
-        """Something that takes a moment."""
+    def track_step(self, description: str) -> contextlib.AbstractContextManager[object]:
+        """Return a context manager that indicates that a step is in progress."""
         return contextlib.nullcontext()
 
-    def done(self, what: str, seen: str = "") -> None:
-        """A step is done."""
+    def on_step(self, description: str, detail: str = "") -> None:
+        """Report a completed step."""
 
-    def said(self, text: str) -> None:
-        """Something that is worth a line."""
+    def content(self, text: str) -> None:
+        """Report an informational message."""
 
-    def nodes(self, name: str, statuses: Statuses) -> None:
-        """The nodes, as they say they are."""
+    def on_statuses(self, name: str, statuses: Statuses) -> None:
+        """Report the status of each node."""
 
-    def proved(self, title: str, play: "Play", checks: Sequence[Check]) -> None:
-        """Everything has come to rest, and was judged."""
+    def on_verified(self, title: str, experiment: "Experiment", checks: Sequence[CheckResult]) -> None:
+        """Report the results of `Experiment.verify`."""
 
-    def progress(self, play: "Play") -> None:
-        """One more fault was mended."""
-
-
-class Violated(Exception):
-    """Something is not as it should be: the story ends here."""
+    def on_healed(self, experiment: "Experiment") -> None:
+        """Report that a fault has been healed."""
 
 
-class Play:
-    """One story on one cluster."""
+class CheckFailedError(Exception):
+    """A check found a violation, which ends the experiment."""
+
+
+class Experiment:
+    """One run of an experiment script against one cluster."""
 
     load: Load
-    """The clients, from `begin` on."""
+    """The clients. This attribute is set by `start`."""
 
-    def __init__(self, world: World, name: str, title: str, seed: int, show: Show | None = None) -> None:
-        shared = world.config.shared
-        self.world = world
-        self.show = show or Show()
+    def __init__(self, backend: Backend, name: str, title: str, seed: int, reporter: Reporter | None = None) -> None:
+        shared = backend.config.shared
+        self.backend = backend
+        self.reporter = reporter or Reporter()
         self.rng = Random(seed)
-        self.is_leaderless = shared.engine in LEADERLESS
-        self.scene = Scenario(name, title, about={"seed": seed})
-        settings = world.config.path.read_text("utf-8") if world.config.path else ""
-        self.run = Run(name, title, [self.scene], {**world.facts(), "seed": str(seed)}, settings)
-        addresses = {address: int(node) for node, address in world.config.addresses.items()}
-        members = [int(node) for node in world.config.members]
-        self.record = Record(members, addresses, is_leaderless=self.is_leaderless, uncertainty_ns=world.uncertainty_ns)
+        self.is_leaderless = shared.engine in LEADERLESS_ENGINES
+        self.scenario = ScenarioResult(name, title, metadata={"seed": seed})
+        settings = backend.config.path.read_text("utf-8") if backend.config.path else ""
+        self.report = Report(
+            name, title, [self.scenario], {**backend.describe_environment(), "seed": str(seed)}, settings
+        )
+        addresses = {address: int(node) for node, address in backend.config.addresses.items()}
+        members = [int(node) for node in backend.config.members]
+        self.observations = Observations(
+            members, addresses, is_leaderless=self.is_leaderless, uncertainty_ns=backend.uncertainty_ns
+        )
         self.windows = 0
-        """Proofs so far."""
-        self._began_ns = world.now_ns()
-        self.before: Statuses = {}
-        """What the nodes said when the clients began."""
+        """Number of completed calls to `verify`."""
+        self._start_ns = backend.now_ns()
+        self.initial_statuses: Statuses = {}
+        """Node statuses from just before the clients started."""
 
-    # What stories are made of
+    # Scripting API
 
-    async def begin(self, clients: int = 3, keys: int = 100, first: NodeId | None = None, **about: Any) -> Load:
-        """Start the nodes, and set clients going. They have the habits of the application's users, and `keys` accounts,
-        keys, rooms or auctions; see `Load` for what else can be said about them. `first`: who is to lead."""
-        application = self.world.config.shared.application
-        count = len(self.world.config.members)
-        since_ns = self.world.now_ns()
-        with self.show.doing(f"Starting {count} nodes ..."):
-            await self.world.up()
-            while (leader := (await self._leader())[0]) != (first or leader):  # another one may have been faster
-                await self.world.strike(Fault(HANDOVER, (leader,)))
-                await self.pause(HANDOVER_S)
-        self.before = await self.world.status()
-        known = [status for status in self.before.values() if isinstance(status, NodeStatus)]
-        self._judge = Judge(application, is_new=not any(status.commands.slots for status in known))
-        pids = ", ".join(str(status.pid) for status in known if status.pid)
-        self.run.facts["processes"] = pids
-        seen = f"ready after {self._since_s(since_ns):.1f} s{pids and f'; process ids {pids}'}"
-        self.show.done(self.world.facts()["nodes"].replace(",", " nodes,", 1), seen)
-        await self._show_nodes()
-        self.load = Load(self.world, clients=clients, keys=keys, rng=Random(self.rng.getrandbits(64)), **about)
+    async def start(
+        self, clients: int = 3, keys: int = 100, initial_leader: NodeId | None = None, **options: Any
+    ) -> Load:
+        """Start the nodes, then start clients that run the application's workload.
+
+        Args:
+            clients: The number of clients.
+            keys: The number of accounts, keys, rooms or auctions to use.
+            initial_leader: The node that must be the leader at the start, or None for any node.
+            **options: Additional arguments for `Load`.
+        """
+        application = self.backend.config.shared.application
+        count = len(self.backend.config.members)
+        start_ns = self.backend.now_ns()
+        with self.reporter.track_step(f"Starting {count} nodes ..."):
+            await self.backend.start_nodes()
+            # Another node may have won the first election.
+            while (leader := (await self._wait_for_leader())[0]) != (initial_leader or leader):
+                await self.backend.inject(Fault(LEADER_TRANSFER, (leader,)))
+                await self.sleep(LEADER_TRANSFER_WAIT_S)
+        self.initial_statuses = await self.backend.fetch_statuses()
+        reachable = [status for status in self.initial_statuses.values() if isinstance(status, NodeStatus)]
+        self._checker = WindowedChecker(application, is_new=not any(status.commands.slots for status in reachable))
+        pids = ", ".join(str(status.pid) for status in reachable if status.pid)
+        self.report.environment["processes"] = pids
+        detail = f"ready after {self._seconds_since(start_ns):.1f} s{pids and f'; PIDs {pids}'}"
+        self.reporter.on_step(self.backend.describe_environment()["nodes"].replace(",", " nodes,", 1), detail)
+        await self._report_statuses()
+        self.load = Load(self.backend, clients=clients, keys=keys, rng=Random(self.rng.getrandbits(64)), **options)
         if clients:
-            each = f", {self.load.requests:,} requests each" if self.load.requests else ""
-            self.show.done(f"{clients} clients of the {application}{each}")
-        await self.show.attach(self.load)
+            request_suffix = f", {self.load.requests:,} requests each" if self.load.requests else ""
+            self.reporter.on_step(f"{clients} {application} clients{request_suffix}")
+        await self.reporter.attach(self.load)
         self.load.run()
         return self.load
 
-    async def until(
-        self, is_done: Callable[[], bool], timeout_s: float = 600.0, trouble: str = "still waiting"
+    async def wait_until(
+        self, condition: Callable[[], bool], timeout_s: float = 600.0, error_message: str = "still waiting"
     ) -> None:
-        """Wait until something is so.
+        """Wait until `condition` returns True.
 
         Raises:
-            ClusterError: it is not, in time.
+            ClusterError: The timeout expired.
         """
 
-        async def ask() -> bool:
-            return is_done()
+        async def poll() -> bool:
+            return condition()
 
-        await self._until(ask, timeout_s, trouble, POLL_S)
+        await self._poll_until(poll, timeout_s, error_message, POLL_INTERVAL_S)
 
-    def pause(self, seconds: float) -> "Deferred[None]":
-        """Let time pass."""
-        return deferLater(self.world.clock, seconds)  # type: ignore[arg-type]
+    def sleep(self, seconds: float) -> "Deferred[None]":
+        """Return a Deferred that fires after `seconds` on the backend's clock."""
+        return deferLater(self.backend.clock, seconds)  # type: ignore[arg-type]
 
-    def draw(self) -> str:
-        """Something to strike with, from the catalogue."""
-        return faults.draw(self.rng, self.world.config.shared.engine, lambda fault: not self.world.cannot(fault))
+    def choose_fault(self) -> str:
+        """Return the name of a random fault that the backend supports."""
+        return faults.choose_fault(
+            self.rng, self.backend.config.shared.engine, lambda fault: not self.backend.unsupported_reason(fault)
+        )
 
-    async def strike(self, name: str, *, until_served: bool = False) -> Strike:
-        """Do what the catalogue calls `name`, and wait until every client is served again, if enough nodes are left; or
-        for as long as it stands there, unless `until_served`.
-
-        Raises:
-            Cannot: there is no such fault, or not in this world.
-            ClusterError: clients are not served.
-        """
-        try:
-            harm = faults.harm(self.world.config.shared.engine, name)
-        except KeyError:
-            raise Cannot(f"there is no fault {name!r}; there are: {', '.join(faults.HARMS)}") from None
-        leader, rnd = await self._leader()
-        victims = self._victims(harm.target, leader)
-        options = dict(harm.options)
-        if harm.target == faults.MAJORITY:
-            options["apart_s"] = self.rng.uniform(0, faults.TURN_S)
-        fault = Fault(harm.kind, victims, options)
-        if why := self.world.cannot(fault):
-            raise Cannot(why)
-        self.record.add_events(await self.world.events())  # a node that dies takes them with it
-        blow = await self.world.strike(fault)
-        before = self.load.answers()
-        self.record.blows.append(blow)
-        at = datetime.fromtimestamp(date_ns(blow.begun_ns) / 1e9, UTC).strftime("%H:%M:%S.%f")[:-3]
-        strike = Strike(name, at, blow, (int(leader), rnd))
-        self.scene.strikes.append(strike)
-        if harm.hold_s is not None and not until_served:
-            await self.pause(self.rng.uniform(*harm.hold_s))
-        elif len(self._down()) <= (len(self.world.config.members) - 1) // 2:
-            await self._until_served(before)
-            strike.gap_ms = self.load.longest_wait_ms(blow.begun_ns)
-            strike.is_served = True
-            await self._keep_film(strike)
-            strike.leader_changed = self._is_other(strike.led, await self._leader())
-        nodes = ", ".join(map(str, victims))
-        waited = f"clients have waited for {strike.gap_ms:.0f} ms" if strike.gap_ms else ""
-        self.show.done(f"{name.capitalize()}: node {nodes}", waited)
-        return strike
-
-    async def mend(self, strike: Strike) -> None:
-        """Undo it, and wait until all nodes are ready and every client is served.
-
-        Raises:
-            ClusterError: they are not.
-        """
-        before, since_ns = self.load.answers(), self.world.now_ns()
-        nodes = ", ".join(map(str, strike.blow.fault.nodes))
-        with self.show.doing(f"Starting node {nodes} again ..."):
-            await self.world.mend(strike.blow)
-            await self._until_served(before)
-            if strike.is_served:
-                strike.repair_gap_ms = self.load.longest_wait_ms(since_ns)
-            else:
-                strike.gap_ms = self.load.longest_wait_ms(strike.blow.begun_ns)
-                await self._keep_film(strike)
-            now = await self._leader()
-        strike.leader_changed = self._is_other(strike.led, now)
-        self.record.add_events(await self.world.events())
-        self.show.done(f"Node {nodes} is back", f"ready after {self._since_s(since_ns):.1f} s")
-        await self._show_nodes()
-        self.show.progress(self)
-
-    async def prove(self, title: str = "What the clients were promised", *, forget: bool = False) -> None:
-        """Bring everything to rest, read it all, and judge what happened since the last time. Then go on.
+    async def inject(self, name: str, *, until_served: bool = False) -> FaultImpact:
+        """Inject a fault, and wait until every client is served again if a quorum remains.
 
         Args:
-            forget: keep nothing of what was proved: for stories without end.
+            name: The name of the fault in `paxos_twisted_lab.faults`.
+            until_served: Wait for the clients even if the fault has its own duration. By default, this method waits for
+                that duration instead.
 
         Raises:
-            Violated: something is not as it should be. The world's folder holds what is known of it.
+            UnsupportedFaultError: The fault is unknown, or the backend does not support it.
+            ClusterError: The clients did not recover in time.
+        """
+        try:
+            spec = faults.get_fault_spec(self.backend.config.shared.engine, name)
+        except KeyError:
+            raise UnsupportedFaultError(f"unknown fault {name!r}; choose from {', '.join(faults.FAULTS)}") from None
+        leader, rnd = await self._wait_for_leader()
+        targets = self._choose_targets(spec.target, leader)
+        options = dict(spec.options)
+        if spec.target == faults.MAJORITY:
+            options["stagger_s"] = self.rng.uniform(0, faults.TAKEOVER_WINDOW_S)
+        fault = Fault(spec.kind, targets, options)
+        if reason := self.backend.unsupported_reason(fault):
+            raise UnsupportedFaultError(reason)
+        self.observations.add_events(await self.backend.fetch_events())  # A crash would discard the node's event log.
+        injected = await self.backend.inject(fault)
+        reply_counts = self.load.count_replies()
+        self.observations.injected_faults.append(injected)
+        timestamp = datetime.fromtimestamp(to_wall_time_ns(injected.start_ns) / 1e9, UTC).strftime("%H:%M:%S.%f")[:-3]
+        impact = FaultImpact(name, timestamp, injected, (int(leader), rnd))
+        self.scenario.faults.append(impact)
+        if spec.duration_s is not None and not until_served:
+            await self.sleep(self.rng.uniform(*spec.duration_s))
+        elif len(self._faulted_nodes()) <= (len(self.backend.config.members) - 1) // 2:
+            await self._wait_until_served(reply_counts)
+            impact.gap_ms = self.load.longest_outage_ms(injected.start_ns)
+            impact.is_served = True
+            await self._save_recording(impact)
+            impact.leader_changed = self._has_leader_changed(impact.previous_leader, await self._wait_for_leader())
+        nodes = ", ".join(map(str, targets))
+        detail = f"client outage: {impact.gap_ms:.0f} ms" if impact.gap_ms else ""
+        self.reporter.on_step(f"Injected {name}: node {nodes}", detail)
+        return impact
+
+    async def heal(self, impact: FaultImpact) -> None:
+        """Undo a fault, and wait until the nodes are ready and every client is served.
+
+        Raises:
+            ClusterError: The cluster did not recover in time.
+        """
+        reply_counts, start_ns = self.load.count_replies(), self.backend.now_ns()
+        nodes = ", ".join(map(str, impact.injected.fault.nodes))
+        with self.reporter.track_step(f"Recovering node {nodes} ..."):
+            await self.backend.heal(impact.injected)
+            await self._wait_until_served(reply_counts)
+            if impact.is_served:
+                impact.heal_gap_ms = self.load.longest_outage_ms(start_ns)
+            else:
+                impact.gap_ms = self.load.longest_outage_ms(impact.injected.start_ns)
+                await self._save_recording(impact)
+            current = await self._wait_for_leader()
+        impact.leader_changed = self._has_leader_changed(impact.previous_leader, current)
+        self.observations.add_events(await self.backend.fetch_events())
+        self.reporter.on_step(f"Node {nodes} recovered", f"ready after {self._seconds_since(start_ns):.1f} s")
+        await self._report_statuses()
+        self.reporter.on_healed(self)
+
+    async def verify(self, title: str = "Correctness checks", *, discard: bool = False) -> None:
+        """Pause the clients, read the whole state, check the history since the last call, and resume.
+
+        Args:
+            title: The heading for the results.
+            discard: Drop the collected timing data afterward, to bound memory use in long runs.
+
+        Raises:
+            CheckFailedError: A check found a violation. The history is saved in the backend's directory.
         """
         load = self.load
-        await load.rest()
+        await load.pause()
         checks = []
         if load.requests:
-            wanted = load.requests * len(load.clients)
-            checks.append(answered_all(sum(load.answers()), wanted, load.refused, load.unknown))
-        with self.show.doing("Comparing the nodes, checking what the clients were told ..."):
+            expected = load.requests * len(load.clients)
+            checks.append(check_all_completed(sum(load.count_replies()), expected, load.rejected, load.unknown))
+        with self.reporter.track_step("Checking the history and comparing the replicas ..."):
             if load.history.operations:
-                readings = await load.audit()
-                window = load.take()
-                self._judge.keep_evidence(self.world.folder, window)
-                seen = self._judge.check(window, readings)
-                verdict = Verdict(seen.outcome.value)
-                checks.append(linearizable(verdict, seen.operations, len(load.clients), seen.text))
-            statuses = await self.quiet()
-            self.record.add_events(await self.world.events())
-            unknown = load.unknown + load.rereads
+                final_reads = await load.audit()
+                window = load.take_history()
+                self._checker.save_history(self.backend.directory, window)
+                result = self._checker.check(window, final_reads)
+                verdict = Verdict(result.outcome.value)
+                checks.append(
+                    make_linearizability_check(verdict, result.operations, len(load.clients), result.explanation)
+                )
+            statuses = await self.wait_quiescent()
+            self.observations.add_events(await self.backend.fetch_events())
+            unknown = load.unknown + load.read_retries
             if load.clients:
-                checks.append(took_effect_once(self.before, statuses, Counts(load.answered - load.reads, unknown)))
-            checks += judge(statuses)
+                checks.append(
+                    check_exactly_once(
+                        self.initial_statuses, statuses, CommandCounts(load.completed - load.reads, unknown)
+                    )
+                )
+            checks += check_consistency(statuses)
         self.windows += 1
-        self.note(checks)
-        self.show.proved(title, self, checks)
-        if verdict_of(checks) is Verdict.VIOLATION:
-            self.scene.film = await self.world.film()
-            raise Violated
-        if forget:
-            self.record.forget()
-            load.forget()
+        self.add_checks(checks)
+        self.reporter.on_verified(title, self, checks)
+        if overall_verdict(checks) is Verdict.VIOLATION:
+            self.scenario.recording = await self.backend.export_recording()
+            raise CheckFailedError
+        if discard:
+            self.observations.clear()
+            load.clear_timelines()
         load.run()
 
-    async def restore(self) -> None:
-        """Back the cluster up while clients write, make a second one of the backup, and compare their states.
+    async def verify_backup(self) -> None:
+        """Take a backup under load, restore it into a second cluster, and compare the state digests.
 
         Raises:
-            Violated: they differ.
-            ClusterError: it cannot be done.
+            CheckFailedError: The digests differ.
+            ClusterError: The backup or the restore failed.
         """
-        with self.show.doing("Restoring a backup as a second cluster ..."):
-            digests = await self.world.restored()
+        with self.reporter.track_step("Restoring a backup as a second cluster ..."):
+            digests = await self.backend.back_up_and_restore()
         if digests is not None:
             verdict = Verdict.OK if digests[0] == digests[1] else Verdict.VIOLATION
-            self.note(
+            self.add_checks(
                 [
-                    Check(
-                        "a restored backup has the state of the cluster",
+                    CheckResult(
+                        "the restored cluster matches the backup",
                         verdict,
-                        " and ".join(one[:12] for one in digests),
+                        " and ".join(digest[:12] for digest in digests),
                     )
                 ]
             )
             if verdict is Verdict.VIOLATION:
-                raise Violated
+                raise CheckFailedError
 
-    async def quiet(self) -> Statuses:
-        """What the running nodes say when nothing moves any more; or after a while, if that does not come."""
-        since_ns = self.world.now_ns()
+    async def wait_quiescent(self) -> Statuses:
+        """Return the healthy nodes' statuses once they are stable, show a violation, or the timeout expires."""
+        start_ns = self.backend.now_ns()
         before: Statuses = {}
         while True:
-            now = {node: status for node, status in (await self.world.status()).items() if node not in self._down()}
+            current = {
+                node: status
+                for node, status in (await self.backend.fetch_statuses()).items()
+                if node not in self._faulted_nodes()
+            }
             if (
-                is_quiet(before, now)
-                or self._since_s(since_ns) > QUIET_S * self.world.crowd()
-                or verdict_of(judge(now)) is Verdict.VIOLATION
+                is_quiescent(before, current)
+                or self._seconds_since(start_ns) > QUIESCENCE_TIMEOUT_S * self.backend.load_factor()
+                or overall_verdict(check_consistency(current)) is Verdict.VIOLATION
             ):
-                return now
-            before = now
-            await self.pause(ASK_S)
+                return current
+            before = current
+            await self.sleep(STATUS_POLL_INTERVAL_S)
 
     def expect(
         self, *, median_ms: float | None = None, worst_ms: float | None = None, changes: int | None = None
     ) -> None:
-        """Note what is promised of the waits, and how often leadership may move. Nothing where nobody leads."""
+        """Check outage durations and leader changes against limits. Do nothing for a leaderless engine."""
         if not self.is_leaderless:
-            self.note(no_worse_than(self.scene, median_ms, worst_ms, changes))
+            self.add_checks(check_limits(self.scenario, median_ms, worst_ms, changes))
 
-    # For those who watch
+    # Reporting
 
     @property
-    def seconds(self) -> float:
-        """Since the beginning."""
-        return self._since_s(self._began_ns)
+    def elapsed_s(self) -> float:
+        """Seconds since the experiment was created."""
+        return self._seconds_since(self._start_ns)
 
-    def note(self, checks: Sequence[Check]) -> None:
-        """Take checks into the report: of each name the latest, unless an earlier one was worse."""
-        known = {check.name: check for check in self.scene.checks}
+    def add_checks(self, checks: Sequence[CheckResult]) -> None:
+        """Add checks to the report. If a name is repeated, keep the check with the worse verdict."""
+        by_name = {check.name: check for check in self.scenario.checks}
         for check in checks:
-            before = known.get(check.name)
-            known[check.name] = (
-                check if before is None or before.verdict is Verdict.OK else verdict_first(before, check)
+            previous = by_name.get(check.name)
+            by_name[check.name] = (
+                check if previous is None or previous.verdict is Verdict.OK else pick_worse(previous, check)
             )
-        self.scene.checks = list(known.values())
-        self.scene.verdict = verdict_of(self.scene.checks)
+        self.scenario.checks = list(by_name.values())
+        self.scenario.verdict = overall_verdict(self.scenario.checks)
 
     @property
-    def is_begun(self) -> bool:
-        """Whether clients were set going."""
+    def is_started(self) -> bool:
+        """Whether the clients have been created."""
         return hasattr(self, "load")
 
-    def finish(self) -> Run:
-        """Bring the report up to date."""
-        scene = self.scene
-        if self.is_begun:
+    def finish(self) -> Report:
+        """Update the report and return it. This may be called more than once."""
+        scenario = self.scenario
+        if self.is_started:
             load = self.load
-            scene.clients, scene.reconnects = load.statistics(), load.reconnects()
-            scene.counts = {
-                "answered": load.answered,
-                "refused": load.refused,
+            scenario.clients, scenario.reconnects = load.statistics(), load.reconnects()
+            scenario.counts = {
+                "completed": load.completed,
+                "rejected": load.rejected,
                 "unknown": load.unknown,
-                "checked": self._judge.checked,
+                "checked": self._checker.checked,
                 "windows": self.windows,
             }
-            self.record.calls = load.calls
-        scene.seconds = round(self.seconds, 3)
-        depict(self.record, scene)
-        scene.gap_ms = scene.worst_ms if scene.strikes else None
+            self.observations.timelines = load.timelines
+        scenario.seconds = round(self.elapsed_s, 3)
+        analyze(self.observations, scenario)
+        scenario.gap_ms = scenario.worst_ms if scenario.faults else None
         if not self.is_leaderless:
-            scene.leader_changes = sum(strike.leader_changed for strike in scene.strikes)
-        return self.run
+            scenario.leader_changes = sum(impact.leader_changed for impact in scenario.faults)
+        return self.report
 
-    # Inside
+    # Helpers
 
-    def _since_s(self, time_ns: int) -> float:
-        return (self.world.now_ns() - time_ns) / 1e9
+    def _seconds_since(self, time_ns: int) -> float:
+        return (self.backend.now_ns() - time_ns) / 1e9
 
-    def _is_other(self, before: tuple[int, int], now: tuple[int, int]) -> bool:
-        """Whether leadership has moved. A primary begins an epoch also when only its backups change."""
+    def _has_leader_changed(self, before: tuple[int, int], current: tuple[int, int]) -> bool:
+        """Compare two `(leader, round)` pairs.
+
+        Primary-backup ignores the round, because a new view also starts when only the backups change.
+        """
         if self.is_leaderless:
             return False
-        return before[0] != now[0] if self.world.config.shared.engine == "primary-backup" else before != now
+        return before[0] != current[0] if self.backend.config.shared.engine == "primary-backup" else before != current
 
-    def _victims(self, target: str, leader: NodeId) -> tuple[NodeId, ...]:
-        others = [node for node in self.world.config.members if node != leader]
-        self.rng.shuffle(others)
-        count = {faults.LEADER: 0, faults.MAJORITY: len(others) // 2, faults.ALL: len(others)}
-        if target in (faults.FOLLOWER, faults.FOLLOWERS):
-            return tuple(others[: 1 if target == faults.FOLLOWER else 2])
-        return (leader, *others[: count[target]])
+    def _choose_targets(self, target: str, leader: NodeId) -> tuple[NodeId, ...]:
+        followers = [node for node in self.backend.config.members if node != leader]
+        self.rng.shuffle(followers)
+        count = {faults.LEADER: 0, faults.MAJORITY: len(followers) // 2, faults.ALL: len(followers)}
+        if target in (faults.FOLLOWER, faults.TWO_FOLLOWERS):
+            return tuple(followers[: 1 if target == faults.FOLLOWER else 2])
+        return (leader, *followers[: count[target]])
 
-    def _down(self) -> set[NodeId]:
-        """Nodes that were struck and not mended."""
-        blows = [strike.blow for strike in self.scene.strikes if strike.blow.mended_ns is None]
-        return {node for blow in blows for node in blow.fault.nodes}
+    def _faulted_nodes(self) -> set[NodeId]:
+        """Return the nodes that are affected by an unhealed fault."""
+        injected_faults = [impact.injected for impact in self.scenario.faults if impact.injected.healed_ns is None]
+        return {node for injected in injected_faults for node in injected.fault.nodes}
 
-    async def _keep_film(self, strike: Strike) -> None:
-        """Of the longest wait so far."""
-        if strike.gap_ms >= self.scene.worst_ms:
-            self.scene.film = await self.world.film() or self.scene.film
+    async def _save_recording(self, impact: FaultImpact) -> None:
+        """Save a recording if this fault caused the longest outage so far."""
+        if impact.gap_ms >= self.scenario.worst_ms:
+            self.scenario.recording = await self.backend.export_recording() or self.scenario.recording
 
-    async def _leader(self) -> tuple[NodeId, int]:
-        """Who leads, and its round; the running nodes must agree about it. Without leaders: any node, and 0."""
+    async def _wait_for_leader(self) -> tuple[NodeId, int]:
+        """Wait until the healthy nodes agree on a leader, and return its ID and round.
+
+        For a leaderless engine, return a random node and round 0.
+        """
         if self.is_leaderless:
-            return self.rng.choice(self.world.config.members), 0
-        found: list[tuple[NodeId, int]] = []
+            return self.rng.choice(self.backend.config.members), 0
+        leaders: list[tuple[NodeId, int]] = []
 
-        async def is_known() -> bool:
-            statuses = await self.world.status()
-            down = self._down()  # one that is cut off may take itself for the leader
-            asked = [status for node, status in statuses.items() if node not in down] or statuses.values()
-            known = [status for status in asked if isinstance(status, NodeStatus)]
-            leading = who_leads(known)
-            found[:] = [(leading, status.round) for status in known if leading == status.node]
-            return leading is not None and all(status.leader == leading for status in known)
+        async def has_agreed_leader() -> bool:
+            statuses = await self.backend.fetch_statuses()
+            faulted = self._faulted_nodes()  # A partitioned node may still consider itself the leader.
+            candidates = [status for node, status in statuses.items() if node not in faulted] or statuses.values()
+            reachable = [status for status in candidates if isinstance(status, NodeStatus)]
+            leader = find_leader(reachable)
+            leaders[:] = [(leader, status.round) for status in reachable if leader == status.node]
+            return leader is not None and all(status.leader == leader for status in reachable)
 
-        await self._until(is_known, SERVED_S, "the nodes do not agree on a leader", ASK_S)
-        return found[0]
+        await self._poll_until(
+            has_agreed_leader, RECOVERY_TIMEOUT_S, "the nodes do not agree on a leader", STATUS_POLL_INTERVAL_S
+        )
+        return leaders[0]
 
-    async def _until_served(self, before: Sequence[int]) -> None:
+    async def _wait_until_served(self, reply_counts: Sequence[int]) -> None:
         load = self.load
-        await self.until(
-            lambda: load.is_resting or load.all_served_since(before),
-            SERVED_S,
-            "a majority is up, but a client is not served",
+        await self.wait_until(
+            lambda: load.is_paused or load.all_served_since(reply_counts),
+            RECOVERY_TIMEOUT_S,
+            "a quorum is available, but a client has not been served",
         )
 
-    async def _until(
-        self, is_done: Callable[[], Awaitable[bool]], timeout_s: float, trouble: str, poll_s: float
+    async def _poll_until(
+        self, condition: Callable[[], Awaitable[bool]], timeout_s: float, error_message: str, poll_s: float
     ) -> None:
-        since_ns = self.world.now_ns()
-        while not await is_done():
-            if self._since_s(since_ns) >= timeout_s * self.world.crowd():
-                raise ClusterError(f"{trouble} after {timeout_s:g} s")
-            await self.pause(poll_s)
+        start_ns = self.backend.now_ns()
+        while not await condition():
+            if self._seconds_since(start_ns) >= timeout_s * self.backend.load_factor():
+                raise ClusterError(f"{error_message} after {timeout_s:g} s")
+            await self.sleep(poll_s)
 
-    async def _show_nodes(self) -> None:
-        if not self.show.is_detailed:
+    async def _report_statuses(self) -> None:
+        if not self.reporter.is_detailed:
             return
         statuses: list[Statuses] = []
 
-        async def is_linked() -> bool:
-            statuses[:] = [await self.world.status()]
-            known = [status for status in statuses[0].values() if isinstance(status, NodeStatus)]
-            return all(peer.up and not peer.suspected for status in known for peer in status.peers.values())
+        async def is_fully_connected() -> bool:
+            statuses[:] = [await self.backend.fetch_statuses()]
+            reachable = [status for status in statuses[0].values() if isinstance(status, NodeStatus)]
+            return all(peer.up and not peer.suspected for status in reachable for peer in status.peers.values())
 
         with contextlib.suppress(ClusterError):
-            await self._until(is_linked, LINKED_S, "", ASK_S)
-        self.show.nodes(self.world.config.shared.cluster, statuses[0])
+            await self._poll_until(is_fully_connected, PEER_CONNECT_TIMEOUT_S, "", STATUS_POLL_INTERVAL_S)
+        self.reporter.on_statuses(self.backend.config.shared.cluster, statuses[0])
 
 
-def verdict_first(one: Check, other: Check) -> Check:
-    """The worse one."""
-    return one if verdict_of([one, other]) is one.verdict else other
+def pick_worse(first: CheckResult, second: CheckResult) -> CheckResult:
+    """Return the check with the worse verdict, preferring `first` on a tie."""
+    return first if overall_verdict([first, second]) is first.verdict else second
 
 
-async def perform(play: Play, story: Callable[[Play], Awaitable[Any]]) -> Run:
-    """Play a story to its end, whatever happens, and return the report."""
-    name = "the story ran to its end"
+async def run_script(experiment: Experiment, script: Callable[[Experiment], Awaitable[Any]]) -> Report:
+    """Run a script and return its report, recording cluster and load errors as failed checks."""
+    name = "the experiment ran to completion"
     try:
-        await story(play)
-        play.note([Check(name, Verdict.OK, "")])
-    except Violated:
+        await script(experiment)
+        experiment.add_checks([CheckResult(name, Verdict.OK, "")])
+    except CheckFailedError:
         pass
     except (ClusterError, LoadError) as error:
-        # Once clients were served, a cluster that does not come back to life breaks a promise.
-        is_broken = play.is_begun and not isinstance(error, Cannot)
-        play.note([Check(name, Verdict.VIOLATION if is_broken else Verdict.UNKNOWN, str(error))])
+        # Once the cluster has started, a failure to recover is a liveness violation.
+        is_violation = experiment.is_started and not isinstance(error, UnsupportedFaultError)
+        experiment.add_checks([CheckResult(name, Verdict.VIOLATION if is_violation else Verdict.UNKNOWN, str(error))])
     finally:
-        run = play.finish()
-        if play.is_begun:
-            await play.load.close()
-    return run
+        report = experiment.finish()
+        if experiment.is_started:
+            await experiment.load.close()
+    return report

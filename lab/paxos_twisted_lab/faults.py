@@ -1,4 +1,4 @@
-"""The catalogue of what is done to clusters: a kind of fault, whom it hits, how often it is drawn, what to call it."""
+"""The catalog of faults: their names, kinds, targets and selection weights."""
 
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
@@ -6,52 +6,52 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from paxos_twisted.admin.consistency_check import LEADERLESS
+from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
 from paxos_twisted.common.types import NodeId
 
 KILL: Final = "kill"
 STOP: Final = "stop"
-FREEZE: Final = "freeze"
-CUT: Final = "cut"
-PACKETS: Final = "packets"
-MESSAGES: Final = "messages"
-HANDOVER: Final = "handover"
-LOSE: Final = "lose"
-LEAVE: Final = "leave"
-CLOCK: Final = "clock"
-FULL: Final = "full"
-VERSION: Final = "version"
+PAUSE: Final = "pause"
+PARTITION: Final = "partition"
+PACKET_LOSS: Final = "packet-loss"
+MESSAGE_FAULT: Final = "messages"
+LEADER_TRANSFER: Final = "leader-transfer"
+DISK_LOSS: Final = "disk-loss"
+REMOVE_MEMBERS: Final = "remove-members"
+CLOCK_SKEW: Final = "clock-skew"
+DISK_FULL: Final = "disk-full"
+VERSION_CHANGE: Final = "version-change"
 UPGRADE: Final = "upgrade"
-POWER: Final = "power"
+POWER_LOSS: Final = "power-loss"
 
 LEADER: Final = "leader"
 FOLLOWER: Final = "follower"
-FOLLOWERS: Final = "two followers"
+TWO_FOLLOWERS: Final = "two followers"
 MAJORITY: Final = "majority"
 ALL: Final = "all"
 
-TURN_S: Final = 0.08
-"""The next one may be about to take over so long after the leader's death."""
+TAKEOVER_WINDOW_S: Final = 0.08
+"""Approximate time from a leader crash until its successor takes over."""
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """Something that can be done to nodes.
+    """A fault to inject into specific nodes.
 
-    | kind | what is done | options |
+    | Kind | Effect | Options |
     |---|---|---|
-    | `kill` | the process ends at once, as in a crash | `apart_s`: time between the first node and the others |
-    | `stop` | it is asked to end, as for a restart | |
-    | `freeze` | it does not move, and its connections stay | |
-    | `cut` | nothing reaches it, and it reaches nobody | `way`: `in` or `out`, only that |
-    | `packets` | so many of a thousand packets to and from it are lost | `lost` |
-    | `messages` | those that it sends are lost, delayed …: see `paxos_twisted.server.peers.faults` | `rules` |
-    | `handover` | it gives its leadership to another one | |
-    | `lose` | the process ends, and its disk is gone: it is replaced | |
-    | `leave` | the cluster goes on without them; later they come back as new nodes | |
-    | `clock`, `full` | it restarts with a wrong date, or a full disk | |
-    | `version` | it restarts as the next version, or goes back from it; that is not mended | |
-    | `upgrade` | one after the other they get the next version, and what is new in it begins for good | |
-    | `power` | its machine is off at once | |
+    | `KILL` | The process crashes. | `stagger_s`: delay between the first node and the rest |
+    | `STOP` | The process shuts down gracefully. | |
+    | `PAUSE` | The process is suspended, and its connections stay open. | |
+    | `PARTITION` | The node is isolated. | `direction`: `in` or `out` for a one-way partition |
+    | `PACKET_LOSS` | Packets to and from the node are dropped. | `lost`: packets per thousand |
+    | `MESSAGE_FAULT` | Peer messages are dropped or delayed. | `rules`: see `paxos_twisted.server.peers.faults` |
+    | `LEADER_TRANSFER` | The node transfers leadership. | |
+    | `DISK_LOSS` | The node crashes, loses its data and is replaced. | |
+    | `REMOVE_MEMBERS` | The nodes are removed, and later rejoin as new members. | |
+    | `CLOCK_SKEW`, `DISK_FULL` | The node runs with a skewed wall clock or a full disk. | |
+    | `VERSION_CHANGE` | The node is upgraded or rolled back. Healing does not undo this. | |
+    | `UPGRADE` | The nodes are upgraded one at a time, and the upgrade is finalized. | |
+    | `POWER_LOSS` | The host loses power. | |
     """
 
     kind: str
@@ -59,92 +59,94 @@ class Fault(msgspec.Struct, frozen=True):
     options: Mapping[str, Any] = {}
 
 
-_WAYS: Final = {"both": "{}<->* partition", "in": "*->{} partition", "out": "{}->* partition"}
+_PARTITION_RULES: Final = {"both": "{}<->* partition", "in": "*->{} partition", "out": "{}->* partition"}
 
 
-def rules_of(fault: Fault) -> Sequence[str]:
-    """What becomes of the messages of nodes, as rules of `paxos_twisted.server.peers.faults`."""
-    if fault.kind == CUT:
-        return [_WAYS[fault.options.get("way", "both")].format(node) for node in fault.nodes]
+def build_message_rules(fault: Fault) -> Sequence[str]:
+    """Translate a fault into message fault rules for `paxos_twisted.server.peers.faults`."""
+    if fault.kind == PARTITION:
+        return [_PARTITION_RULES[fault.options.get("direction", "both")].format(node) for node in fault.nodes]
     rules: Sequence[str] = fault.options.get("rules", ())
     return rules
 
 
-class Blow(msgspec.Struct):
-    """A fault that has struck. Times are those of `World.now_ns`."""
+class InjectedFault(msgspec.Struct):
+    """A fault that has been injected. Timestamps come from `Backend.now_ns`."""
 
     fault: Fault
-    begun_ns: int
+    start_ns: int
     done_ns: int
-    """It struck between these two moments."""
-    mended_ns: int | None = None
-    """When mending began."""
+    """Time at which the injection finished. The fault took effect between `start_ns` and this time."""
+    healed_ns: int | None = None
+    """Time at which healing started, or None if the fault is still active."""
 
 
-class Harm(NamedTuple):
-    """A fault with its victim."""
+class FaultSpec(NamedTuple):
+    """A catalog entry: a kind of fault and the role of the nodes that it targets."""
 
     kind: str
     target: str
-    meaning: str
+    description: str
     weight: int = 0
-    """How often it is drawn. What waits for the detector's delay is rare, so that a round is short."""
-    hold_s: tuple[float, float] | None = None
-    """It lasts so long, from … to, whether clients are served meanwhile or not; None: until they are."""
+    """Relative weight for random selection. Faults that wait for the failure detector are slow, so they are rare."""
+    duration_s: tuple[float, float] | None = None
+    """Minimum and maximum duration, or None to keep the fault until clients are served again."""
     options: Mapping[str, Any] = {}
 
 
-HARMS: Final[Mapping[str, Harm]] = {
-    "kill leader": Harm(KILL, LEADER, "kill -9, start again", 5),
-    "kill follower": Harm(KILL, FOLLOWER, "kill -9, start again", 4),
-    "kill majority": Harm(KILL, MAJORITY, "kill -9 one that serves, then others", 2),
-    "kill all": Harm(KILL, ALL, "kill -9, all at once", 2),
-    "freeze leader": Harm(FREEZE, LEADER, "SIGSTOP until another one leads", 1),
-    "freeze follower": Harm(FREEZE, FOLLOWER, "SIGSTOP for a moment", 2),
-    "blink leader": Harm(FREEZE, LEADER, "SIGSTOP for 20 ms to 1 s", 2, (0.02, 1.0)),
-    "restart leader": Harm(STOP, LEADER, "SIGTERM, start again", 3),
-    "restart follower": Harm(STOP, FOLLOWER, "SIGTERM, start again", 3),
-    "cut off leader": Harm(CUT, LEADER, "no message goes in or out for 1 to 3 s", 1, (1.0, 3.0)),
-    "cut off follower": Harm(CUT, FOLLOWER, "no message goes in or out for 1 to 3 s", 1, (1.0, 3.0)),
-    "lose disk": Harm(LOSE, LEADER, "kill -9, delete its data, replace it", 2),
-    "change members": Harm(LEAVE, FOLLOWERS, "go on without two, then add new ones", 2, (1.0, 3.0)),
-    "wrong clock": Harm(CLOCK, FOLLOWER, "restart it with a clock that is an hour ahead", 1),
-    "full disk": Harm(FULL, FOLLOWER, "restart it with a full disk", 1),
-    "next version": Harm(VERSION, FOLLOWER, "restart it as the next version, or go back", 2),
-    "upgrade": Harm(UPGRADE, ALL, "all get the next version, for good", 1),
-    # These are never drawn.
-    "deaf leader": Harm(CUT, LEADER, "it hears nobody, but others hear it", options={"way": "in"}),
-    "mute leader": Harm(CUT, LEADER, "nobody hears it, but it hears others", options={"way": "out"}),
-    "lose packets": Harm(PACKETS, ALL, "one packet in twenty is lost", options={"lost": 50}),
-    "slow links": Harm(MESSAGES, ALL, "messages take 20 to 30 ms", options={"rules": ["*->* delay=20ms jitter=10ms"]}),
-    "fill disk": Harm(FULL, LEADER, "its disk has not a byte left"),
-    "cut power": Harm(POWER, LEADER, "its machine is off at once"),
+FAULTS: Final[Mapping[str, FaultSpec]] = {
+    "kill-leader": FaultSpec(KILL, LEADER, "kill -9, then restart", 5),
+    "kill-follower": FaultSpec(KILL, FOLLOWER, "kill -9, then restart", 4),
+    "kill-majority": FaultSpec(KILL, MAJORITY, "kill -9 a serving node, then others", 2),
+    "kill-all": FaultSpec(KILL, ALL, "kill -9 all nodes at once", 2),
+    "pause-leader": FaultSpec(PAUSE, LEADER, "SIGSTOP until a new leader is elected", 1),
+    "pause-follower": FaultSpec(PAUSE, FOLLOWER, "SIGSTOP briefly", 2),
+    "pause-leader-briefly": FaultSpec(PAUSE, LEADER, "SIGSTOP for 20 ms to 1 s", 2, (0.02, 1.0)),
+    "restart-leader": FaultSpec(STOP, LEADER, "SIGTERM, then restart", 3),
+    "restart-follower": FaultSpec(STOP, FOLLOWER, "SIGTERM, then restart", 3),
+    "partition-leader": FaultSpec(PARTITION, LEADER, "isolate for 1 to 3 s", 1, (1.0, 3.0)),
+    "partition-follower": FaultSpec(PARTITION, FOLLOWER, "isolate for 1 to 3 s", 1, (1.0, 3.0)),
+    "disk-loss": FaultSpec(DISK_LOSS, LEADER, "kill -9, wipe and replace the node", 2),
+    "membership-change": FaultSpec(REMOVE_MEMBERS, TWO_FOLLOWERS, "remove two members, then add two", 2, (1.0, 3.0)),
+    "clock-skew": FaultSpec(CLOCK_SKEW, FOLLOWER, "restart with the clock one hour ahead", 1),
+    "disk-full-follower": FaultSpec(DISK_FULL, FOLLOWER, "run with a full disk", 1),
+    "version-change": FaultSpec(VERSION_CHANGE, FOLLOWER, "upgrade or roll back one node", 2),
+    "upgrade": FaultSpec(UPGRADE, ALL, "upgrade all nodes and finalize", 1),
+    # The remaining faults have weight 0 and run only when requested by name.
+    "partition-leader-inbound": FaultSpec(PARTITION, LEADER, "drop inbound messages", options={"direction": "in"}),
+    "partition-leader-outbound": FaultSpec(PARTITION, LEADER, "drop outbound messages", options={"direction": "out"}),
+    "packet-loss": FaultSpec(PACKET_LOSS, ALL, "drop 5% of packets", options={"lost": 50}),
+    "slow-links": FaultSpec(
+        MESSAGE_FAULT, ALL, "delay messages by 20 to 30 ms", options={"rules": ["*->* delay=20ms jitter=10ms"]}
+    ),
+    "disk-full-leader": FaultSpec(DISK_FULL, LEADER, "run with a full disk"),
+    "power-loss": FaultSpec(POWER_LOSS, LEADER, "power off the host"),
 }
 
-LEADERLESS_HARMS: Final[Mapping[str, Harm]] = {
-    "kill replica": HARMS["kill leader"]._replace(weight=8),
-    "kill majority": HARMS["kill majority"],
-    "kill all": HARMS["kill all"],
-    "freeze replica": HARMS["freeze leader"]._replace(weight=2, meaning="SIGSTOP until its clients are elsewhere"),
-    "blink replica": HARMS["blink leader"],
-    "restart replica": HARMS["restart leader"]._replace(weight=5),
-    "cut off replica": HARMS["cut off leader"]._replace(weight=2),
-    **{name: harm for name, harm in HARMS.items() if not name.endswith((LEADER, FOLLOWER))},
+LEADERLESS_FAULTS: Final[Mapping[str, FaultSpec]] = {
+    "kill-replica": FAULTS["kill-leader"]._replace(weight=8),
+    "kill-majority": FAULTS["kill-majority"],
+    "kill-all": FAULTS["kill-all"],
+    "pause-replica": FAULTS["pause-leader"]._replace(weight=2, description="SIGSTOP until its clients fail over"),
+    "pause-replica-briefly": FAULTS["pause-leader-briefly"],
+    "restart-replica": FAULTS["restart-leader"]._replace(weight=5),
+    "partition-replica": FAULTS["partition-leader"]._replace(weight=2),
+    **{name: spec for name, spec in FAULTS.items() if spec.kind not in (KILL, PAUSE, STOP, PARTITION)},
 }
-"""The same where no node is more than another: any one takes the leader's place."""
+"""The catalog for leaderless engines, in which a random replica stands in for the leader."""
 
 
-def harm(engine: str, name: str) -> Harm:
-    """The one that is called `name`. Where nobody leads, any node is taken for the leader."""
-    return {**HARMS, **harms(engine)}[name]
+def get_fault_spec(engine: str, name: str) -> FaultSpec:
+    """Look up a fault by name. Leader-based names are also valid for leaderless engines."""
+    return {**FAULTS, **get_catalog(engine)}[name]
 
 
-def harms(engine: str) -> Mapping[str, Harm]:
-    """What can be done to nodes of an engine, by name."""
-    return LEADERLESS_HARMS if engine in LEADERLESS else HARMS
+def get_catalog(engine: str) -> Mapping[str, FaultSpec]:
+    """Return the fault catalog for an engine."""
+    return LEADERLESS_FAULTS if engine in LEADERLESS_ENGINES else FAULTS
 
 
-def draw(rng: Random, engine: str, is_possible: Callable[[Fault], bool]) -> str:
-    """A name from the catalogue, by weight."""
-    known = {name: harm for name, harm in harms(engine).items() if is_possible(Fault(harm.kind, ()))}
-    return rng.choices(list(known), [harm.weight for harm in known.values()])[0]
+def choose_fault(rng: Random, engine: str, is_supported: Callable[[Fault], bool]) -> str:
+    """Return the name of a supported fault, chosen at random by weight."""
+    supported = {name: spec for name, spec in get_catalog(engine).items() if is_supported(Fault(spec.kind, ()))}
+    return rng.choices(list(supported), [spec.weight for spec in supported.values()])[0]

@@ -1,5 +1,4 @@
-"""What all worlds of real nodes do alike: Twisted's reactor, TCP, and the nodes' HTTP pages. What blocks runs in a
-thread."""
+"""Shared base for backends that run real nodes. Blocking admin API calls run in the reactor's thread pool."""
 
 import contextlib
 import time
@@ -12,161 +11,156 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
-from paxos_twisted.admin.admin_client import TIMEOUT_S, NodeApi, NodeError, apis_of, ask_all
+from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient, NodeError, make_admin_clients, query_all
 from paxos_twisted.checker.failover.model import Event
-from paxos_twisted.cli.trace import Told, film, tell
+from paxos_twisted.cli.trace import NodeRecordings, fetch_recordings, render_recording
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.clock import date_ns, monotonic_reactor
+from paxos_twisted.common.clock import monotonic_reactor, to_wall_time_ns
 from paxos_twisted.common.process import tune_garbage_collection
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.trace_types import Line, Story
-from paxos_twisted.security.identity import my_identity
+from paxos_twisted.observability.trace_types import TraceBatch, TraceLine
+from paxos_twisted.security.identity import load_client_identity
 from paxos_twisted.transport.interfaces import Endpoint
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_lab.backend import ClusterError, Value
-from paxos_twisted_lab.faults import HANDOVER, Fault, rules_of
+from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault, build_message_rules
 from paxos_twisted_lab.local import maintenance
-from paxos_twisted_lab.local.load_factor import crowd
+from paxos_twisted_lab.local.load_factor import load_factor
 
-CALM_S = 0.05
-"""Reading what the nodes have noted holds up our clients. They get so long to go on, or the fault would be blamed."""
-
-
-class Interrupted(Exception):
-    """Somebody pressed ctrl-C."""
+SETTLE_DELAY_S = 0.05
+"""Delay after fetching recordings. Fetching stalls the clients, and that must not count toward the next outage."""
 
 
-class Live:
-    """See `paxos_twisted_lab.backend.World`. This part needs no right but that of a client and an operator."""
+class ExperimentInterruptedError(Exception):
+    """The user interrupted the experiment with Ctrl-C."""
 
-    def __init__(self, config: Config, folder: Path, timeout_s: float = TIMEOUT_S) -> None:
-        """`timeout_s`: for each answer of a node."""
+
+class LiveBackend:
+    """The part of `paxos_twisted_lab.backend.Backend` that needs only client and admin API access."""
+
+    def __init__(self, config: Config, directory: Path, timeout_s: float = TIMEOUT_S) -> None:
+        """Create the backend. `timeout_s` applies to each admin API request."""
         self.config = config
-        self.folder = folder
+        self.directory = directory
         self.clock: Any = monotonic_reactor()
-        self.identity = my_identity(config.certs) if config.is_encrypted else None
-        self.apis = apis_of(config, timeout_s)
-        self.ahead_ns: Mapping[NodeId, int] = {}
-        """What the clocks of nodes show more than ours, where they are others …"""
+        self.identity = load_client_identity(config.cert_dir) if config.tls_enabled else None
+        self.apis = make_admin_clients(config, timeout_s)
+        self.clock_offsets_ns: Mapping[NodeId, int] = {}
+        """Offset of each remote node's wall clock from the local one."""
         self.uncertainty_ns = 0
-        """… and by how much that may be wrong."""
-        self._stories: dict[NodeId, Story] = {}
-        self._told: Told = {}
+        """Maximum error of `clock_offsets_ns`."""
+        self._last_traces: dict[NodeId, TraceBatch] = {}
+        self._saved_recordings: NodeRecordings = {}
 
     def now_ns(self) -> int:
-        """The monotonic clock of this machine."""
+        """Return this host's monotonic time."""
         return time.monotonic_ns()
 
-    def crowd(self) -> float:
-        """See `World`."""
-        return crowd()
+    def load_factor(self) -> float:
+        return load_factor()
 
     def dial(self, address: Address) -> Endpoint:
-        """Over TCP."""
         return TcpEndpoint(self.clock, address, self.identity)
 
-    async def events(self) -> tuple[Event, ...]:
-        """See `World`."""
-        asked = await deferToThread(ask_all, self.running(), NodeApi.events)
-        found = [
-            Event(self._ours_ns(node, one.time_ns), int(node), one.event, one.peer, one.rnd, one.cause)
-            for node, told in asked.items()
-            if not isinstance(told, NodeError)
-            for one in told
+    async def fetch_events(self) -> tuple[Event, ...]:
+        responses = await deferToThread(query_all, self.responsive_apis(), AdminClient.events)
+        events = [
+            Event(self._to_local_ns(node, event.time_ns), int(node), event.event, event.peer, event.rnd, event.cause)
+            for node, node_events in responses.items()
+            if not isinstance(node_events, NodeError)
+            for event in node_events
         ]
-        return tuple(sorted(found, key=lambda event: event.time_ns))
+        return tuple(sorted(events, key=lambda event: event.time_ns))
 
-    async def lines(self) -> Sequence[Line]:
-        """See `World`."""
+    async def fetch_trace(self) -> Sequence[TraceLine]:
 
-        def ask(api: NodeApi) -> Story:
-            return api.story(self._stories.get(api.node, Story()))
+        def fetch(api: AdminClient) -> TraceBatch:
+            return api.poll_trace(self._last_traces.get(api.node, TraceBatch()))
 
-        asked = await deferToThread(ask_all, self.running(), ask)
-        told = {node: story for node, story in asked.items() if isinstance(story, Story)}
-        self._stories |= told
-        found = [
-            replace(line, time_ns=self._ours_ns(node, line.time_ns))
-            for node, story in told.items()
-            for line in story.lines
+        responses = await deferToThread(query_all, self.responsive_apis(), fetch)
+        traces = {node: trace for node, trace in responses.items() if isinstance(trace, TraceBatch)}
+        self._last_traces |= traces
+        lines = [
+            replace(line, time_ns=self._to_local_ns(node, line.time_ns))
+            for node, trace in traces.items()
+            for line in trace.lines
         ]
-        return sorted(found, key=lambda line: line.time_ns)
+        return sorted(lines, key=lambda line: line.time_ns)
 
-    async def remember(self) -> None:
-        """Before a fault: a node that dies takes with it what it has noted for a film."""
-        self._told = await deferToThread(self._tell)
-        await deferLater(self.clock, CALM_S)
+    async def save_recordings(self) -> None:
+        """Save the nodes' flight recordings before a fault, because a crash discards them."""
+        self._saved_recordings = await deferToThread(self._fetch_recordings)
+        await deferLater(self.clock, SETTLE_DELAY_S)
 
-    async def film(self) -> str:
-        """See `World`."""
-        told = await deferToThread(self._tell)
-        return film(self.config, told, self._told) if told else ""
+    async def export_recording(self) -> str:
+        recordings = await deferToThread(self._fetch_recordings)
+        return render_recording(self.config, recordings, self._saved_recordings) if recordings else ""
 
-    async def restored(self) -> tuple[str, str]:
-        """See `World`. The second cluster is on this machine."""
-        return await deferToThread(maintenance.restored, self.config, self.folder)
+    async def back_up_and_restore(self) -> tuple[str, str]:
+        """Restore a new backup into a cluster on this host, and return both state digests."""
+        return await deferToThread(maintenance.back_up_and_restore, self.config, self.directory)
 
-    def running(self) -> Sequence[NodeApi]:
-        """Nodes that can answer."""
+    def responsive_apis(self) -> Sequence[AdminClient]:
+        """Return the admin clients of the nodes that are expected to respond."""
         return list(self.apis.values())
 
-    def order(self, fault: Fault, *, is_over: bool = False) -> None:
-        """Faults that nodes make themselves, when they are told to.
+    def send_fault_request(self, fault: Fault, *, heal: bool = False) -> None:
+        """Inject or heal a fault through the nodes' admin API.
 
         Raises:
-            ClusterError: one does not.
+            ClusterError: A node rejected the request or was unreachable.
         """
-        rules = [] if is_over else rules_of(fault)
-        name, body = ("handover", {}) if fault.kind == HANDOVER else ("fault", {"seed": 0, "rules": rules})
+        rules = [] if heal else build_message_rules(fault)
+        name, body = ("handover", {}) if fault.kind == LEADER_TRANSFER else ("fault", {"seed": 0, "rules": rules})
         for node in fault.nodes:
             try:
-                self.apis[node].order(name, body)
+                self.apis[node].post(name, body)
             except NodeError as error:
                 raise ClusterError(f"node {node}: {error}") from error
 
-    def play(self, story: Callable[[], Awaitable[Value]]) -> Value:
-        """Run the global reactor until the story is over.
+    def run(self, script: Callable[[], Awaitable[Value]]) -> Value:
+        """Run the global reactor until `script` completes, and return its result.
 
         Raises:
-            Interrupted: ctrl-C was pressed. The clients were closed in order.
+            ExperimentInterruptedError: The user pressed Ctrl-C, and the script was canceled.
         """
-        from twisted.internet import task  # noqa: PLC0415 - an entry point
+        from twisted.internet import task  # noqa: PLC0415 - needed only by this entry point
 
-        tune_garbage_collection()  # else it walks the whole history again and again, while all clients stand still
+        tune_garbage_collection()  # Frequent collections would traverse the whole history and stall the clients.
         results: list[Value] = []
 
-        async def whole() -> None:
+        async def run_and_store() -> None:
             with contextlib.suppress(CancelledError):
-                results.append(await story())
+                results.append(await script())
 
         def start(_: object) -> Deferred[None]:
-            done = Deferred.fromCoroutine(whole())
+            done = Deferred.fromCoroutine(run_and_store())
 
-            def end() -> Deferred[None]:
+            def cancel() -> Deferred[None]:
                 done.cancel()
                 return done
 
-            self.clock.addSystemEventTrigger("before", "shutdown", end)
+            self.clock.addSystemEventTrigger("before", "shutdown", cancel)
             return done
 
         code: object = None
         try:
             task.react(start)
-        except SystemExit as end:  # so `react` always ends
-            code = end.code
+        except SystemExit as error:  # `react` always ends by raising SystemExit.
+            code = error.code
         if results:
             return results[0]
         if code:
-            raise SystemExit(1)  # an exception of ours, which `react` has told on stderr
-        raise Interrupted
+            raise SystemExit(1)  # `react` has already logged the exception to stderr.
+        raise ExperimentInterruptedError
 
-    def _tell(self) -> Told:
+    def _fetch_recordings(self) -> NodeRecordings:
         try:
-            return tell({api.node: api for api in self.running()})
+            return fetch_recordings({api.node: api for api in self.responsive_apis()})
         except NodeError:
             return {}
 
-    def _ours_ns(self, node: NodeId, time_ns: int) -> int:
-        """A date that a node has told, by our monotonic clock."""
-        return time_ns - self.ahead_ns.get(node, 0) - date_ns(0)
+    def _to_local_ns(self, node: NodeId, time_ns: int) -> int:
+        """Convert a node's wall-clock timestamp to the local monotonic clock."""
+        return time_ns - self.clock_offsets_ns.get(node, 0) - to_wall_time_ns(0)

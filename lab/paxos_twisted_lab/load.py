@@ -1,7 +1,7 @@
-"""The load: shipped clients with the habits of an application's users, every call recorded.
+"""A load generator that runs production clients and records every operation.
 
-They use the client library as `bankclient --bench` does. Unlike the bench they go on for as long as somebody wants,
-can be brought to rest and set going again, and hand over what was recorded since the last rest.
+It uses the client library in the same way as `bankclient --bench`. In addition, it can run indefinitely, pause and
+resume, and return the history recorded since the previous pause.
 """
 
 from array import array
@@ -12,53 +12,55 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList
 
-from paxos_twisted.admin.consistency_check import LEADERLESS
-from paxos_twisted.apps.generator import Habits
+from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
+from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.checker.failover.loaders import Calls, calls_of_history
+from paxos_twisted.checker.failover.loaders import ClientTimeline, load_timelines
 from paxos_twisted.checker.history import History, read_history
 from paxos_twisted.transport.interfaces import DelayedCall
 from paxos_twisted_client.cli.statistics import GapMeter, summarize
-from paxos_twisted_client.connection import CAUSES
-from paxos_twisted_client.node_selection import FIRST, ROUND_ROBIN, starts
+from paxos_twisted_client.connection import RECONNECT_CAUSES
+from paxos_twisted_client.node_selection import FIRST, ROUND_ROBIN, make_address_orders
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import OK, REFUSED, Request
-from paxos_twisted_client.timeouts import Patience
-from paxos_twisted_lab.backend import World
-from paxos_twisted_lab.windowed_checker import AnyHistory, AnyOperation, append
+from paxos_twisted_client.timeouts import Timeouts
+from paxos_twisted_lab.backend import Backend
+from paxos_twisted_lab.windowed_checker import AnyHistory, AnyOperation, append_operations
 
 AUDIT_ATTEMPTS: Final = 5
-"""A reading that got no answer is repeated this often; each attempt is as patient as any request."""
+"""Maximum number of attempts for each audit read. Each attempt has the normal request timeout."""
 
-MANY_KEYS_SHARE: Final = 0.05
-"""Operations that touch several keys. With more of them, the search for an order takes long."""
+MULTI_KEY_FRACTION: Final = 0.05
+"""Fraction of operations that access several keys. Higher values make the linearizability check slow."""
 
-REQUEST_S: Final = 60.0
-"""A request without an answer for so long is given up."""
+REQUEST_TIMEOUT_S: Final = 60.0
+"""Time after which a client abandons a request."""
 
-MS: Final = 1_000_000
+NS_PER_MS: Final = 1_000_000
 
 
 class LoadError(Exception):
-    """The clients cannot go on. The text says why."""
+    """An audit read failed after all retries."""
 
 
 class Load:
-    """A number of clients, each with a connection of its own.
+    """A group of clients, each with its own connection.
 
     Args:
-        clients: how many; client i keeps 1 + i % `outstanding` requests under way.
-        keys: accounts, keys, rooms or auctions that they use. Few: they are to get into each other's way.
-        requests: each client makes so many, and then rests; None: it never does.
-        think_s: mean pause between an answer and the next request; 0: none.
-        loss: share of messages to and from nodes that is lost.
-        read_s: how long they wait for a silent node; None: as long as all clients.
-        rng: everything random.
+        backend: The cluster to connect to.
+        keys: The number of accounts, keys, rooms or auctions. A small number increases contention.
+        clients: The number of clients.
+        rng: The source of all randomness.
+        outstanding: The maximum pipeline depth. Client i keeps `1 + i % outstanding` requests in flight.
+        requests: The number of requests per client, or None for no limit.
+        think_s: The mean delay between a reply and the next request, or 0 for none.
+        loss: The fraction of messages between clients and nodes to drop.
+        read_timeout_s: The time to wait for an unresponsive node, or None for the client's default.
     """
 
     def __init__(
         self,
-        world: World,
+        backend: Backend,
         *,
         keys: int,
         clients: int,
@@ -67,50 +69,50 @@ class Load:
         requests: int | None = None,
         think_s: float = 0.0,
         loss: float = 0.0,
-        read_s: float | None = None,
+        read_timeout_s: float | None = None,
     ) -> None:
-        self.world = world
-        app = APPLICATIONS[world.config.shared.application]
-        self.users = app.users()
-        self.habits = Habits(accounts=keys, transfer_share=MANY_KEYS_SHARE)
+        self.backend = backend
+        app = APPLICATIONS[backend.config.shared.application]
+        self.generator = app.make_generator()
+        self.profile = WorkloadProfile(accounts=keys, transfer_share=MULTI_KEY_FRACTION)
         self.requests = requests
         self.think_s = think_s
         self.rng = rng
-        self.answered = 0
-        """Since the beginning. So are all numbers here."""
-        self.refused = 0
+        self.completed = 0
+        """Number of successful requests. This and the other counters are cumulative."""
+        self.rejected = 0
         self.unknown = 0
         self.reads = 0
-        """Answered, and no slot was taken."""
-        self.rereads = 0
-        """Copies of reads beyond the first, where each copy may be executed, which harms nobody."""
-        self.is_resting = True
+        """Number of successful reads that bypassed the log."""
+        self.read_retries = 0
+        """Number of read retries. Reads are not deduplicated, so each retry may be executed."""
+        self.is_paused = True
         self.history: AnyHistory = History()
-        """What happened since the last `take`."""
-        self.guests: Sequence[Calls] = ()
-        """Of clients on other machines, see `join`."""
-        self.watchers: list[Callable[[_Client, Request], object]] = []
+        """Operations recorded since the last call to `take_history`."""
+        self.remote_timelines: Sequence[ClientTimeline] = ()
+        """Timelines of clients on other hosts. See `merge_remote_history`."""
+        self.observers: list[Callable[[_Client, Request], object]] = []
         """Callbacks for each completed request."""
         self.read_types = app.state_machine().read_types
-        patience = Patience(request_s=REQUEST_S, read_s=read_s or Patience().read_s)
-        shared, addresses = world.config.shared, [node.address for node in world.config.nodes]
-        # Where every node serves, clients begin with different ones.
-        orders = starts(ROUND_ROBIN if shared.engine in LEADERLESS else FIRST, addresses)
+        timeouts = Timeouts(request_s=REQUEST_TIMEOUT_S, read_s=read_timeout_s or Timeouts().read_s)
+        shared, addresses = backend.config.shared, [node.address for node in backend.config.nodes]
+        # With a leaderless engine, spread the clients across the nodes.
+        address_lists = make_address_orders(ROUND_ROBIN if shared.engine in LEADERLESS_ENGINES else FIRST, addresses)
         self.clients = [
             _Client(
                 self,
                 index,
                 Pool(
-                    world.clock,
-                    orders[index % len(orders)],
+                    backend.clock,
+                    address_lists[index % len(address_lists)],
                     cluster=shared.cluster,
                     application=app.name,
-                    patience=patience,
+                    timeouts=timeouts,
                     loss=loss,
                     rng=Random(rng.getrandbits(64)),
-                    now_ns=world.now_ns,
-                    endpoint=world.dial,
-                    identity=world.identity,
+                    now_ns=backend.now_ns,
+                    endpoint=backend.dial,
+                    identity=backend.identity,
                 ),
                 1 + index % outstanding,
             )
@@ -119,111 +121,116 @@ class Load:
 
     @property
     def is_done(self) -> bool:
-        """Whether every client has made all its requests, and each has ended."""
-        return all(client.made == self.requests and not client.under_way for client in self.clients)
+        """Whether every client has finished all of its requests."""
+        return all(client.issued == self.requests and not client.in_flight for client in self.clients)
 
     @property
-    def calls(self) -> list[Calls]:
-        """Of each client since the last `forget`: when it asked and was answered."""
-        return [*(client.calls for client in self.clients), *self.guests]
+    def timelines(self) -> list[ClientTimeline]:
+        """The timeline of each client since the last call to `clear_timelines`."""
+        return [*(client.timeline for client in self.clients), *self.remote_timelines]
 
     def run(self) -> None:
-        """Set the clients going."""
-        self.is_resting = False
+        """Start or resume the clients."""
+        self.is_paused = False
         for client in self.clients:
-            client.go_on()
+            client.fill_pipeline()
 
-    def rest(self) -> "Deferred[None]":
-        """Let the clients send nothing new. Fires when every request has ended."""
-        self.is_resting = True
+    def pause(self) -> "Deferred[None]":
+        """Stop sending new requests, and return a Deferred that fires when none are in flight."""
+        self.is_paused = True
         return DeferredList([client.when_idle() for client in self.clients]).addCallback(lambda _: None)
 
     async def audit(self) -> list[AnyOperation]:
-        """Read everything, while the clients rest, and return these operations. They are recorded like all else.
+        """Read the whole state while the clients are paused, and return the recorded read operations.
 
-        A request whose outcome is unknown may still take effect, much later. Before the audit, each client that has one
-        makes a further request in the same session: it acknowledges all that came before, so that the session table
-        refuses a late copy. What the audit finds is therefore final.
+        A request with an unknown outcome could still take effect much later. Each client with such a request therefore
+        first sends another request in the same session. It acknowledges all earlier requests, so the session table
+        rejects any late copy, and the state that the audit reads is final.
 
         Raises:
-            LoadError: something could not be read.
+            LoadError: A read failed.
         """
-        assert self.is_resting
-        readings = self.users.readings(self.habits.accounts)
+        assert self.is_paused
+        read_ops = self.generator.make_final_reads(self.profile.accounts)
         for client in self.clients:
             if client.in_doubt:
-                await client.ask_until_answered(readings[0])
+                await client.execute_with_retries(read_ops[0])
                 client.in_doubt = False
-        found: list[AnyOperation] = []
-        for index, op in enumerate(readings):
-            request = await self.clients[index % len(self.clients)].ask_until_answered(op)
+        operations: list[AnyOperation] = []
+        for index, op in enumerate(read_ops):
+            request = await self.clients[index % len(self.clients)].execute_with_retries(op)
             operation = self.history.find(request.client, request.seq)
             assert operation is not None
-            found.append(operation)
-        return found
+            operations.append(operation)
+        return operations
 
-    def join(self, path: Path, reads: int) -> None:
-        """Take in the history of clients on other machines. `reads`: how many of their requests took no slot."""
-        history = read_history([path], APPLICATIONS[self.world.config.shared.application].rules())
-        for one in history.operations:  # nobody knows exactly how late it was there
-            one.call -= self.world.uncertainty_ns
-            one.end = None if one.end is None else one.end + self.world.uncertainty_ns
-        append(self.history, history.operations)
-        self.guests = calls_of_history(path.read_bytes().splitlines())
-        self.answered += history.count("ok")
-        self.refused += history.count("fail")
+    def merge_remote_history(self, path: Path, reads: int) -> None:
+        """Merge a history from clients on other hosts. `reads` is the number of requests that bypassed the log."""
+        history = read_history([path], APPLICATIONS[self.backend.config.shared.application].make_model())
+        for operation in history.operations:  # Widen each interval by the clock uncertainty.
+            operation.call -= self.backend.uncertainty_ns
+            operation.end = None if operation.end is None else operation.end + self.backend.uncertainty_ns
+        append_operations(self.history, history.operations)
+        self.remote_timelines = load_timelines(path.read_bytes().splitlines())
+        self.completed += history.count("ok")
+        self.rejected += history.count("fail")
         self.unknown += history.count("unknown") + history.count("open")
         self.reads += reads
 
-    def take(self) -> AnyHistory:
-        """Hand over the history, and begin a new one. Only at rest: nothing may be under way."""
-        assert self.is_resting
-        taken, self.history = self.history, History()
-        return taken
+    def take_history(self) -> AnyHistory:
+        """Return the history and start a new one. The clients must be paused and idle."""
+        assert self.is_paused
+        history, self.history = self.history, History()
+        return history
 
-    def forget(self) -> None:
-        """Forget who waited when; only at rest, too."""
-        assert self.is_resting
+    def clear_timelines(self) -> None:
+        """Discard the clients' timelines. The clients must be paused."""
+        assert self.is_paused
         for client in self.clients:
-            client.calls = Calls(client.name)
+            client.timeline = ClientTimeline(client.name)
 
-    def longest_wait_ms(self, from_ns: int) -> float:
-        """The longest time in which a client waited for an answer, of waits that ended after `from_ns`. What it had
-        waited before does not count."""
-        now_ns = self.world.now_ns()
-        waits = [call.longest_wait(from_ns, now_ns) for call in self.calls]
-        return max((wait.end_ns - max(wait.start_ns, from_ns) for wait in waits if wait is not None), default=0) / MS
+    def longest_outage_ms(self, from_ns: int) -> float:
+        """Return the longest time that any client waited for a reply, counting only time after `from_ns`."""
+        now_ns = self.backend.now_ns()
+        outages = [timeline.find_longest_outage(from_ns, now_ns) for timeline in self.timelines]
+        return (
+            max((outage.end_ns - max(outage.start_ns, from_ns) for outage in outages if outage is not None), default=0)
+            / NS_PER_MS
+        )
 
-    def answers(self) -> list[int]:
-        """Number of answers of each client."""
+    def count_replies(self) -> list[int]:
+        """Return the number of replies that each client has received."""
         return [len(client.rtts_ns) for client in self.clients]
 
-    def all_served_since(self, before: Sequence[int]) -> bool:
-        """Whether every client got an answer to a request that it made after `before` (of `answers`) was taken, or has
-        nothing more to ask."""
-        pairs = zip(self.clients, before, strict=True)
-        return all(client.is_done or len(client.rtts_ns) > answers + client.outstanding for client, answers in pairs)
+    def all_served_since(self, reply_counts: Sequence[int]) -> bool:
+        """Return whether every client is done or has completed a request sent after the `count_replies` snapshot."""
+        pairs = zip(self.clients, reply_counts, strict=True)
+        return all(client.is_done or len(client.rtts_ns) > count + client.outstanding for client, count in pairs)
 
     def statistics(self) -> list[dict[str, Any]]:
-        """Round-trip times in milliseconds, a row for each client, and one for all together."""
-        found = [(client.name, client.rtts_ns, client.longest_ns) for client in self.clients if client.made]
-        for guest in self.guests:
-            wait = guest.longest_wait(0, self.world.now_ns())
-            found.append(
-                (guest.client, array("q", (rtt_ns for _, rtt_ns in guest.answers)), wait.length_ns if wait else 0)
+        """Return latency statistics in milliseconds: one row per client, followed by a row for all clients."""
+        samples = [(client.name, client.rtts_ns, client.max_gap_ns) for client in self.clients if client.issued]
+        for timeline in self.remote_timelines:
+            outage = timeline.find_longest_outage(0, self.backend.now_ns())
+            samples.append(
+                (
+                    timeline.client,
+                    array("q", (rtt_ns for _, rtt_ns in timeline.replies)),
+                    outage.duration_ns if outage else 0,
+                )
             )
-        everything = [rtt_ns for _, rtts_ns, _ in found for rtt_ns in rtts_ns]
-        longest_ns = max((longest_ns for _, _, longest_ns in found), default=0)
-        return [_statistics(*one) for one in [*found, ("together", everything, longest_ns)]]
+        all_rtts_ns = [rtt_ns for _, rtts_ns, _ in samples for rtt_ns in rtts_ns]
+        max_gap_ns = max((max_gap_ns for _, _, max_gap_ns in samples), default=0)
+        return [_build_statistics_row(*sample) for sample in [*samples, ("total", all_rtts_ns, max_gap_ns)]]
 
     def reconnects(self) -> dict[str, int]:
-        """Why clients left a node, and how often."""
-        sums = {cause: sum(client.pool.reconnects[cause] for client in self.clients) for cause in CAUSES}
-        return {cause: count for cause, count in sums.items() if count}
+        """Return the number of reconnections by cause."""
+        totals = {cause: sum(client.pool.reconnects[cause] for client in self.clients) for cause in RECONNECT_CAUSES}
+        return {cause: count for cause, count in totals.items() if count}
 
     async def close(self) -> None:
-        """End everything."""
-        self.is_resting = True
+        """Stop the clients and close their connections."""
+        self.is_paused = True
         for client in self.clients:
             client.cancel()
         for client in self.clients:
@@ -237,56 +244,56 @@ class _Client:
         self.gap = GapMeter()
         self.outstanding = outstanding
         self.name = str(process + 1)
-        self.calls = Calls(self.name)
+        self.timeline = ClientTimeline(self.name)
         self.rtts_ns = array("q")
-        """Of all answers; audits do not count."""
-        self.longest_ns = 0
-        self.made = 0
-        self.under_way = 0
+        """Round-trip times of successful requests, excluding audit reads."""
+        self.max_gap_ns = 0
+        self.issued = 0
+        self.in_flight = 0
         self.in_doubt = False
         self._load = load
         self._process = process
-        self._session = pool.session()
-        self._thinking: set[DelayedCall] = set()
-        self._idle: list[Deferred[None]] = []
+        self._session = pool.open_session()
+        self._think_timers: set[DelayedCall] = set()
+        self._idle_waiters: list[Deferred[None]] = []
 
     @property
     def is_done(self) -> bool:
-        return self.made == self._load.requests and not self.under_way
+        return self.issued == self._load.requests and not self.in_flight
 
-    def go_on(self) -> None:
-        for _ in range(self.outstanding - self.under_way - len(self._thinking)):
-            self._ask()
+    def fill_pipeline(self) -> None:
+        for _ in range(self.outstanding - self.in_flight - len(self._think_timers)):
+            self._send_next()
 
     def cancel(self) -> None:
-        for call in self._thinking:
+        for call in self._think_timers:
             call.cancel()
-        self._thinking.clear()
+        self._think_timers.clear()
 
     def when_idle(self) -> "Deferred[None]":
         self.cancel()
         done: Deferred[None] = Deferred()
-        self._idle.append(done)
+        self._idle_waiters.append(done)
         self._check_idle()
         return done
 
-    async def ask_until_answered(self, op: Any) -> Request:
+    async def execute_with_retries(self, op: Any) -> Request:
         for _ in range(AUDIT_ATTEMPTS):
             done: Deferred[Request] = Deferred()
             self._submit(op, done)
             request = await done
             if request.outcome == OK:
                 return request
-        raise LoadError(f"{op} could not be read: {request.text or request.reason}")
+        raise LoadError(f"audit read {op} failed: {request.text or request.reason}")
 
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         load = self._load
-        if self.made != load.requests:
-            self.made += 1
-            self._submit(load.users.draw(load.rng.random, load.habits, self._process))
+        if self.issued != load.requests:
+            self.issued += 1
+            self._submit(load.generator.generate(load.rng.random, load.profile, self._process))
 
     def _submit(self, op: Any, done: "Deferred[Request] | None" = None) -> None:
-        self.under_way += 1
+        self.in_flight += 1
 
         def on_done(request: Request) -> None:
             self._on_done(request, is_audit=done is not None)
@@ -294,84 +301,85 @@ class _Client:
                 done.callback(request)
 
         request = self._session.submit(op, on_done)
-        self.gap.begin(request.started_ns)
-        self.calls.invoked((request.client, request.seq), request.started_ns)
+        self.gap.start_waiting(request.started_ns)
+        self.timeline.on_invoke((request.client, request.seq), request.started_ns)
         self._load.history.invoke(self._process, request.client, request.seq, op, request.started_ns)
 
     def _on_done(self, request: Request, *, is_audit: bool) -> None:
         load = self._load
-        self.under_way -= 1
+        self.in_flight -= 1
         waited_ns = self._record(request)
         if request.outcome == OK:
-            self.gap.answered(request.finished_ns)
-            if not self.under_way:
+            self.gap.on_reply(request.finished_ns)
+            if not self.in_flight:
                 self.gap.end()
-            load.answered += 1
+            load.completed += 1
             load.reads += request.command is None
             if type(request.op) in load.read_types:
-                load.rereads += max(0, request.attempts - 1)
+                load.read_retries += max(0, request.attempts - 1)
             if not is_audit:
                 self.rtts_ns.append(request.finished_ns - request.started_ns)
-                self.longest_ns = max(self.longest_ns, waited_ns)
+                self.max_gap_ns = max(self.max_gap_ns, waited_ns)
         else:
-            self.gap.failed(request.finished_ns)
+            self.gap.on_failure(request.finished_ns)
             if request.outcome == REFUSED:
-                load.refused += 1
+                load.rejected += 1
             else:
                 load.unknown += 1
                 self.in_doubt = True
             if self._session.is_expired and request.client == self._session.client:
-                self._session = self.pool.renew(self._session)  # late copies of the old one are refused as expired
-        for watcher in load.watchers:
-            watcher(self, request)
-        if load.is_resting:
+                # Late requests from the old session are rejected as expired.
+                self._session = self.pool.renew(self._session)
+        for observer in load.observers:
+            observer(self, request)
+        if load.is_paused:
             self._check_idle()
         elif load.think_s:
-            self._think()
+            self._schedule_next()
         else:
-            self.go_on()
+            self.fill_pipeline()
 
     def _record(self, request: Request) -> int:
-        """Returns how long the client had waited for any answer."""
+        """Record a completion, and return how long the client had been waiting for any reply, in nanoseconds."""
         history, now_ns = self._load.history, request.finished_ns
         key = (self._process, request.client, request.seq)
-        is_answer = request.outcome == OK
-        if is_answer:
+        is_ok = request.outcome == OK
+        if is_ok:
             history.ok(*key, request.result, now_ns)
         elif request.outcome == REFUSED:
             history.fail(*key, request.reason, now_ns)
         else:
             history.unknown(*key, request.reason, now_ns)
         steps = self.pool.steps_since(request.started_ns)
-        return self.calls.ended(key[1:], now_ns, is_answer=is_answer, sent_ns=request.sent_ns, steps=steps)
+        return self.timeline.on_complete(key[1:], now_ns, is_ok=is_ok, sent_ns=request.sent_ns, steps=steps)
 
-    def _think(self) -> None:
+    def _schedule_next(self) -> None:
         load = self._load
 
-        def go_on() -> None:
-            self._thinking.discard(call)
-            self._ask()
+        def on_timer() -> None:
+            self._think_timers.discard(call)
+            self._send_next()
 
-        call = load.world.clock.callLater(load.rng.expovariate(1 / load.think_s), go_on)
-        self._thinking.add(call)
+        call = load.backend.clock.callLater(load.rng.expovariate(1 / load.think_s), on_timer)
+        self._think_timers.add(call)
 
     def _check_idle(self) -> None:
-        if not self.under_way:
-            idle, self._idle = self._idle, []
-            for done in idle:
+        if not self.in_flight:
+            waiters, self._idle_waiters = self._idle_waiters, []
+            for done in waiters:
                 done.callback(None)
 
 
-def _statistics(name: str, rtts_ns: Sequence[int], longest_ns: int) -> dict[str, Any]:
+def _build_statistics_row(name: str, rtts_ns: Sequence[int], max_gap_ns: int) -> dict[str, Any]:
     summary = summarize(rtts_ns)
     return {
         "client": name,
         "count": summary.count,
-        "mean": summary.mean / MS,
-        "min": summary.minimum / MS,
-        "max": summary.maximum / MS,
-        "median": summary.median / MS,
-        "stdev": summary.deviation / MS,
-        "p99": summary.percentile_99 / MS,
-        "gap_ms": longest_ns / MS,
+        "mean": summary.mean / NS_PER_MS,
+        "min": summary.minimum / NS_PER_MS,
+        "max": summary.maximum / NS_PER_MS,
+        "median": summary.median / NS_PER_MS,
+        "stdev": summary.deviation / NS_PER_MS,
+        "p99": summary.percentile_99 / NS_PER_MS,
+        "gap_ms": max_gap_ns / NS_PER_MS,
     }

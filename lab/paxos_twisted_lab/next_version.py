@@ -1,7 +1,8 @@
-"""A program that calls `pretend` before it imports anything else is a later version.
+"""Emulation of a future release, for upgrade tests.
 
-Each such version brings a format of its own (see `paxos_twisted.common.format_version`), with another `apply` and
-another record: the bank counts deposits in the account TALLY, and the rows of the log are compressed.
+Call `emulate_future_version` before importing the rest of the package. Each emulated release adds a cluster format
+version (see `paxos_twisted.common.format_version`) that changes both the state machine and the storage format: the bank
+counts deposits in `TALLY_ACCOUNT`, and log rows are compressed.
 """
 
 # ruff: noqa: PLC0415 - modules read the version when they are imported
@@ -11,36 +12,38 @@ from typing import Any, Final
 
 import paxos_twisted
 
-TALLY: Final = 999_999_999
-"""No load uses it. So clients are told the same as before, but a node that switches at another slot than the others has
-another state."""
+TALLY_ACCOUNT: Final = 999_999_999
+"""An account that no workload uses.
+
+Client results are unaffected, but a node that switches formats at a different slot ends up with a different state.
+"""
 
 
-def pretend(ahead: int = 1) -> None:
-    """Be so many versions ahead of this one."""
-    paxos_twisted.__version__ = f"0.{2 + ahead}.0"
+def emulate_future_version(versions_ahead: int = 1) -> None:
+    """Patch this process to behave like a release that is `versions_ahead` versions newer."""
+    paxos_twisted.__version__ = f"0.{2 + versions_ahead}.0"
     from paxos_twisted.common import format_version
 
-    ours = format_version.NEWEST
-    format_version.NEWEST = ours + ahead  # type: ignore[misc]
+    current_format = format_version.LATEST_FORMAT
+    format_version.LATEST_FORMAT = current_format + versions_ahead  # type: ignore[misc]
 
     from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
-    from paxos_twisted.storage.checksum import Seal
+    from paxos_twisted.storage.checksum import ChecksumCodec
 
-    apply, seal, unseal = Bank.apply, Seal.seal, Seal.unseal
+    apply, encode, decode = Bank.apply, ChecksumCodec.encode_record, ChecksumCodec.decode_record
 
-    def counting(self: Bank, op: BankOp, client: int) -> BankResult:
-        if self.format > ours and op.kind == DEPOSIT:
-            apply(self, BankOp(DEPOSIT, TALLY, self.format - ours), client)
+    def apply_and_count(self: Bank, op: BankOp, client: int) -> BankResult:
+        if self.format > current_format and op.kind == DEPOSIT:
+            apply(self, BankOp(DEPOSIT, TALLY_ACCOUNT, self.format - current_format), client)
         return apply(self, op, client)
 
-    def compressed(self: Seal, *arguments: Any) -> bytes:
-        row = seal(self, *arguments)
-        return zlib.compress(row) if self.about.format > ours else row
+    def encode_compressed(self: ChecksumCodec, *arguments: Any) -> bytes:
+        row = encode(self, *arguments)
+        return zlib.compress(row) if self.store_header.format > current_format else row
 
-    def decompressed(self: Seal, row: bytes, seq: int) -> Any:
-        return unseal(self, zlib.decompress(row) if self.about.format > ours else row, seq)
+    def decode_compressed(self: ChecksumCodec, row: bytes, seq: int) -> Any:
+        return decode(self, zlib.decompress(row) if self.store_header.format > current_format else row, seq)
 
-    Bank.apply = counting  # type: ignore[method-assign]
-    Seal.seal = compressed  # type: ignore[method-assign, assignment]
-    Seal.unseal = decompressed  # type: ignore[method-assign]
+    Bank.apply = apply_and_count  # type: ignore[method-assign]
+    ChecksumCodec.encode_record = encode_compressed  # type: ignore[method-assign, assignment]
+    ChecksumCodec.decode_record = decode_compressed  # type: ignore[method-assign]

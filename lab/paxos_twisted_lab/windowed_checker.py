@@ -1,8 +1,8 @@
-"""A history without end is judged window after window.
+"""Incremental linearizability checking for unbounded histories.
 
-A *window* is everything between two moments at which no request is under way and everything was just read. The readings
-are its last operations, and begin the next window; so a lost, doubled or reordered request is found in its own window,
-and memory and effort stay bounded, however long it goes on.
+A *window* is the history between two quiescent points, at each of which the whole state was read. Those reads end one
+window and establish the initial state of the next. A lost, duplicated or reordered request is therefore detected in its
+own window, and the time and memory per check stay bounded.
 """
 
 from collections.abc import Sequence
@@ -14,71 +14,71 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import History, write_history
 from paxos_twisted.checker.verdict import Outcome
-from paxos_twisted.cli.check_history import check_recorded
+from paxos_twisted.cli.check_history import check_loaded_history
 
 BUDGET_STEPS: Final = 2_000_000
-"""For one window: seconds, where it usually takes milliseconds."""
+"""Step budget per window. It allows a few seconds, while a typical window takes milliseconds."""
 
 AnyOperation = Operation[Any, Any]
 AnyHistory = History[Any, Any]
 
 
 class WindowVerdict(NamedTuple):
-    """What came of one window."""
+    """The result of checking one window."""
 
     outcome: Outcome
     operations: int
-    text: list[str]
-    """Why, when it is not ok."""
+    explanation: list[str]
+    """Lines that explain the outcome, or an empty list if the check passed."""
 
 
-class Judge:
-    """Judges window after window.
+class WindowedChecker:
+    """A linearizability checker for consecutive windows of a history.
 
-    The rules of an application take the first look at a thing as it comes, which is one of the readings before. So the
-    state is known from there on. Where they cannot, a window begins with all that was before it.
+    If the application's model can infer the state from reads, each window is prefixed with the final reads of the
+    previous one. Otherwise, it is prefixed with the entire earlier history.
     """
 
     def __init__(self, application: str, *, is_new: bool = True) -> None:
-        """`is_new`: nobody has used the cluster before."""
+        """Create the checker. `is_new` means that the cluster's state is initially empty."""
         self.checked = 0
-        """Operations in all windows."""
+        """Total number of operations checked."""
         self._app = APPLICATIONS[application]
-        self._is_known = is_new  # the state at the beginning of what is checked: nothing
-        self._before: list[AnyOperation] = []
+        self._starts_empty = is_new
+        self._prefix: list[AnyOperation] = []
 
-    def check(self, history: AnyHistory, readings: Sequence[AnyOperation]) -> WindowVerdict:
-        """Judge a window. `readings`, its last operations, have read everything."""
-        rules = self._app.rules(fresh=self._is_known)
-        whole = self._with_before(history)
-        verdict = check_recorded(rules, whole, BUDGET_STEPS)
+    def check(self, history: AnyHistory, final_reads: Sequence[AnyOperation]) -> WindowVerdict:
+        """Check a window that ends with `final_reads`, which must cover the whole state."""
+        model = self._app.make_model(fresh=self._starts_empty)
+        combined = self._prepend_prefix(history)
+        verdict = check_loaded_history(model, combined, BUDGET_STEPS)
         self.checked += len(history.operations)
-        self._is_known &= not rules.learns
+        self._starts_empty &= not model.infers_initial_state
         if verdict.outcome is not Outcome.VIOLATION:
-            self._before = list(readings if rules.learns else whole.operations)
-        text = [] if verdict.outcome is Outcome.OK else explain(verdict, whole, rules)
-        return WindowVerdict(verdict.outcome, len(history.operations), text)
+            self._prefix = list(final_reads if model.infers_initial_state else combined.operations)
+        explanation = [] if verdict.outcome is Outcome.OK else explain(verdict, combined, model)
+        return WindowVerdict(verdict.outcome, len(history.operations), explanation)
 
-    def keep_evidence(self, folder: Path, history: AnyHistory) -> None:
-        """Write down a window, and what was known before it. `paxosctl check-history --start any` judges it again."""
-        lines = write_history(self._with_before(history), self._app.rules())
-        (folder / "history.jsonl").write_bytes(b"".join(lines))
+    def save_history(self, directory: Path, history: AnyHistory) -> None:
+        """Save a window and its prefix, to be rechecked with `paxosctl check-history --initial-state any`."""
+        lines = write_history(self._prepend_prefix(history), self._app.make_model())
+        (directory / "history.jsonl").write_bytes(b"".join(lines))
 
-    def _with_before(self, history: AnyHistory) -> AnyHistory:
-        """The window, behind what was before it."""
-        whole: AnyHistory = History()
-        append(whole, [*self._before, *history.operations])
-        return whole
+    def _prepend_prefix(self, history: AnyHistory) -> AnyHistory:
+        """Return the window preceded by the operations carried over from earlier windows."""
+        combined: AnyHistory = History()
+        append_operations(combined, [*self._prefix, *history.operations])
+        return combined
 
 
-def append(whole: AnyHistory, operations: Sequence[AnyOperation]) -> None:
-    """Take operations into a history. Who was under way at the same time stays so."""
-    for one in operations:
-        whole.invoke(one.process, one.client, one.seq, one.op, one.call)
-    for one in operations:
-        if one.outcome == "ok":
-            whole.ok(one.process, one.client, one.seq, one.result, one.end or 0)
-        elif one.outcome == "fail":
-            whole.fail(one.process, one.client, one.seq, one.reason, one.end or 0)
-        elif one.outcome == "unknown":
-            whole.unknown(one.process, one.client, one.seq, one.reason, one.end or 0)
+def append_operations(target: AnyHistory, operations: Sequence[AnyOperation]) -> None:
+    """Copy operations into `target`. Recording all invocations first keeps simultaneous events concurrent."""
+    for operation in operations:
+        target.invoke(operation.process, operation.client, operation.seq, operation.op, operation.call)
+    for operation in operations:
+        if operation.outcome == "ok":
+            target.ok(operation.process, operation.client, operation.seq, operation.result, operation.end or 0)
+        elif operation.outcome == "fail":
+            target.fail(operation.process, operation.client, operation.seq, operation.reason, operation.end or 0)
+        elif operation.outcome == "unknown":
+            target.unknown(operation.process, operation.client, operation.seq, operation.reason, operation.end or 0)

@@ -1,4 +1,4 @@
-"""A node's HTTP pages, as a tool sees them. One short connection a call: a tool may wait, a node may be dead."""
+"""Blocking client for a node's HTTP admin API, and the schemas of its responses."""
 
 import http.client
 import json
@@ -13,62 +13,62 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from paxos_twisted.common.address import Address, connect
-from paxos_twisted.common.principal import Stranger
-from paxos_twisted.common.sanitize import all_visible, visible
+from paxos_twisted.common.principal import AuthenticationError
+from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.recording_segment import Reels
-from paxos_twisted.observability.trace_types import Story
-from paxos_twisted.protocol.command import Seat
-from paxos_twisted.security.identity import Identity, IdentityError, my_identity, why_not
+from paxos_twisted.observability.recording_segment import RecordingUpdate
+from paxos_twisted.observability.trace_types import TraceBatch
+from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.security.identity import Identity, IdentityError, describe_tls_error, load_client_identity
 
 TIMEOUT_S: Final = 2.0
-"""A node that is alive answers within milliseconds; one that is frozen never does."""
+"""Default request timeout. A healthy node responds within milliseconds; a paused node never does."""
 
-ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A longer answer is not one of ours."""
+RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Maximum number of bytes read from a non-streaming response."""
 
 Value = TypeVar("Value")
 
 
 class NodeError(Exception):
-    """The node did not do what was asked. The text is a sentence for people."""
+    """An admin request failed. Control characters in the message are escaped."""
 
-    def __init__(self, text: str) -> None:
-        super().__init__(visible(text))
-
-
-class NodeUnreachable(NodeError):
-    """Nobody answered there."""
+    def __init__(self, message: str) -> None:
+        super().__init__(escape_control_chars(message))
 
 
-class NobodyListens(NodeUnreachable):
-    """Its port is closed: it is dead, or was started only just now."""
+class NodeUnreachableError(NodeError):
+    """The connection to the node failed or timed out."""
 
 
-class NodeRefused(NodeError):
-    """The node answered, but not with success."""
+class NodeNotListeningError(NodeUnreachableError):
+    """The connection was refused: the node is down or has not opened its port yet."""
 
-    def __init__(self, text: str, code: int) -> None:
-        super().__init__(text)
+
+class NodeRejectedError(NodeError):
+    """The node responded with an HTTP error status."""
+
+    def __init__(self, message: str, code: int) -> None:
+        super().__init__(message)
         self.code = code
-        """HTTP status."""
+        """The HTTP status code."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """What a node says of another one."""
+    """A node's view of one of its peers."""
 
     up: bool = False
     suspected: bool = False
     rtt_ms: float | None = None
     adu: int = NO_SLOT
     dropped: int = 0
-    trouble: str = ""
-    """Why there is no connection to it."""
+    error: str = ""
+    """The reason the peer is disconnected, or ""."""
 
 
 class DiskStatus(msgspec.Struct, frozen=True):
-    """What a node says of its disk."""
+    """The state of a node's storage."""
 
     state: str = "good"
     write_no: int = 0
@@ -78,27 +78,27 @@ class DiskStatus(msgspec.Struct, frozen=True):
 
 
 class SnapshotStatus(msgspec.Struct, frozen=True):
-    """The newest durable snapshot."""
+    """The latest durable snapshot."""
 
     slot: int
-    pieces: int = 0
+    chunks: int = 0
 
 
-class Commands(msgspec.Struct, frozen=True):
-    """What became of the slots up to `applied`. Their sum is the number of slots."""
+class SlotCounts(msgspec.Struct, frozen=True):
+    """Applied slots, counted by outcome."""
 
     applied: int = 0
     """Commands that took effect."""
     noops: int = 0
-    """Slots that a new leader filled with nothing."""
+    """Slots that a new leader filled with no-ops."""
     duplicates: int = 0
-    """Repetitions of a command that had its effect already; they had none."""
+    """Retried commands that were deduplicated."""
     from_snapshot: int = 0
-    """Slots whose effect came with a snapshot: what was in them is not known here."""
+    """Slots covered by an installed snapshot, whose individual outcomes are unknown."""
 
     @property
     def slots(self) -> int:
-        """All of them together."""
+        """The total number of applied slots."""
         return self.applied + self.noops + self.duplicates + self.from_snapshot
 
 
@@ -109,11 +109,11 @@ class StateHash(msgspec.Struct, frozen=True):
     digest: str = ""
 
 
-class Happening(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One event of /events, see `event_log.py`."""
+class NodeEvent(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An entry in the /events response; see `event_log.py`."""
 
     time_ns: int
-    """Since 1970, by the node's clock."""
+    """Unix time according to the node's clock."""
     event: str
     peer: int | None = None
     rnd: int | None = None
@@ -121,35 +121,35 @@ class Happening(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """One member of the cluster."""
+    """A cluster member, as listed by /status and /members."""
 
     node: int
     address: str
     http: str = ""
-    identity: str = ""
-    """Of its data directory."""
+    storage_id: str = ""
+    """The random ID of the member's data directory."""
 
     @property
-    def seat(self) -> Seat:
-        """The same, as a seal names it."""
-        return Seat(NodeId(self.node), self.address, self.http, self.identity)
+    def member_info(self) -> MemberInfo:
+        """This member in the form used by reconfiguration commands."""
+        return MemberInfo(NodeId(self.node), self.address, self.http, self.storage_id)
 
 
-NO_SOURCE: Final = "none of the nodes that it knows serves clients"
-"""A `LearnerStatus.trouble`."""
+NO_SOURCE_ERROR: Final = "no known node is serving clients"
+"""The value of `LearnerStatus.error` when a learner has no node to replicate from."""
 
 
 class LearnerStatus(msgspec.Struct, frozen=True):
-    """How far a new node is that follows the cluster without a vote."""
+    """The catch-up progress of a non-voting node."""
 
     applied: int = NO_SLOT
     is_caught_up: bool = False
-    trouble: str = ""
-    """Why it does not get on."""
+    error: str = ""
+    """The reason the learner is not making progress, or ""."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
-    """/status of one node. Keys that a newer node adds are ignored."""
+    """The /status response. Unknown keys from newer nodes are ignored."""
 
     cluster: str
     node: int
@@ -163,67 +163,71 @@ class NodeStatus(msgspec.Struct, frozen=True):
     leader_address: str | None = None
     address: str = ""
     http: str = ""
-    """Its own addresses, as its file has them."""
+    """The HTTP address. Like `address`, it comes from the node's own configuration file."""
     round: int = NO_ROUND
     adu: int = NO_SLOT
     applied: int = NO_SLOT
     ready: bool = False
     not_ready: str = ""
-    """Why not, as a sentence."""
+    """The human-readable reason the node is not ready, or ""."""
     caught_up: bool = False
     peers: dict[str, PeerStatus] = {}
     disk: DiskStatus = DiskStatus()
     snapshot: SnapshotStatus | None = None
     sessions: int = 0
-    commands: Commands = Commands()
+    commands: SlotCounts = SlotCounts()
     commits: dict[str, int] = {}
-    """With EPaxos: how many instances have committed, by the path that they took."""
+    """Committed instances by commit path (EPaxos only)."""
     clients: int = 0
     leader_changes: int = 0
     state_hash: StateHash = StateHash()
     faults: list[str] | None = None
     findings: list[str] = []
-    identity: str = ""
-    """Random name of its data directory."""
+    storage_id: str = ""
+    """The random ID of the node's data directory."""
     epoch: int = 0
-    """How often the members have changed."""
+    """The membership epoch, which every reconfiguration increments."""
     format: int = 0
-    """Of the cluster, see `paxos_twisted.common.format_version`."""
+    """The cluster format version; see `paxos_twisted.common.format_version`."""
     newest_format: int = 0
-    """The newest one that this node knows."""
+    """The highest format version that this node supports."""
     settings: str = ""
-    """Digest of what must be equal on all nodes, without the members."""
-    rescue: str = ""
-    """Date and a random word of the last rescue; empty: there was none."""
+    """The digest of the cluster-wide settings, excluding the membership."""
+    recovery_id: str = ""
+    """The timestamp and nonce of the last forced recovery, or "" if there was none."""
     members: list[MemberStatus] = []
-    later_members: list[MemberStatus] = []
-    """If it has left, and the members have changed again since: the newest ones of which it has heard."""
+    last_known_members: list[MemberStatus] = []
+    """The latest membership known to a removed node, if it has changed again since the removal."""
     since_ms: dict[str, int] = {}
-    """When this node has first seen each of them as a member, since 1970, by their ids."""
+    """The Unix time at which this node first saw each member, by node ID."""
     learner: LearnerStatus | None = None
-    """None: its data directory is not a new one."""
+    """Catch-up progress, or None unless the node has a new data directory."""
 
     @property
     def is_starting(self) -> bool:
-        """It still reads its log, and has said nothing but its name."""
+        """Whether the node is still replaying its log, in which case most fields have their defaults."""
         return self.role == "starting"
 
     @property
-    def seats(self) -> tuple[Seat, ...]:
-        """The members, as a seal names them."""
-        return tuple(one.seat for one in self.members)
+    def member_infos(self) -> tuple[MemberInfo, ...]:
+        """The members in the form used by reconfiguration commands."""
+        return tuple(member.member_info for member in self.members)
 
 
-class _EventsPage(msgspec.Struct, frozen=True):
-    events: list[Happening]
+class _EventsResponse(msgspec.Struct, frozen=True):
+    events: list[NodeEvent]
 
 
-class _ClockPage(msgspec.Struct, frozen=True):
+class _ClockResponse(msgspec.Struct, frozen=True):
     unix_ns: int
 
 
-class NodeApi:
-    """The pages of one node."""
+class AdminClient:
+    """Client for the HTTP endpoints of one node.
+
+    Each call opens a new connection. Methods raise `NodeError` if the node is unreachable, rejects the request or
+    returns an invalid response.
+    """
 
     def __init__(
         self,
@@ -234,213 +238,179 @@ class NodeApi:
     ) -> None:
         self.node = node
         self.address = address
-        """None: the configuration lets this node answer no HTTP."""
+        """The HTTP address, or None if the node has none configured."""
         self._identity = identity
-        """With what we prove who we are, or why we cannot; None: the cluster speaks clear text."""
+        """The caller's TLS identity, the error from loading it, or None if TLS is disabled."""
         self.timeout_s = timeout_s
-        """For each part of an answer."""
+        """The timeout for each socket operation."""
 
-    def with_timeout(self, timeout_s: float) -> "NodeApi":
-        """The same pages, with more or less patience."""
+    def with_timeout(self, timeout_s: float) -> "AdminClient":
+        """Return a copy of this client with a different timeout."""
         api = copy(self)
         api.timeout_s = timeout_s
         return api
 
     def status(self) -> NodeStatus:
-        """What the node says of itself.
-
-        Raises:
-            NodeError: it does not answer, or not as a node does.
-        """
-        status = self._decoded("/status", NodeStatus)
+        """Fetch the node's status and verify its node ID."""
+        status = self._get_json("/status", NodeStatus)
         if status.node != self.node:
-            raise NodeError(f"node {status.node} of cluster {status.cluster} answers at {self.address}")
+            raise NodeError(f"unexpected node at {self.address}: node {status.node} of cluster {status.cluster}")
         return status
 
-    def not_ready(self) -> str | None:
-        """None when the node serves, otherwise why not (also when it does not answer)."""
+    def readiness_error(self) -> str | None:
+        """Return the reason the node is unready or unreachable, or None if it is ready."""
         try:
-            self.page("/readyz")
+            self.get("/readyz")
         except NodeError as error:
             return str(error)
         return None
 
     def members(self) -> list[MemberStatus]:
-        """Who and where the members are; empty: they have never changed. It costs the node far less than `status`.
+        """Fetch the current members, or an empty list if the membership has never changed.
 
-        Raises:
-            NodeError: it does not answer, or does not serve.
+        This is much cheaper for the node than `status`, but fails unless the node is serving clients.
         """
-        return self._decoded("/members", list[MemberStatus])
+        return self._get_json("/members", list[MemberStatus])
 
-    def events(self) -> list[Happening]:
-        """The last changes of leader and links, oldest first.
-
-        Raises:
-            NodeError: it does not answer, or knows no such page.
-        """
-        return self._decoded("/events", _EventsPage).events
+    def events(self) -> list[NodeEvent]:
+        """Fetch recent leadership and connection events, oldest first."""
+        return self._get_json("/events", _EventsResponse).events
 
     def clock_ns(self) -> int:
-        """What time it is there, in nanoseconds since 1970.
+        """Fetch the node's Unix time in nanoseconds."""
+        return self._get_json("/clock", _ClockResponse).unix_ns
 
-        Raises:
-            NodeError: it does not answer, or knows no such page.
-        """
-        return self._decoded("/clock", _ClockPage).unix_ns
+    def poll_trace(self, previous: TraceBatch) -> TraceBatch:
+        """Fetch the trace lines recorded since the `previous` response."""
+        return msgspec.convert(
+            self.post("watch", {"stream_id": previous.stream_id, "total_lines": previous.total_lines}), TraceBatch
+        )
 
-    def story(self, before: Story) -> Story:
-        """What the node has said, decided and gone through since the answer before.
+    def recent_segments(self) -> RecordingUpdate:
+        """Fetch the flight recorder's most recent messages and client requests."""
+        return self._get_json("/segments", RecordingUpdate)
 
-        Raises:
-            NodeError: it does not answer, or refuses.
-        """
-        return msgspec.convert(self.order("watch", {"watch": before.watch, "told": before.told}), Story)
-
-    def reels(self) -> Reels:
-        """What the node has noted of its last messages and calls.
-
-        Raises:
-            NodeError: it does not answer, or knows no such page.
-        """
-        return self._decoded("/reels", Reels)
-
-    def minute(self) -> Reels:
-        """The same of the whole last minute; of busy seconds only a sample.
-
-        Raises:
-            NodeError: it does not answer, or knows no such page.
-        """
-        return self._decoded("/reels?minute=1", Reels)
+    def last_minute_segments(self) -> RecordingUpdate:
+        """Fetch the flight recorder's last minute. Busy periods are sampled."""
+        return self._get_json("/segments?minute=1", RecordingUpdate)
 
     def metrics(self) -> str:
-        """The metrics in Prometheus' text format.
+        """Fetch the metrics in the Prometheus text format."""
+        return escape_control_chars(self.get("/metrics").decode(errors="replace"), keep="\n")
 
-        Raises:
-            NodeError: it does not answer.
-        """
-        return visible(self.page("/metrics").decode(errors="replace"), keep="\n")
-
-    def order(self, name: str, body: Mapping[str, Any]) -> Any:
-        """POST /admin/<name>. Returns what the node says.
-
-        Raises:
-            NodeError: the node does not answer or refuses.
-        """
-        with self.long_order(name, body) as answer:
-            return all_visible(json.loads(answer.read(ANSWER_BYTES_MAX) or b"{}"))
+    def post(self, name: str, body: Mapping[str, Any]) -> Any:
+        """POST `body` to `/admin/<name>` and return the decoded JSON response."""
+        with self.post_streaming(name, body) as response:
+            return escape_strings(json.loads(response.read(RESPONSE_BYTES_MAX) or b"{}"))
 
     @contextmanager
-    def long_order(self, name: str, body: Mapping[str, Any]) -> Iterator[http.client.HTTPResponse]:
-        """The same, with an answer that may be long, to be read bit by bit. An error of the disk that it is written to
-        must not leave the `with` block: it would be taken for one of the network.
+    def post_streaming(self, name: str, body: Mapping[str, Any]) -> Iterator[http.client.HTTPResponse]:
+        """POST `body` to `/admin/<name>` and yield the response for incremental reading.
 
-        Raises:
-            NodeError: as `order`, also while the answer is read.
+        Any `OSError` that escapes the `with` block is reported as a network failure, so the caller must handle disk
+        errors inside the block.
         """
-        with self._answer("POST", f"/admin/{name}", msgspec.json.encode(body)) as answer:
-            yield answer
+        with self._request("POST", f"/admin/{name}", msgspec.json.encode(body)) as response:
+            yield response
 
-    def _decoded(self, path: str, kind: type[Value]) -> Value:
+    def _get_json(self, path: str, response_type: type[Value]) -> Value:
         try:
-            return msgspec.convert(all_visible(msgspec.json.decode(self.page(path))), kind)
+            return msgspec.convert(escape_strings(msgspec.json.decode(self.get(path))), response_type)
         except msgspec.DecodeError as error:
-            raise NodeError(f"{self.address} does not answer like a node: {error}") from error
+            raise NodeError(f"invalid response from {self.address}: {error}") from error
 
-    def page(self, path: str) -> bytes:
-        """A page as it is.
-
-        Raises:
-            NodeError: the node does not answer or refuses.
-        """
-        with self._answer("GET", path) as answer:
-            return answer.read(ANSWER_BYTES_MAX)
+    def get(self, path: str) -> bytes:
+        """GET `path` and return the raw response body."""
+        with self._request("GET", path) as response:
+            return response.read(RESPONSE_BYTES_MAX)
 
     @contextmanager
-    def _answer(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
-        """An answer with success, to be read."""
-        where = self.address
-        if where is None:
-            raise NodeUnreachable(f"the configuration gives node {self.node} no http address")
+    def _request(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
+        """Send a request and yield a successful response, converting failures to `NodeError`."""
+        address = self.address
+        if address is None:
+            raise NodeUnreachableError(f"node {self.node} has no http address configured")
         headers = {"Content-Type": "application/json"} if body else {}
         if isinstance(self._identity, Identity) and self._identity.token:
             headers["Authorization"] = f"Bearer {self._identity.token}"
-        connection = http.client.HTTPConnection(where.host, where.port, timeout=self.timeout_s)
+        connection = http.client.HTTPConnection(address.host, address.port, timeout=self.timeout_s)
         try:
-            connection.sock = self._connected(where)
+            connection.sock = self._connect(address)
             connection.request(method, path, body, headers)
-            answer = connection.getresponse()
-            if answer.status >= 300:
-                text = answer.read(2000).decode(errors="replace").strip() or answer.reason
-                raise NodeRefused(text, answer.status)
-            yield answer
+            response = connection.getresponse()
+            if response.status >= 300:
+                message = response.read(2000).decode(errors="replace").strip() or response.reason
+                raise NodeRejectedError(message, response.status)
+            yield response
         except TimeoutError as error:
-            raise NodeUnreachable(f"{where} has not answered for {self.timeout_s:g} s") from error
+            raise NodeUnreachableError(f"{address}: timed out after {self.timeout_s:g} s") from error
         except ConnectionRefusedError as error:
-            raise NobodyListens(f"{where}: nobody listens there") from error
+            raise NodeNotListeningError(f"{address}: connection refused") from error
         except ssl.SSLError as error:
-            raise NodeUnreachable(f"{where}: {why_not(error)}") from error
-        except Stranger as error:
-            raise NodeUnreachable(f"{where}: {error}") from error
+            raise NodeUnreachableError(f"{address}: {describe_tls_error(error)}") from error
+        except AuthenticationError as error:
+            raise NodeUnreachableError(f"{address}: {error}") from error
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
-            raise NodeUnreachable(f"{where}: {reason}") from error
+            raise NodeUnreachableError(f"{address}: {reason}") from error
         finally:
             connection.close()
 
-    def _connected(self, where: Address) -> socket.socket:
-        """A connection to the node, encrypted if the cluster's are."""
+    def _connect(self, address: Address) -> socket.socket:
+        """Connect to the node and, if TLS is enabled, verify its certificate."""
         if isinstance(self._identity, IdentityError):
             raise NodeError(str(self._identity))
-        connection = connect(where, self.timeout_s)
+        connection = connect(address, self.timeout_s)
         if self._identity is None:
             return connection
-        papers = self._identity.papers
-        encrypted = papers.dials.wrap_socket(connection)
+        credentials = self._identity.credentials
+        tls_socket = credentials.client_context.wrap_socket(connection)
         try:
-            papers.recognise_node(encrypted.getpeercert() or {}, self.node)
-        except Stranger:
-            encrypted.close()
+            credentials.verify_node(tls_socket.getpeercert() or {}, self.node)
+        except AuthenticationError:
+            tls_socket.close()
             raise
-        return encrypted
+        return tls_socket
 
 
-def who_asks(config: Config) -> Identity | IdentityError | None:
-    """The identity of this account, or why it has none; None: the cluster speaks clear text."""
+def load_caller_identity(config: Config) -> Identity | IdentityError | None:
+    """Return the current user's TLS identity, the error from loading it, or None if TLS is disabled."""
     try:
-        return my_identity(config.certs) if config.is_encrypted else None
+        return load_client_identity(config.cert_dir) if config.tls_enabled else None
     except IdentityError as error:
         return error
 
 
-def apis_of(config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | None = None) -> dict[NodeId, NodeApi]:
-    """The pages of all nodes. `identity`: by default that of this account."""
-    who = identity or who_asks(config)
-    return {node.id: NodeApi(node.id, node.http, timeout_s, who) for node in config.nodes}
+def make_admin_clients(
+    config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | None = None
+) -> dict[NodeId, AdminClient]:
+    """Create a client for each configured node. `identity` defaults to the current user's."""
+    caller = identity or load_caller_identity(config)
+    return {node.id: AdminClient(node.id, node.http, timeout_s, caller) for node in config.nodes}
 
 
-def ask_all(apis: Iterable[NodeApi], question: Callable[[NodeApi], Value]) -> dict[NodeId, Value | NodeError]:
-    """Ask all nodes at once: one that is frozen makes nobody wait longer than its timeout."""
-    asked = list(apis)
+def query_all(apis: Iterable[AdminClient], query: Callable[[AdminClient], Value]) -> dict[NodeId, Value | NodeError]:
+    """Run `query` against all nodes concurrently and return each node's result or error."""
+    clients = list(apis)
 
-    def ask(api: NodeApi) -> Value | NodeError:
+    def query_node(api: AdminClient) -> Value | NodeError:
         try:
-            return question(api)
+            return query(api)
         except NodeError as error:
             return error
 
-    if not asked:
+    if not clients:
         return {}
-    with ThreadPoolExecutor(len(asked), "ask") as pool:
-        return dict(zip([api.node for api in asked], pool.map(ask, asked), strict=True))
+    with ThreadPoolExecutor(len(clients), "admin-query") as pool:
+        return dict(zip([api.node for api in clients], pool.map(query_node, clients), strict=True))
 
 
-def all_statuses(apis: Mapping[NodeId, NodeApi]) -> dict[NodeId, NodeStatus | NodeError]:
-    """What every node says of itself, or why it does not."""
-    return ask_all(apis.values(), NodeApi.status)
+def fetch_statuses(apis: Mapping[NodeId, AdminClient]) -> dict[NodeId, NodeStatus | NodeError]:
+    """Return each node's status, or the error from fetching it."""
+    return query_all(apis.values(), AdminClient.status)
 
 
-def who_leads(statuses: Iterable[NodeStatus | NodeError]) -> NodeId | None:
-    """The node that leads by its own word; the one with the highest round, should two say so; None: nobody."""
-    leading = [status for status in statuses if isinstance(status, NodeStatus) and status.role == "leader"]
-    return NodeId(max(leading, key=lambda status: status.round).node) if leading else None
+def find_leader(statuses: Iterable[NodeStatus | NodeError]) -> NodeId | None:
+    """Return the node that claims leadership in the highest round, or None if no node claims it."""
+    leaders = [status for status in statuses if isinstance(status, NodeStatus) and status.role == "leader"]
+    return NodeId(max(leaders, key=lambda status: status.round).node) if leaders else None

@@ -1,7 +1,7 @@
-"""What happened at all nodes lately, on one clock: ours. `paxosctl events`, and what failover reports are made from.
+"""Merge the event logs of all nodes onto the local clock, for `paxosctl events` and failover reports.
 
-Machines' clocks differ. How much is measured here, as NTP does it: a node says what time it is; it said so between our
-question and its answer. The quickest of several rounds bounds the difference best, to half its duration.
+Clock offsets are estimated as in NTP. A node reads its clock between the request and the response, so the error is at
+most half the round-trip time. The fastest of several samples gives the tightest bound.
 """
 
 import socket
@@ -13,114 +13,113 @@ import msgspec
 from rich.table import Table
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import Happening, NodeApi, NodeError, ask_all
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeEvent, query_all
+from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.trace_templates import event_sentence
+from paxos_twisted.observability.trace_templates import describe_event
 
-ROUNDS: Final = 8
+CLOCK_SAMPLES: Final = 8
 
 
-class Clock(msgspec.Struct, frozen=True):
-    """A machine's clock, compared with ours."""
+class ClockOffset(msgspec.Struct, frozen=True):
+    """The estimated offset of a node's clock from the local clock."""
 
     offset_ns: int
-    """What it shows more than ours."""
+    """Remote time minus local time."""
     uncertainty_ns: int
-    """The offset may be wrong by this much, either way."""
+    """The maximum error of the offset in either direction."""
 
 
 class NodeEvents(msgspec.Struct, frozen=True):
-    """What a node remembers, by its own clock."""
+    """A node's events, timestamped by its own clock, and that clock's offset."""
 
-    clock: Clock
-    events: list[Happening]
+    clock: ClockOffset
+    events: list[NodeEvent]
 
 
-class Collected(msgspec.Struct, frozen=True):
-    """The events of all nodes that answered, and who asked when by which clock."""
+class CollectedEvents(msgspec.Struct, frozen=True):
+    """The events of all reachable nodes, with the host and time of collection."""
 
     host: str
     unix_ns: int
     monotonic_ns: int
-    """The same moment as `unix_ns`, by the clock that histories of clients are written with."""
+    """The instant `unix_ns` on the monotonic clock, which client histories use."""
     nodes: dict[str, NodeEvents]
     errors: dict[str, str]
 
 
-def compare_clocks(api: NodeApi, ahead_ns: int, rounds: int = ROUNDS) -> Clock:
-    """Ask a node for the time, several times. `ahead_ns` is what our wall clock shows more than our monotonic one.
+def measure_clock_offset(api: AdminClient, wall_offset_ns: int, samples: int = CLOCK_SAMPLES) -> ClockOffset:
+    """Estimate a node's clock offset. `wall_offset_ns` is local Unix time minus local monotonic time.
 
     Raises:
-        NodeError: it does not answer.
+        NodeError: The node is unreachable.
     """
-    best: Clock | None = None
-    for _ in range(rounds):
-        before = time.monotonic_ns()
-        told = api.clock_ns()
-        after = time.monotonic_ns()
-        half = (after - before) // 2
-        if best is None or half < best.uncertainty_ns:
-            best = Clock(told - ahead_ns - before - half, half)
+    best: ClockOffset | None = None
+    for _ in range(samples):
+        sent_ns = time.monotonic_ns()
+        remote_ns = api.clock_ns()
+        received_ns = time.monotonic_ns()
+        half_rtt_ns = (received_ns - sent_ns) // 2
+        if best is None or half_rtt_ns < best.uncertainty_ns:
+            best = ClockOffset(remote_ns - wall_offset_ns - sent_ns - half_rtt_ns, half_rtt_ns)
     assert best is not None
     return best
 
 
-def collect(apis: Mapping[NodeId, NodeApi]) -> Collected:
-    """Ask all nodes. Those that do not answer stand among the errors."""
+def collect_events(apis: Mapping[NodeId, AdminClient]) -> CollectedEvents:
+    """Fetch the events of all nodes. Unreachable nodes are listed in `errors`."""
+    wall_offset_ns = to_wall_time_ns(0)
 
-    ahead_ns = date_ns(0)
+    def fetch_events(api: AdminClient) -> NodeEvents:
+        return NodeEvents(measure_clock_offset(api, wall_offset_ns), api.events())
 
-    def ask(api: NodeApi) -> NodeEvents:
-        return NodeEvents(compare_clocks(api, ahead_ns), api.events())
-
-    asked = ask_all(apis.values(), ask)
+    results = query_all(apis.values(), fetch_events)
     now_ns = time.monotonic_ns()
-    return Collected(
+    return CollectedEvents(
         host=socket.gethostname(),
-        unix_ns=now_ns + ahead_ns,
+        unix_ns=now_ns + wall_offset_ns,
         monotonic_ns=now_ns,
-        nodes={str(node): told for node, told in asked.items() if isinstance(told, NodeEvents)},
-        errors={str(node): str(told) for node, told in asked.items() if isinstance(told, NodeError)},
+        nodes={str(node): result for node, result in results.items() if isinstance(result, NodeEvents)},
+        errors={str(node): str(result) for node, result in results.items() if isinstance(result, NodeError)},
     )
 
 
-class Line(msgspec.Struct, frozen=True):
-    """An event of some node, by our clock."""
+class ClusterEvent(msgspec.Struct, frozen=True):
+    """A node's event with its timestamp converted to the local clock."""
 
     time_ns: int
     node: int
-    what: Happening
+    event: NodeEvent
 
 
-def merged(collected: Collected) -> list[Line]:
-    """The events of all nodes in the order of time."""
-    lines = [
-        Line(event.time_ns - told.clock.offset_ns, int(node), event)
-        for node, told in collected.nodes.items()
-        for event in told.events
+def merge_events(collected: CollectedEvents) -> list[ClusterEvent]:
+    """Return the events of all nodes in chronological order."""
+    entries = [
+        ClusterEvent(event.time_ns - node_events.clock.offset_ns, int(node), event)
+        for node, node_events in collected.nodes.items()
+        for event in node_events.events
     ]
-    return sorted(lines, key=lambda line: (line.time_ns, line.node))
+    return sorted(entries, key=lambda entry: (entry.time_ns, entry.node))
 
 
-def table(lines: Iterable[Line], collected: Collected) -> Table:
-    """All events below each other, with the time since the one before."""
-    shown = Table(box=None, pad_edge=False, caption=_about_clocks(collected), caption_justify="left")
-    for name in ("time", "ms later", "node", "event"):
-        shown.add_column(name, justify="right" if name in ("ms later", "node") else "left")
-    before: int | None = None
-    for line in lines:
-        seconds, rest_ns = divmod(line.time_ns, 1_000_000_000)
-        clock = time.strftime("%H:%M:%S", time.localtime(seconds)) + f".{rest_ns // 1000:06d}"
-        later = "" if before is None else f"{(line.time_ns - before) / 1e6:,.1f}"
-        shown.add_row(clock, later, str(line.node), Text(event_sentence(line.what, line.node)))
-        before = line.time_ns
-    return shown
+def render_events_table(entries: Iterable[ClusterEvent], collected: CollectedEvents) -> Table:
+    """Render one row per event, with the time elapsed since the previous event."""
+    table = Table(box=None, pad_edge=False, caption=_format_clock_offsets(collected), caption_justify="left")
+    for name in ("time", "delta (ms)", "node", "event"):
+        table.add_column(name, justify="right" if name in ("delta (ms)", "node") else "left")
+    previous_ns: int | None = None
+    for entry in entries:
+        seconds, fraction_ns = divmod(entry.time_ns, 1_000_000_000)
+        timestamp = time.strftime("%H:%M:%S", time.localtime(seconds)) + f".{fraction_ns // 1000:06d}"
+        delta = "" if previous_ns is None else f"{(entry.time_ns - previous_ns) / 1e6:,.1f}"
+        table.add_row(timestamp, delta, str(entry.node), Text(describe_event(entry.event, entry.node)))
+        previous_ns = entry.time_ns
+    return table
 
 
-def _about_clocks(collected: Collected) -> str:
-    told = [
-        f"node {node} {nodes.clock.offset_ns / 1e6:+.2f} ms (± {nodes.clock.uncertainty_ns / 1e6:.2f})"
-        for node, nodes in collected.nodes.items()
+def _format_clock_offsets(collected: CollectedEvents) -> str:
+    offsets = [
+        f"node {node} {node_events.clock.offset_ns / 1e6:+.2f} ms (± {node_events.clock.uncertainty_ns / 1e6:.2f})"
+        for node, node_events in collected.nodes.items()
     ]
-    return "Times are of this machine's clock. The nodes' clocks differ from it by: " + ", ".join(told) if told else ""
+    return "Times use this host's clock. Node clock offsets: " + ", ".join(offsets) if offsets else ""

@@ -1,4 +1,4 @@
-"""Do all replicas hold the same? What `paxosctl verify`, the demo and the soak ask of a cluster that is quiet."""
+"""Replica consistency checks for a quiescent cluster, used by `paxosctl verify`, the demo and soak tests."""
 
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -7,217 +7,240 @@ from typing import Final
 
 import msgspec
 
-from paxos_twisted.admin.admin_client import NodeApi, NodeError, NodeStatus, all_statuses, who_leads
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeStatus, fetch_statuses, find_leader
 from paxos_twisted.common.types import NodeId
 
-QUIET_POLL_S: Final = 0.02
-"""Between two looks at the nodes."""
+POLL_INTERVAL_S: Final = 0.02
 
-LEADERLESS: Final = frozenset({"epaxos"})
-"""Engines in which every node serves. Their nodes count what they have executed, each in an order of its own: only in
-quiet do the same counts mean the same state."""
+LEADERLESS_ENGINES: Final = frozenset({"epaxos"})
+"""Engines in which every node serves clients.
+
+Their replicas execute commands in different orders, so equal counts imply equal state only at quiescence.
+"""
 
 Statuses = Mapping[NodeId, NodeStatus | NodeError]
 
 
 class Verdict(StrEnum):
-    """How a check ended."""
+    """The outcome of a check."""
 
     OK = "ok"
     VIOLATION = "violation"
     UNKNOWN = "unknown"
-    """It could not be told: a node does not answer, or the cluster is not quiet."""
+    """The check was inconclusive, for example because a node is unreachable or the cluster is busy."""
     MISSED = "missed"
-    """Everything is right, but took longer than promised."""
+    """The behavior was correct, but a timing target was missed."""
     SKIPPED = "skipped"
-    """There was nothing to look at."""
+    """The check did not apply."""
 
 
-MARKS: Final[Mapping[str, str]] = {
+VERDICT_SYMBOLS: Final[Mapping[str, str]] = {
     Verdict.OK: "✓",
     Verdict.VIOLATION: "✗",
     Verdict.UNKNOWN: "?",
     Verdict.MISSED: "!",
     Verdict.SKIPPED: "–",
 }
-"""For people, in front of what was looked at."""
+"""The symbol printed before a check's name."""
 
 
-class Check(msgspec.Struct, frozen=True):
-    """One thing that was looked at."""
+class CheckResult(msgspec.Struct, frozen=True):
+    """The name, verdict and details of one check."""
 
     name: str
     verdict: Verdict
     text: str
-    """What was seen."""
+    """Human-readable details."""
 
 
-def judge(statuses: Statuses) -> list[Check]:
-    """Compare what the nodes said, each at its own moment: what is equal at all times, and what is equal in quiet."""
-    known = {node: status for node, status in statuses.items() if isinstance(status, NodeStatus)}
-    checks = [_answers(statuses)]
-    if known:
-        if is_leaderless(known.values()):
-            checks += [_same_slots(known), _same_quiet_state(known), _slots_add_up(known)]
+def check_consistency(statuses: Statuses) -> list[CheckResult]:
+    """Compare node statuses, which need not have been sampled at the same instant.
+
+    A difference that is legitimate while commands are in flight yields `UNKNOWN` rather than `VIOLATION`.
+    """
+    reachable = {node: status for node, status in statuses.items() if isinstance(status, NodeStatus)}
+    checks = [_check_reachability(statuses)]
+    if reachable:
+        if is_leaderless(reachable.values()):
+            checks += [
+                _check_progress(reachable),
+                _check_quiescent_state_hashes(reachable),
+                _check_slot_accounting(reachable),
+            ]
         else:
-            checks += [_one_leader(known), _same_slots(known), _same_state(known), _slots_add_up(known)]
-            checks += _same_commands(known)
+            checks += [
+                _check_single_leader(reachable),
+                _check_progress(reachable),
+                _check_state_hashes(reachable),
+                _check_slot_accounting(reachable),
+            ]
+            checks += _check_command_counts(reachable)
     return checks
 
 
-def verdict_of(checks: Iterable[Check]) -> Verdict:
-    """See `worst_of`."""
-    return worst_of(check.verdict for check in checks)
+def overall_verdict(checks: Iterable[CheckResult]) -> Verdict:
+    """Return the most severe verdict among `checks`."""
+    return worst_verdict(check.verdict for check in checks)
 
 
-def worst_of(verdicts: Iterable[Verdict]) -> Verdict:
-    """A violation wins over what could not be told, that over a missed target."""
-    found = set(verdicts)
-    order = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.MISSED)
-    return next((verdict for verdict in order if verdict in found), Verdict.OK)
+def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
+    """Return the most severe verdict, in the order violation, unknown, missed, ok."""
+    present = set(verdicts)
+    by_severity = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.MISSED)
+    return next((verdict for verdict in by_severity if verdict in present), Verdict.OK)
 
 
 def is_leaderless(statuses: Iterable[NodeStatus]) -> bool:
-    """Whether these nodes run an engine without a leader."""
-    return any(status.engine in LEADERLESS for status in statuses)
+    """Return whether the nodes run a leaderless engine."""
+    return any(status.engine in LEADERLESS_ENGINES for status in statuses)
 
 
-def is_served(statuses: Iterable[NodeStatus | NodeError]) -> bool:
-    """Whether clients are answered, by the nodes' own word: one leads; where nobody does, one is ready."""
-    known = [status for status in statuses if isinstance(status, NodeStatus)]
-    return any(status.ready for status in known) if is_leaderless(known) else who_leads(known) is not None
+def is_available(statuses: Iterable[NodeStatus | NodeError]) -> bool:
+    """Return whether a node reports being the leader or, with a leaderless engine, being ready."""
+    reachable = [status for status in statuses if isinstance(status, NodeStatus)]
+    return any(status.ready for status in reachable) if is_leaderless(reachable) else find_leader(reachable) is not None
 
 
-def is_quiet(before: Statuses, now: Statuses) -> bool:
-    """Whether one node leads and all follow it (where there are leaders), all have applied the same slots and told the
-    hash of just that state, and nobody moved between two looks."""
-    slots, followed, leading = set(), set(), set()
-    for node, status in now.items():
-        earlier = before.get(node)
+def is_quiescent(previous: Statuses, current: Statuses) -> bool:
+    """Return whether two consecutive samples show a converged, idle cluster.
+
+    All nodes must have applied and hashed the same slots, with no progress between the samples. Unless the engine is
+    leaderless, they must also agree on a single leader.
+    """
+    slots, reported_leaders, claimed_leaders = set(), set(), set()
+    for node, status in current.items():
+        earlier = previous.get(node)
         if not (isinstance(status, NodeStatus) and isinstance(earlier, NodeStatus)):
             return False
         if not status.adu == status.applied == status.state_hash.slot == earlier.applied:
             return False
         slots.add(status.applied)
-        followed.add(status.leader)
+        reported_leaders.add(status.leader)
         if status.role == "leader":
-            leading.add(status.node)
-    if is_leaderless(status for status in now.values() if isinstance(status, NodeStatus)):
+            claimed_leaders.add(status.node)
+    if is_leaderless(status for status in current.values() if isinstance(status, NodeStatus)):
         return len(slots) == 1
-    return len(slots) == len(followed) == 1 and followed == leading
+    return len(slots) == len(reported_leaders) == 1 and reported_leaders == claimed_leaders
 
 
-def wait_until_quiet(
-    apis: Mapping[NodeId, NodeApi],
+def wait_until_quiescent(
+    apis: Mapping[NodeId, AdminClient],
     timeout_s: float,
     *,
     clock: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = time.sleep,
-    ask: Callable[[Mapping[NodeId, NodeApi]], Statuses] = all_statuses,
+    fetch: Callable[[Mapping[NodeId, AdminClient]], Statuses] = fetch_statuses,
 ) -> tuple[Statuses, bool]:
-    """Look at the nodes until nothing moves any more, or for `timeout_s`. Returns the last look, and whether it was
-    quiet. A difference of state hashes at the same slot, or a dead node, is not waited out: it will not get better."""
+    """Poll the nodes until the cluster is quiescent, a violation is found or `timeout_s` elapses.
+
+    Returns:
+        The last statuses, and whether the cluster was quiescent.
+    """
     deadline = clock() + timeout_s
-    before = ask(apis)
+    previous = fetch(apis)
     while True:
-        sleep(QUIET_POLL_S)
-        now = ask(apis)
-        if is_quiet(before, now):
-            return now, True
-        if clock() >= deadline or verdict_of(judge(now)) is Verdict.VIOLATION:
-            return now, False
-        before = now
+        sleep(POLL_INTERVAL_S)
+        current = fetch(apis)
+        if is_quiescent(previous, current):
+            return current, True
+        if clock() >= deadline or overall_verdict(check_consistency(current)) is Verdict.VIOLATION:
+            return current, False
+        previous = current
 
 
-def _answers(statuses: Statuses) -> Check:
-    silent = {node: status for node, status in statuses.items() if isinstance(status, NodeError)}
-    if silent:
-        return Check("all nodes answer", Verdict.UNKNOWN, "; ".join(f"node {n}: {why}" for n, why in silent.items()))
-    return Check("all nodes answer", Verdict.OK, f"{len(statuses)} nodes")
+def _check_reachability(statuses: Statuses) -> CheckResult:
+    unreachable = {node: status for node, status in statuses.items() if isinstance(status, NodeError)}
+    if unreachable:
+        return CheckResult(
+            "all nodes reachable", Verdict.UNKNOWN, "; ".join(f"node {n}: {error}" for n, error in unreachable.items())
+        )
+    return CheckResult("all nodes reachable", Verdict.OK, f"{len(statuses)} nodes")
 
 
-def _one_leader(known: Mapping[NodeId, NodeStatus]) -> Check:
-    """Two leaders of different rounds may believe in themselves for a moment; two of one round never."""
+def _check_single_leader(reachable: Mapping[NodeId, NodeStatus]) -> CheckResult:
+    """Check that no round has two leaders. Leaders of different rounds may overlap briefly."""
     name = "one leader"
     rounds: dict[int, int] = {}
-    for status in known.values():
+    for status in reachable.values():
         if status.role == "leader":
             if status.round in rounds:
                 text = f"nodes {rounds[status.round]} and {status.node} both lead round {status.round}"
-                return Check(name, Verdict.VIOLATION, text)
+                return CheckResult(name, Verdict.VIOLATION, text)
             rounds[status.round] = status.node
-    leaders = {status.leader for status in known.values()}
+    leaders = {status.leader for status in reachable.values()}
     if len(leaders) == 1 and len(rounds) == 1:
         rnd, node = next(iter(rounds.items()))
-        return Check(name, Verdict.OK, f"node {node}, round {rnd}")
-    return Check(name, Verdict.UNKNOWN, "nodes do not agree on who leads (an election may be under way)")
+        return CheckResult(name, Verdict.OK, f"node {node}, round {rnd}")
+    return CheckResult(name, Verdict.UNKNOWN, "nodes disagree on the leader (an election may be in progress)")
 
 
-def _same_slots(known: Mapping[NodeId, NodeStatus]) -> Check:
+def _check_progress(reachable: Mapping[NodeId, NodeStatus]) -> CheckResult:
     name = "same slots decided and applied"
-    if len({status.adu for status in known.values()} | {status.applied for status in known.values()}) == 1:
-        slots = next(iter(known.values())).adu + 1
-        return Check(name, Verdict.OK, f"{slots:,} slots")
-    text = ", ".join(f"node {node}: {status.applied + 1:,} of {status.adu + 1:,}" for node, status in known.items())
-    return Check(name, Verdict.UNKNOWN, f"not yet: applied {text}")
+    if len({status.adu for status in reachable.values()} | {status.applied for status in reachable.values()}) == 1:
+        slots = next(iter(reachable.values())).adu + 1
+        return CheckResult(name, Verdict.OK, f"{slots:,} slots")
+    text = ", ".join(f"node {node}: {status.applied + 1:,} of {status.adu + 1:,}" for node, status in reachable.items())
+    return CheckResult(name, Verdict.UNKNOWN, f"not converged; applied slots: {text}")
 
 
-def _same_state(known: Mapping[NodeId, NodeStatus]) -> Check:
-    """Hashes of one slot must be equal at any time; in quiet all are of one slot."""
+def _check_state_hashes(reachable: Mapping[NodeId, NodeStatus]) -> CheckResult:
+    """Check that state hashes for the same slot are equal, which must hold at all times."""
     name = "same state"
     digests: dict[int, dict[str, list[NodeId]]] = {}
-    for node, status in known.items():
+    for node, status in reachable.items():
         if not status.state_hash.digest:
-            return Check(name, Verdict.UNKNOWN, f"node {node} has no hash yet")
+            return CheckResult(name, Verdict.UNKNOWN, f"node {node} has no hash yet")
         digests.setdefault(status.state_hash.slot, {}).setdefault(status.state_hash.digest, []).append(node)
-    for slot, holders in digests.items():
-        if len(holders) > 1:
-            text = "; ".join(f"nodes {_listed(nodes)} hold {digest[:12]}" for digest, nodes in holders.items())
-            return Check(name, Verdict.VIOLATION, f"after slot {slot}: {text}")
+    for slot, groups in digests.items():
+        if len(groups) > 1:
+            text = "; ".join(f"nodes {_format_ids(nodes)} have hash {digest[:12]}" for digest, nodes in groups.items())
+            return CheckResult(name, Verdict.VIOLATION, f"after slot {slot}: {text}")
     if len(digests) > 1:
-        return Check(name, Verdict.UNKNOWN, "the nodes told hashes of different slots")
-    slot, holders = next(iter(digests.items()))
-    return Check(name, Verdict.OK, f"hash {next(iter(holders))[:12]} after slot {slot}")
+        return CheckResult(name, Verdict.UNKNOWN, "the nodes reported hashes for different slots")
+    slot, groups = next(iter(digests.items()))
+    return CheckResult(name, Verdict.OK, f"hash {next(iter(groups))[:12]} after slot {slot}")
 
 
-def _same_quiet_state(known: Mapping[NodeId, NodeStatus]) -> Check:
-    """Where orders differ, hashes say something when every node has executed everything that it knows of."""
-    resting = {status.applied for status in known.values() if status.adu == status.applied == status.state_hash.slot}
-    if len(resting) == 1 and all(status.adu == status.state_hash.slot for status in known.values()):
-        return _same_state(known)
-    return Check("same state", Verdict.UNKNOWN, "the nodes are not at rest")
+def _check_quiescent_state_hashes(reachable: Mapping[NodeId, NodeStatus]) -> CheckResult:
+    """Compare state hashes only if every node has executed all the commands it knows of."""
+    quiescent_slots = {
+        status.applied for status in reachable.values() if status.adu == status.applied == status.state_hash.slot
+    }
+    if len(quiescent_slots) == 1 and all(status.adu == status.state_hash.slot for status in reachable.values()):
+        return _check_state_hashes(reachable)
+    return CheckResult("same state", Verdict.UNKNOWN, "the cluster is not quiescent")
 
 
-def _slots_add_up(known: Mapping[NodeId, NodeStatus]) -> Check:
+def _check_slot_accounting(reachable: Mapping[NodeId, NodeStatus]) -> CheckResult:
     name = "slots = commands + no-ops + duplicates"
-    for node, status in known.items():
+    for node, status in reachable.items():
         if status.commands.slots != status.applied + 1:
             text = f"node {node} applied {status.applied + 1:,} slots but counts {status.commands.slots:,}"
-            return Check(name, Verdict.VIOLATION, text)
-    whole = [status for status in known.values() if not status.commands.from_snapshot]
-    if not whole:
-        return Check(name, Verdict.OK, "adds up on every node (the beginning came with a snapshot)")
-    status = max(whole, key=lambda status: status.applied)
+            return CheckResult(name, Verdict.VIOLATION, text)
+    fully_replayed = [status for status in reachable.values() if not status.commands.from_snapshot]
+    if not fully_replayed:
+        return CheckResult(name, Verdict.OK, "consistent on every node (earlier slots were loaded from a snapshot)")
+    status = max(fully_replayed, key=lambda status: status.applied)
     commands = status.commands
     text = f"{commands.slots:,} = {commands.applied:,} + {commands.noops:,} + {commands.duplicates:,}"
-    return Check(name, Verdict.OK, text)
+    return CheckResult(name, Verdict.OK, text)
 
 
-def _same_commands(known: Mapping[NodeId, NodeStatus]) -> list[Check]:
-    """Nodes that have applied the same slots one by one have seen the same commands in them."""
-    seen: dict[int, dict[tuple[int, int, int], list[NodeId]]] = {}
-    for node, status in known.items():
+def _check_command_counts(reachable: Mapping[NodeId, NodeStatus]) -> list[CheckResult]:
+    """Check that nodes that replayed the same slots without a snapshot counted the same outcomes."""
+    counts_by_slot: dict[int, dict[tuple[int, int, int], list[NodeId]]] = {}
+    for node, status in reachable.items():
         commands = status.commands
         if not commands.from_snapshot:
             counts = (commands.applied, commands.noops, commands.duplicates)
-            seen.setdefault(status.applied, {}).setdefault(counts, []).append(node)
-    name = "same commands in effect"
-    for slot, holders in seen.items():
-        if len(holders) > 1:
-            text = "; ".join(f"nodes {_listed(nodes)} count {counts}" for counts, nodes in holders.items())
-            return [Check(name, Verdict.VIOLATION, f"(commands, no-ops, duplicates) up to slot {slot}: {text}")]
+            counts_by_slot.setdefault(status.applied, {}).setdefault(counts, []).append(node)
+    name = "same command counts"
+    for slot, groups in counts_by_slot.items():
+        if len(groups) > 1:
+            text = "; ".join(f"nodes {_format_ids(nodes)} count {counts}" for counts, nodes in groups.items())
+            return [CheckResult(name, Verdict.VIOLATION, f"(commands, no-ops, duplicates) up to slot {slot}: {text}")]
     return []
 
 
-def _listed(nodes: list[NodeId]) -> str:
+def _format_ids(nodes: list[NodeId]) -> str:
     return ", ".join(map(str, nodes))

@@ -1,30 +1,30 @@
-"""The buttons of the live page: they cut a node off, slow it down, mend it, or let another one lead."""
+"""Actions of the live web UI: partition, delay or heal a node, or transfer leadership."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from paxos_twisted.common.types import NodeId
 
-CUT: Final = "cut"
+PARTITION: Final = "partition"
 SLOW: Final = "slow"
-MEND: Final = "mend"
+HEAL: Final = "heal"
 RESIGN: Final = "resign"
 
-RULES: Final[Mapping[str, str]] = {CUT: "{node}<->* partition", SLOW: "{node}->* delay=100ms"}
-"""What becomes of the messages of a node."""
+FAULT_RULES: Final[Mapping[str, str]] = {PARTITION: "{node}<->* partition", SLOW: "{node}->* delay=100ms"}
+"""The fault rule template for each action that injects a fault."""
 
 
-def rules_for(order: str, node: NodeId) -> list[str]:
-    """For the messages of a node.
+def rules_for_action(action: str, node: NodeId) -> list[str]:
+    """Return the fault rules that apply `action` to `node`.
 
     Raises:
-        ValueError: there is no such order.
+        ValueError: The action does not inject or heal a fault.
     """
-    if order not in (MEND, *RULES):
-        raise ValueError(f"there is no button {order!r}")
-    return [RULES[order].format(node=node)] if order in RULES else []
+    if action not in (HEAL, *FAULT_RULES):
+        raise ValueError(f"unknown action {action!r}")
+    return [FAULT_RULES[action].format(node=node)] if action in FAULT_RULES else []
 
 
-def trouble_of(rules: Sequence[str]) -> str:
-    """Which order has brought a node to these rules for its messages; "": there are none."""
-    return CUT if "partition" in " ".join(rules) else SLOW if rules else ""
+def action_for_rules(rules: Sequence[str]) -> str:
+    """Return the action that corresponds to a node's fault rules, or "" if it has none."""
+    return PARTITION if "partition" in " ".join(rules) else SLOW if rules else ""

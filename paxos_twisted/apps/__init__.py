@@ -1,1 +1,1 @@
-"""The applications: deterministic state machines that execute decided commands and know no engine."""
+"""Applications: deterministic state machines that apply decided commands, independent of the consensus engine."""

@@ -1,7 +1,7 @@
-"""The client side of an application: everything that a client program does not share with the others.
+"""The interface through which an application defines its command-line client.
 
-One class, in one file, makes a whole program: prompt, single commands, help, bench, history and report.
-`docs/new-application.md` shows how to add one.
+An `AppCli` subclass is enough to generate a complete program with a prompt, subcommands, help and a benchmark. See
+`docs/new-application.md`.
 """
 
 from abc import ABC, abstractmethod
@@ -13,223 +13,272 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 import click
 from click.core import ParameterSource
 
-from paxos_twisted.apps.generator import Habits, Users
-from paxos_twisted.apps.model import Rules
+from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
+from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS
 
-OUR_WORDS: Final = {
-    "status": "where we are connected, and how fast it was",
-    "help": "this list",
-    "quit": "leave (also Ctrl-D)",
+BUILTIN_COMMANDS: Final = {
+    "status": "show the connection and round-trip times",
+    "help": "list the commands",
+    "quit": "exit (or press Ctrl-D)",
 }
-"""What every manual mode understands besides the commands of its application."""
+"""Commands that manual mode provides for every application, with their help text."""
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
-def is_of_program(context: click.Context, option: click.Parameter) -> bool:
-    """Whether a command's option has its value from the environment. Then the program has taken that already; or what
-    was typed before the command, which goes first."""
-    is_of_environment = context.get_parameter_source(option.name or "") is ParameterSource.ENVIRONMENT
-    return context.parent is not None and is_of_environment
+def is_inherited_from_env(context: click.Context, option: click.Parameter) -> bool:
+    """Return whether a subcommand's option got its value from an environment variable.
+
+    The subcommand must ignore such a value: the parent command has already applied it, or has applied a command-line
+    value that takes precedence.
+    """
+    from_env = context.get_parameter_source(option.name or "") is ParameterSource.ENVIRONMENT
+    return context.parent is not None and from_env
 
 
-class FormError(ValueError):
-    """What was typed cannot be used; the text says why, for people."""
+class InputError(ValueError):
+    """User input is invalid. The message is suitable for display."""
 
 
-class Field(NamedTuple):
-    """One word that a command needs."""
+class CliArgument(NamedTuple):
+    """A positional argument of a `CliCommand`."""
 
     name: str
-    """As Python and JSON write it; in capitals it stands in the help."""
-    question: str
-    """What the manual mode asks, and how complaints begin."""
+    """The keyword passed to `CliCommand.make_op`. Help text shows it in uppercase."""
+    prompt: str
+    """The label used to prompt for the argument and to prefix its error messages."""
     read: Callable[[str], Any]
-    """The value of what was typed. Raises ValueError with a sentence about the text, without the question."""
-    is_piped: bool = False
-    """A single command takes it from a pipe to its standard input when it is left out. The last field only."""
-    is_line: bool = False
-    """What comes from a pipe ends with a newline that is not part of it."""
+    """The parser for the argument's text. It raises `ValueError` with a message that omits the label."""
+    accepts_stdin: bool = False
+    """Whether a subcommand reads the argument from stdin if it is omitted. Valid only on the last required argument."""
+    strip_newline: bool = False
+    """Whether to remove one trailing newline from a value read from stdin."""
 
 
-class Verb(NamedTuple):
-    """One command of the application, as people type it."""
+class CliCommand(NamedTuple):
+    """An application command, available both as a subcommand and in manual mode."""
 
     name: str
-    fields: tuple[Field, ...]
-    """What it needs, in the order in which it is typed. The manual mode asks for what is missing."""
-    make: Callable[..., Any]
-    """The operation, from the fields by name. Raises ValueError with a sentence when they do not go together."""
+    arguments: tuple[CliArgument, ...]
+    """The required arguments, in order. Manual mode prompts for any that are missing."""
+    make_op: Callable[..., Any]
+    """A function that builds the operation from keyword arguments, or raises `ValueError` if they conflict."""
     summary: str
-    """For --help, with the fields in capitals: "Pay AMOUNT into ACCOUNT."."""
-    meaning: str
-    """For the list of the manual mode: "pay in"."""
-    optional: tuple[Field, ...] = ()
-    """What may follow the fields and is never asked for."""
+    """The description in `--help`, with arguments in uppercase, such as "Deposit AMOUNT into ACCOUNT"."""
+    short_help: str
+    """The description in manual mode's command list, such as "deposit money"."""
+    optional: tuple[CliArgument, ...] = ()
+    """Optional arguments that follow the required ones. Manual mode never prompts for them."""
 
     @property
     def usage(self) -> str:
-        """How it is typed."""
-        needed = (field.name.upper() for field in self.fields)
-        return " ".join([self.name, *needed, *(f"[{field.name.upper()}]" for field in self.optional)])
+        """The command's syntax, such as `history ROOM [COUNT]`."""
+        required = (argument.name.upper() for argument in self.arguments)
+        return " ".join([self.name, *required, *(f"[{argument.name.upper()}]" for argument in self.optional)])
 
 
 class Workload(Protocol):
-    """An endless sequence of operations for the bench."""
+    """An infinite source of benchmark operations."""
 
     def next(self) -> Any:
-        """Draw one operation."""
+        """Generate the next operation."""
         ...
 
 
-class Drawn:
-    """What the users of an application ask for."""
+class GeneratorWorkload:
+    """The default benchmark workload, backed by the application's `OpGenerator`."""
 
-    def __init__(self, users: Users, rng: Random, client: int) -> None:
-        self._users = users
+    def __init__(self, generator: OpGenerator, rng: Random, client: int) -> None:
+        self._generator = generator
         self._rand = rng.random
-        self._habits = Habits(accounts=1000)
+        self._profile = WorkloadProfile(accounts=1000)
         self._client = client
 
     def next(self) -> Any:
-        """Draw one operation."""
-        return self._users.draw(self._rand, self._habits, self._client)
+        return self._generator.generate(self._rand, self._profile, self._client)
 
 
-class ClientSide(ABC):
-    """What a program must know of its application: `verbs`, and how to `say` answers. All else has a default, or is
-    shared by all programs."""
+class AppCli(ABC):
+    """The application-specific part of a command-line client.
+
+    Subclasses must define `commands` and `format_result`. Everything else has a default.
+    """
 
     application: str
-    """Its name in the cluster configuration."""
+    """The application's name in the cluster configuration."""
     unit: str = "request"
-    """What one operation is called in sentences; the plural adds an s."""
-    verbs: Sequence[Verb]
+    """The singular noun for an operation in messages. Its plural is formed by appending "s"."""
+    commands: Sequence[CliCommand]
 
     @property
-    def server(self) -> str:
-        """Who refuses, in sentences: "the bank"."""
+    def service_name(self) -> str:
+        """The name of the service in help text, such as "the bank"."""
         return f"the {self.application}"
 
     @property
     def intro(self) -> str:
-        """The first line of the program's --help."""
-        return f"Clients of the replicated {self.application}."
+        """The first line of the program's `--help`."""
+        return f"Client for the replicated {self.application}."
 
     @property
     def example(self) -> str:
-        """A command that the manual mode shows as a greeting."""
-        return self.verbs[0].usage
+        """The sample command shown when manual mode starts."""
+        return self.commands[0].usage
 
     @property
     def examples(self) -> Sequence[tuple[str, str]]:
-        """Lines of the program's --help: arguments, and what they do."""
-        return ("", f"type {self.unit}s at a prompt"), (self.example, f"one {self.unit}"), ("--bench", "many, measured")
+        """The usage examples in `--help`, as (arguments, description) pairs."""
+        return (
+            ("", f"enter {self.unit}s at a prompt"),
+            (self.example, f"send one {self.unit}"),
+            ("--bench", "run a benchmark"),
+        )
 
     hints: str = ""
-    """What the manual mode says below its list of commands."""
-    asked_first: Field | None = None
-    """A field that the manual mode asks for before the command, and that a line may consist of."""
-    asked: str = "the rest"
-    """What an empty line is followed by, in the greeting: "account, transaction and amount"."""
+    """Extra help that manual mode prints below the command list."""
+    leading_argument: CliArgument | None = None
+    """A numeric argument that manual mode prompts for before the command. It may also be entered on its own."""
+    prompted_inputs: str = "the command and its arguments"
+    """The inputs prompted for after an empty line, as listed in the startup banner."""
     rejected_label: str = "declined by the application"
     """The benchmark summary's description of results for which `is_rejected` is true."""
     rejected_key: str = "rejected"
-    """Under which name the JSON report of the bench counts the answers that `is_rejected`."""
+    """The key under which the JSON benchmark report counts rejected operations."""
 
-    def sign_in(self, user: str) -> None:
-        """The certificate is that of `user`: others see him under this name, if he has chosen none."""
+    def set_default_user(self, user: str) -> None:
+        """Use the authenticated user as the display name, unless a name was set explicitly.
+
+        Args:
+            user: The user name from the client's certificate or token.
+        """
         return
 
-    # Words.
+    # Input
 
     def split(self, line: str) -> list[str]:
-        """Cut a line of the manual mode into words.
+        """Split a line entered in manual mode into tokens.
+
+        Args:
+            line: The input, without its newline.
+
+        Returns:
+            The command name followed by its arguments.
 
         Raises:
-            FormError: that cannot be done.
+            InputError: The line is malformed, for example by an unclosed quote.
         """
         return line.split()
 
-    # Results.
+    # Results
 
     @cached_property
     def _outcome(self) -> Callable[[Any], str]:
         return APPLICATIONS[self.application].state_machine().outcome
 
     def is_rejected(self, op: Any, result: Any) -> bool:
-        """Whether the answer is a "no". The bench counts those."""
+        """Return whether the application rejected `op`. The benchmark counts rejections separately."""
         return self._outcome(result) == "rejected"
 
-    def did(self, op: Any, result: Any) -> bool:
-        """Whether the answer says that what was asked was done. If not, a single command ends with exit code 1."""
+    def succeeded(self, op: Any, result: Any) -> bool:
+        """Return whether `op` succeeded. If it did not, a subcommand exits with code 1."""
         return not self.is_rejected(op, result)
 
     @abstractmethod
-    def say(self, op: Any, result: Any) -> str:
-        """An answer for people: one line, or several for a list."""
+    def format_result(self, op: Any, result: Any) -> str:
+        """Format a result for display.
 
-    def note(self, op: Any, result: Any) -> str:
-        """What is worth saying beside the answer, for people; "" when nothing is."""
+        Args:
+            op: The operation that was sent.
+            result: The application's result, which may be a rejection.
+
+        Returns:
+            One line, or several for a listing, with no trailing newline.
+        """
+
+    def format_note(self, op: Any, result: Any) -> str:
+        """Return a supplementary message for stderr, such as how to fetch the next page, or "" for none."""
         return ""
 
-    def raw(self, op: Any, result: Any) -> bytes | None:
-        """The answer to a single command as a pipe should get it, to the byte; None: as `say` says it."""
+    def format_raw(self, op: Any, result: Any) -> bytes | None:
+        """Return the exact bytes to write when stdout is not a terminal, or None to use `format_result`."""
         return None
 
     @cached_property
-    def _rules(self) -> Rules[Any, Any]:
-        return APPLICATIONS[self.application].rules()
+    def _model(self) -> CheckerModel[Any, Any]:
+        return APPLICATIONS[self.application].make_model()
 
-    def op_json(self, op: Any) -> dict[str, object]:
-        """An operation as histories and JSON reports write it."""
-        return self._rules.write_op(op)
+    def op_to_json(self, op: Any) -> dict[str, object]:
+        """Convert an operation to the JSON object used in histories and reports."""
+        return self._model.op_to_json(op)
 
-    def result_json(self, result: Any) -> dict[str, object]:
-        """The same for an answer."""
-        return self._rules.write_result(result)
+    def result_to_json(self, result: Any) -> dict[str, object]:
+        """Convert a result to the JSON object used in histories and reports."""
+        return self._model.result_to_json(result)
 
-    # The bench.
+    # Options and benchmark
 
-    def verb_options(self, command: Function) -> Function:
-        """Add the application's own options of its single commands to a click command. They keep their values."""
+    def add_command_options(self, command: Function) -> Function:
+        """Add application-specific options to a subcommand.
+
+        Args:
+            command: The Click callback. It accepts no extra parameters, so each option must store its own value and set
+                `expose_value=False`.
+
+        Returns:
+            The decorated callback.
+        """
         return command
 
-    def bench_options(self, command: Function) -> Function:
-        """Add the application's own options of the bench to a click command."""
+    def add_bench_options(self, command: Function) -> Function:
+        """Decorate the top-level Click callback with application-specific benchmark options."""
         return command
 
-    def workload_of(self, given: dict[str, Any]) -> Mapping[str, Any]:
-        """Take (remove) the values of `bench_options` from the values given. They go into the plan and the report.
+    def pop_workload_options(self, params: dict[str, Any]) -> Mapping[str, Any]:
+        """Extract and validate the options declared by `add_bench_options`.
+
+        Args:
+            params: The parsed Click parameters. The application removes its own.
+
+        Returns:
+            JSON-serializable options, which are passed to `make_workload` and included in the report.
 
         Raises:
-            click.UsageError: they do not go together.
+            click.UsageError: The options conflict.
         """
         return {}
 
-    def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> Workload:
-        """What client `process` of a bench does. The same for the same arguments, on every machine, for ever."""
-        return Drawn(APPLICATIONS[self.application].users(), Random(f"{seed}/{process}"), process)
+    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> Workload:
+        """Create the workload for one benchmark client.
 
-    def say_workload(self, options: Mapping[str, Any]) -> str:
-        """The options of the bench in the title of its report; "" when there are none."""
+        Args:
+            seed: The random seed shared by all clients.
+            process: The client's zero-based index.
+            options: The result of `pop_workload_options`.
+
+        Returns:
+            A workload that must be reproducible from these arguments on any host.
+        """
+        return GeneratorWorkload(APPLICATIONS[self.application].make_generator(), Random(f"{seed}/{process}"), process)
+
+    def describe_workload(self, options: Mapping[str, Any]) -> str:
+        """Summarize the workload options for the title of the benchmark report."""
         return ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in options.items())
 
-    # The prompt.
+    # Prompt
 
-    def toolbar(self) -> str:
-        """What the bottom line of the prompt shows beside the node in use."""
+    def format_toolbar(self) -> str:
+        """Return the text to show next to the current node in the prompt's toolbar."""
         return ""
 
-    # Made of the above.
+    # Derived properties
 
     @property
     def program(self) -> str:
-        """What people type."""
+        """The shell command that runs this client."""
         return APPLICATIONS[self.application].program
 
     @property
-    def words(self) -> dict[str, str]:
-        """Everything that the manual mode understands, with its meaning."""
-        return {verb.name: verb.meaning for verb in self.verbs} | OUR_WORDS
+    def completions(self) -> dict[str, str]:
+        """All commands available in manual mode, mapped to their help text."""
+        return {command.name: command.short_help for command in self.commands} | BUILTIN_COMMANDS

@@ -1,22 +1,22 @@
-"""`--application`, as all programs take it that make a cluster."""
+"""The `--application` option shared by the programs that create clusters."""
 
 from typing import Any
 
 import click
 
-from paxos_twisted.apps.registry import APPLICATIONS, find
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 
 
 class ApplicationType(click.Choice[str]):
-    """The name of an application. One that does not lie here is loaded."""
+    """A Click parameter type for an application name or path."""
 
     def __init__(self) -> None:
         super().__init__(list(APPLICATIONS))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """See `find`."""
+        """Return the application's name, importing the application if it is not built in."""
         try:
-            app = find(value)
+            app = find_application(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
         return super().convert(value, param, ctx) if app is None else app.name
@@ -27,5 +27,5 @@ application_option = click.option(
     type=ApplicationType(),
     default="bank",
     show_default=True,
-    help="What the nodes run; also the path of your own: counter.py.",
+    help="Application to run, or the path to a custom one, such as counter.py.",
 )

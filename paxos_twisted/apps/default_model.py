@@ -1,7 +1,6 @@
-"""The rules of an application that has written down none: what its state machine does when nobody replicates it.
+"""The fallback checker model: an unreplicated instance of the application's own state machine.
 
-That shows whether a cluster is one machine to its clients, and whether each request is done once. It does not show
-whether the state machine is right.
+This model can verify linearizability and exactly-once execution. It cannot find bugs in the state machine itself.
 """
 
 from collections.abc import Callable, Hashable, Sequence
@@ -9,76 +8,72 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.apps.model import Operation, Rules, State
+from paxos_twisted.apps.model import CheckerModel, Operation, State
 from paxos_twisted.statemachine.application import Application
 
-EVERYTHING: Final = "everything"
-"""The one key of an application whose operations do not name one key each."""
+GLOBAL_KEY: Final = "everything"
+"""The single key used when the history cannot be partitioned by key."""
 
 ANY: Final = None
-"""Nobody knows: the cluster was in use before the history began. Then every answer is right."""
+"""The unknown state of a cluster that was in use before the history began. It accepts every result."""
 
 
-class RulesOfStateMachine(Rules[Any, Any]):
-    """A key's value is all rows of a state machine that knows of this key only, encoded."""
+class StateMachineModel(CheckerModel[Any, Any]):
+    """A model in which each key's value is the encoded tables of a state machine containing only that key."""
 
-    learns = False
+    infers_initial_state = False
 
-    def __init__(self, make: Callable[[], Application], *, fresh: bool = True) -> None:
-        self._machine = make()
+    def __init__(self, factory: Callable[[], Application], *, fresh: bool = True) -> None:
+        self._machine = factory()
         self.application = type(self._machine)
         super().__init__(fresh=fresh)
-        self._is_by_key = False
+        self._is_partitioned = False
         tables = [list[table.row_type] for table in self._machine.tables()]  # type: ignore[name-defined]
         self._decode = msgspec.msgpack.Decoder(tuple[tuple(tables)]).decode  # type: ignore[misc]
         self._encode = msgspec.msgpack.Encoder().encode
-        self._held = self._empty = self._rows()
+        self._loaded_rows = self._empty_rows = self._dump_rows()
 
     def prepare(self, operations: Sequence[Operation[Any, Any]]) -> None:
-        """See whether each operation touches one key, and says so in its footprint. Then the search is much faster."""
+        """Partition the state by key if every operation touches exactly one, which makes the search much faster."""
         footprints = [self._machine.footprint(operation.op) for operation in operations]
-        self._is_by_key = all(len(one.keys) == 1 and not one.everything for one in footprints)
+        self._is_partitioned = all(len(footprint.keys) == 1 and not footprint.everything for footprint in footprints)
 
     def keys(self, op: Any, result: Any) -> tuple[Hashable, ...]:
-        """The key, or everything."""
-        return self._machine.footprint(op).keys if self._is_by_key else (EVERYTHING,)
+        return self._machine.footprint(op).keys if self._is_partitioned else (GLOBAL_KEY,)
 
-    def initial(self, key: Hashable) -> Hashable:
-        """No rows."""
-        return self._empty if self.fresh else ANY
+    def initial_value(self, key: Hashable) -> Hashable:
+        return self._empty_rows if self.fresh else ANY
 
     def step(self, state: State, op: Any, result: Any) -> State | None:
-        """Lay the rows into the state machine, and let it work."""
+        """Load `state` into the state machine, apply `op` and compare the result."""
         (rows,) = state
         if rows is ANY:
             return state
-        if rows != self._held:
-            self._lay(rows)
+        if rows != self._loaded_rows:
+            self._load_rows(rows)
         try:
-            got = self._machine.apply(op, 0)
-        except Exception:  # a cluster refuses it, and it leaves no trace
-            self._lay(rows)
+            actual = self._machine.apply(op, 0)
+        except Exception:  # A cluster would roll back and reject the operation.
+            self._load_rows(rows)
             return state if result is None else None
-        self._held = self._rows()
-        return None if result is not None and got != result else (self._held,)
+        self._loaded_rows = self._dump_rows()
+        return None if result is not None and actual != result else (self._loaded_rows,)
 
     def is_read(self, op: Any, result: Any) -> bool:
-        """The state machine says so."""
         return self._machine.is_read(op)
 
-    def say_value(self, key: Hashable, value: Hashable) -> str:
-        """Its rows."""
+    def format_value(self, key: Hashable, value: Hashable) -> str:
         if not isinstance(value, bytes):
-            return f"{key} may be anything"
-        return f"{key} holds {', '.join(str(row) for table in self._decode(value) for row in table) or 'nothing'}"
+            return f"{key} is unknown"
+        return f"{key} contains {', '.join(str(row) for table in self._decode(value) for row in table) or 'nothing'}"
 
-    def _rows(self) -> bytes:
+    def _dump_rows(self) -> bytes:
         return self._encode([list(table.items()) for table in self._machine.tables()])
 
-    def _lay(self, rows: Any) -> None:
-        for table, held in zip(self._machine.tables(), self._decode(rows), strict=True):
-            table.take_over(table.like())
-            for key, row in held:
+    def _load_rows(self, rows: Any) -> None:
+        for table, entries in zip(self._machine.tables(), self._decode(rows), strict=True):
+            table.replace_contents(table.make_empty())
+            for key, row in entries:
                 table.writable(key)[key] = row
-        self._machine.derive()
-        self._held = rows
+        self._machine.rebuild_indexes()
+        self._loaded_rows = rows

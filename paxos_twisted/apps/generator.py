@@ -1,4 +1,4 @@
-"""What the users of an application ask for, at random: the load of the simulator, of crash tests and of soaks."""
+"""Random operation generators for the simulator, crash tests and soak tests."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -7,47 +7,58 @@ from typing import Any
 import msgspec
 
 
-class Habits(msgspec.Struct, frozen=True, kw_only=True):
-    """How a client behaves."""
+class WorkloadProfile(msgspec.Struct, frozen=True, kw_only=True):
+    """Parameters that control a test client's behavior."""
 
     requests: int = 40
     outstanding: int = 1
-    """Requests that may be unanswered at a time."""
+    """Maximum number of requests in flight."""
     think_ms: int = 40
-    """Longest pause before the next request."""
+    """Maximum think time between requests."""
     timeout_ms: int = 700
-    """No answer for this long: unknown; try the next node."""
+    """Time to wait for a reply before trying the next node."""
     accounts: int = 8
-    """Keys that all clients use: accounts, names, rooms, auctions."""
+    """Number of keys (accounts, rooms or auctions) shared by all clients."""
     transfer_share: float = 0.1
-    """Operations that touch several keys."""
-    give_up_share: float = 0.03
-    """Probability that a client dies when it has to leave a node, and comes back as a new one."""
-    hasty_share: float = 0.0
-    """Probability that a client gives requests up within a second."""
-    series_share: float = 0.0
-    """Probability that a request is a series. Only for applications that take them."""
-    series_length_max: int = 20
-    """Operations of a series; at least 2."""
+    """Fraction of operations that touch multiple keys."""
+    restart_share: float = 0.03
+    """Probability that a client restarts with a new session instead of retrying on another node."""
+    short_timeout_share: float = 0.0
+    """Probability that a client abandons its requests within a second."""
+    batch_share: float = 0.0
+    """Probability that a request is an operation batch, if the application supports batches."""
+    batch_size_max: int = 20
+    """Maximum number of operations in a batch. It must be at least 2."""
     reads: bool | None = None
-    """True: it only reads, and those reads take no slot. False: it only writes. None: both."""
-    takes_old: bool = False
-    """Some clients let any node answer their reads, some also with an old state; and some of these only read."""
-    own_share: float = 0.0
-    """Operations on a key that no other client uses: they conflict with nobody's."""
+    """True for only reads, which bypass the log; False for only writes; None for both."""
+    allow_stale_reads: bool = False
+    """Whether some clients read from any node. Some of those accept stale results, and some never write."""
+    private_key_share: float = 0.0
+    """Fraction of operations on a key that no other client uses, and that therefore cannot conflict."""
 
 
-class Users(ABC):
-    """The users of one application."""
+class OpGenerator(ABC):
+    """A source of random operations for one application."""
 
     @abstractmethod
-    def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> Any:
-        """An operation of client number `client`; `rand` is its own source of numbers in [0, 1).
+    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> Any:
+        """Generate one operation.
 
-        Of `habits` it heeds `accounts`, `transfer_share` and `own_share`, as far as they make sense here."""
+        Args:
+            rand: The client's source of random numbers in [0, 1).
+            profile: The workload. Honor `accounts`, `transfer_share` and `private_key_share` where they apply.
+            client: The client's index.
 
-    def readings(self, keys: int) -> Sequence[Any]:
-        """Operations that together read all that `draw` has written on the first `keys` keys that clients share.
+        Returns:
+            An instance of the application's `op_type`.
+        """
 
-        Whoever judges a long run makes them when all is quiet, and forgets what was before."""
+    def make_final_reads(self, keys: int) -> Sequence[Any]:
+        """Return operations that together read all shared state written by `generate`.
+
+        A long test runs them while the cluster is quiescent, so that the checker can discard the earlier history.
+
+        Args:
+            keys: The number of shared keys.
+        """
         return ()

@@ -1,4 +1,4 @@
-"""What the checker must know of an application: which part of the state an operation touches, what it does there."""
+"""Sequential specifications that the linearizability checker uses to validate histories."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Sequence
@@ -7,191 +7,226 @@ from typing import Any, Generic, Literal, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
-from paxos_twisted.apps.struct_json import StructReader, to_json
-from paxos_twisted.statemachine.application import Application, members
+from paxos_twisted.apps.struct_json import StructDecoder, to_json
+from paxos_twisted.statemachine.application import Application, get_union_members
 
 Op = TypeVar("Op")
 Result = TypeVar("Result")
 
 State = tuple[Hashable, ...]
-"""The values of some keys, in the order in which `Model.keys` names them."""
+"""The values of an operation's keys, in the order returned by `Model.keys`."""
 
 Outcome = Literal["open", "ok", "fail", "unknown"]
 
 
 class Operation(msgspec.Struct, Generic[Op, Result], gc=False):
-    """One request of one client, from its first sending to its end."""
+    """A client request in a history, from invocation to completion."""
 
     process: int
     client: int
     seq: int
     op: Op
     call: int
-    """Time of the invocation, nanoseconds of a clock that all processes share."""
+    """The invocation time in nanoseconds, on a clock shared by all processes."""
     outcome: Outcome = "open"
     end: int | None = None
-    """Time of the answer; None while there is none. The end of an unknown operation is not a bound for its effect."""
+    """The completion time, or None if pending. An operation with an unknown outcome may take effect after this time."""
     result: Result | None = None
-    """Only when the outcome is ok."""
+    """The application's result, set only if the outcome is "ok"."""
     reason: str = ""
-    """Why it failed or is unknown, in the client's words."""
+    """The client's error code for a failed or unknown outcome."""
     source: int = 0
-    """Number of the file that it came from."""
+    """The index of the history file that contains the operation."""
     call_line: int = 0
-    """Line of the invocation; 0 in a history recorded in memory."""
+    """The line number of the invocation, or 0 for an in-memory history."""
     end_line: int = 0
 
 
 class Model(Protocol[Op, Result]):
-    """A sequential specification whose state is a map from keys to values.
+    """A sequential specification whose state maps keys to values.
 
-    An object that cannot be taken apart has one key; a bank has one per account. The more an operation's footprint
-    says, the less the search has to try. [Horn & Kroening 2015: P-compositionality]
+    An indivisible object has one key, while a bank has one per account. Narrower footprints make the search space
+    smaller. [Horn & Kroening 2015: P-compositionality]
     """
 
     def keys(self, op: Op, result: Result | None) -> tuple[Hashable, ...]:
-        """The keys that `op` reads or writes when it ends with `result` (None: with any result); no key twice."""
+        """Return the distinct keys that `op` reads or writes.
+
+        Args:
+            op: The operation.
+            result: The observed result, or None to cover every possible result.
+        """
         ...
 
-    def initial(self, key: Hashable) -> Hashable:
-        """The value of `key` before the first operation."""
+    def initial_value(self, key: Hashable) -> Hashable:
+        """Return the value of `key` at the start of the history."""
         ...
 
     def step(self, state: State, op: Op, result: Result | None) -> State | None:
-        """Execute `op` where its keys have the values `state`. Deterministic.
+        """Deterministically apply `op` to `state`.
+
+        Args:
+            state: The current values of `keys(op, result)`.
+            op: The operation.
+            result: The observed result, or None if there was no reply, in which case any result is accepted.
 
         Returns:
-            The values afterwards, or None when `op` would not have answered `result` there. A `result` of None stands
-            for an answer that nobody saw: any answer is right.
+            The new values, or None if `op` cannot return `result` in this state.
         """
         ...
 
     def is_read(self, op: Op, result: Result | None) -> bool:
-        """Whether `op` never changes anything when it ends with `result` (None: with any result), in no state.
+        """Return whether `op` leaves every possible state unchanged.
 
-        It may still teach something, where a model keeps a value open: `step` then returns another state.
+        A read can still reveal a value that the model treats as unknown, in which case `step` returns a refined state.
+
+        Args:
+            op: The operation.
+            result: The observed result, or None to cover every possible result.
         """
         ...
 
-    def parts(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
-        """What `op` looks like to somebody who sees a single key: at most one weaker operation per key, on that key.
+    def decompose(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
+        """Project `op` onto its keys, producing at most one weaker single-key operation per key.
 
-        A promise that the checker relies on: wherever `op` answers `result`, each part, executed on its key alone,
-        answers its result and changes that key as `op` does; and no other key is changed. So a history of parts that
-        is not linearizable proves that the whole is not. None: `op` cannot be taken apart like this.
+        The checker relies on this guarantee: in any state where `op` returns `result`, each projection applied to its
+        key alone returns its own result and changes that key as `op` does, and no other key changes. If the projected
+        history is not linearizable, the full history therefore is not either.
+
+        Args:
+            op: The operation.
+            result: The observed result, or None if there was no reply.
+
+        Returns:
+            (operation, result) pairs, or None if `op` cannot be decomposed.
         """
         ...
 
 
 @runtime_checkable
-class Prepared(Protocol):
-    """A model that must see the whole history before it can say which keys an operation touches."""
+class PreparableModel(Protocol):
+    """A model that needs the entire history to determine which keys an operation touches."""
 
     def prepare(self, operations: Sequence[Operation[Any, Any]]) -> None:
-        """Look at all operations. Called before a search, each time."""
+        """Inspect the history. The checker calls this before every search."""
         ...
 
 
 @runtime_checkable
-class Ranked(Protocol):
-    """A model that knows operations which can take effect in one order only, like bids that were the highest."""
+class RankedModel(Protocol):
+    """A model in which some operations have only one valid order, such as successful bids."""
 
     def rank(self, op: Any, result: Any) -> int | None:
-        """Of two operations that have a rank and the same key, the higher one leaves no place for the lower one behind
-        it, whatever else happens in this history. Only what has a single key and a known result may have a rank."""
+        """Return the operation's position in a forced order, or None if it is unconstrained.
+
+        Of two ranked operations on the same key, the lower-ranked one can never take effect after the higher-ranked
+        one, regardless of the rest of the history. Only single-key operations with a known result may be ranked.
+        """
         ...
 
 
-class Rules(ABC, Generic[Op, Result]):
-    """What the checker needs of an application: a `Model`, and how operations and results look in history files and in
-    sentences. Where they are plain structs, nothing need be said of the latter."""
+class CheckerModel(ABC, Generic[Op, Result]):
+    """Base class for an application's `Model`, with JSON conversion and formatting.
+
+    The default conversion and formatting methods work for operations and results that are plain structs.
+    """
 
     application: type[Application]
 
-    learns: bool = True
-    """Where the state may have been any when the history began, the first look at a key is believed. False: nothing is
-    known for ever, so a long run must be judged from its beginning on."""
+    infers_initial_state: bool = True
+    """Whether the first observation of a key determines its unknown initial value.
+
+    If false, unknown values stay unknown, so a long history must be checked from its start.
+    """
 
     def __init__(self, *, fresh: bool = True) -> None:
-        """`fresh`: there was no state when the history began. Otherwise it may have been any."""
+        """Initialize the model.
+
+        Args:
+            fresh: True if the state was empty at the start of the history, False if it is unknown.
+        """
         self.fresh = fresh
 
-    # See `Model`.
+    # Sequential specification
 
     @abstractmethod
     def keys(self, op: Op, result: Result | None) -> tuple[Hashable, ...]:
-        """See `Model.keys`."""
+        """Return the distinct keys that `op` reads or writes, as specified by `Model.keys`."""
 
     @abstractmethod
-    def initial(self, key: Hashable) -> Hashable:
-        """See `Model.initial`."""
+    def initial_value(self, key: Hashable) -> Hashable:
+        """Return the value of `key` at the start of the history."""
 
     @abstractmethod
     def step(self, state: State, op: Op, result: Result | None) -> State | None:
-        """See `Model.step`."""
+        """Return the state after `op`, or None if `result` is impossible, as specified by `Model.step`."""
 
     @abstractmethod
     def is_read(self, op: Op, result: Result | None) -> bool:
-        """See `Model.is_read`."""
+        """Return whether `op` leaves every possible state unchanged, as specified by `Model.is_read`."""
 
-    def parts(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
-        """See `Model.parts`. What has one key only is its own part."""
+    def decompose(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
+        """Project `op` onto its keys, as specified by `Model.decompose`. The default handles single-key operations."""
         return ((op, result),) if len(self.keys(op, result)) == 1 else None
 
-    def misfit(self, op: Op, result: Result) -> str | None:
-        """Why `result` is no answer to `op` in any state, as the end of a sentence; None when there is such a state."""
+    def validate_result(self, op: Op, result: Result) -> str | None:
+        """Check that `op` can return `result` in at least one state.
+
+        Returns:
+            None if it can. Otherwise, an explanation that completes a sentence whose subject is the operation.
+        """
         return None
 
-    # In files.
+    # JSON conversion
 
     @cached_property
-    def _ops(self) -> StructReader[Any]:
-        return StructReader(*members(self.application.op_type))
+    def _op_decoder(self) -> StructDecoder[Any]:
+        return StructDecoder(*get_union_members(self.application.op_type))
 
     @cached_property
-    def _results(self) -> StructReader[Any]:
-        return StructReader(*members(self.application.result_type))
+    def _result_decoder(self) -> StructDecoder[Any]:
+        return StructDecoder(*get_union_members(self.application.result_type))
 
-    def read_op(self, raw: bytes) -> Op:
-        """Decode the JSON of an operation.
+    def decode_op(self, raw: bytes) -> Op:
+        """Decode an operation from JSON.
 
         Raises:
-            msgspec.DecodeError: it is not one.
+            msgspec.DecodeError: `raw` is not a valid operation.
         """
-        op: Op = self._ops.read(raw)
+        op: Op = self._op_decoder.read(raw)
         return op
 
-    def read_result(self, raw: bytes) -> Result:
-        """Decode the JSON of a result.
+    def decode_result(self, raw: bytes) -> Result:
+        """Decode a result from JSON.
 
         Raises:
-            msgspec.DecodeError: it is not one.
+            msgspec.DecodeError: `raw` is not a valid result.
         """
-        result: Result = self._results.read(raw)
+        result: Result = self._result_decoder.read(raw)
         return result
 
-    def write_op(self, op: Op) -> dict[str, object]:
-        """The operation as JSON."""
+    def op_to_json(self, op: Op) -> dict[str, object]:
+        """Convert an operation to a JSON object that `decode_op` accepts."""
         return to_json(op)  # type: ignore[arg-type]
 
-    def write_result(self, result: Result) -> dict[str, object]:
-        """The result as JSON."""
+    def result_to_json(self, result: Result) -> dict[str, object]:
+        """Convert a result to a JSON object that `decode_result` accepts."""
         return to_json(result)  # type: ignore[arg-type]
 
-    # In sentences.
+    # Formatting
 
-    def say_op(self, op: Op) -> str:
-        """The operation as a person would type it, e.g. "deposit 17 100"."""
-        return _listed(to_json(op))  # type: ignore[arg-type]
+    def format_op(self, op: Op) -> str:
+        """Format an operation in command-line syntax, such as "deposit 17 100"."""
+        return _join_values(to_json(op))  # type: ignore[arg-type]
 
-    def say_result(self, op: Op, result: Result) -> str:
-        """The answer in a few words, e.g. "balance 250"."""
-        return _listed(to_json(result))  # type: ignore[arg-type]
+    def format_result(self, op: Op, result: Result) -> str:
+        """Summarize a result, such as "balance 250"."""
+        return _join_values(to_json(result))  # type: ignore[arg-type]
 
-    def say_value(self, key: Hashable, value: Hashable) -> str:
-        """What a key holds, e.g. "account 17 holds 250"."""
+    def format_value(self, key: Hashable, value: Hashable) -> str:
+        """Describe a key's value, such as "account 17 has balance 250"."""
         return f"{key}: {value}"
 
 
-def _listed(line: dict[str, object]) -> str:
-    return " ".join(str(value) for value in line.values() if value not in (None, ""))
+def _join_values(fields: dict[str, object]) -> str:
+    return " ".join(str(value) for value in fields.values() if value not in (None, ""))

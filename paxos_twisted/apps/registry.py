@@ -1,8 +1,8 @@
-"""The applications, by the name that the cluster configuration gives them.
+"""Lookup and lazy loading of applications.
 
-An application is a Python module. Its parts are the state machine, the rules for the checker, what its users ask for,
-and its words on the command line. Each is a class that says by its base what it is, in the module itself or in a file
-of its folder. docs/new-application.md shows how to write one, and that it need not lie here.
+An application is a module or package that defines a state machine and, optionally, a checker model, an operation
+generator and a CLI. Each component is identified by its base class. Applications can live outside this package; see
+`docs/new-application.md`.
 """
 
 import inspect
@@ -13,133 +13,143 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos_twisted.apps.default_model import RulesOfStateMachine
-from paxos_twisted.apps.generator import Users
-from paxos_twisted.apps.model import Rules
+from paxos_twisted.apps.default_model import StateMachineModel
+from paxos_twisted.apps.generator import OpGenerator
+from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.statemachine.application import Application
 
 if TYPE_CHECKING:
-    from paxos_twisted.apps.cli import ClientSide
+    from paxos_twisted.apps.cli import AppCli
 
-WITH_PROGRAM: Final = ("bank", "kv", "chat", "auction")
-"""These have a client program of their own. All others share `paxosclient`."""
+BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
+"""The applications that have a dedicated client program. All others use `paxosclient`."""
 
-ENTRY_POINTS: Final = "paxos_twisted.applications"
-"""In this group an installed package gives a name to the module of its application."""
+ENTRY_POINT_GROUP: Final = "paxos_twisted.applications"
+"""The entry point group in which installed packages register application modules."""
 
 
 class App:
-    """An application. Each part is loaded when somebody needs it: a node needs no words."""
+    """A registered application. Components are imported on demand, so a node never loads the CLI."""
 
-    def __init__(self, name: str, module: str, place: str) -> None:
+    def __init__(self, name: str, module: str, spec: str) -> None:
         self.name = name
-        self.place = place
-        """What a cluster configuration writes, so that everybody finds it: the name, or the path of a file."""
+        self.spec = spec
+        """The name or absolute path that identifies the application in a cluster configuration."""
         self._module = module
 
     def state_machine(self) -> Application:
-        """A new one, without any state."""
-        machine = self._part("state_machine", Application)
-        machine.name = self.name
-        made: Application = machine()
-        return made
+        """Create an empty state machine."""
+        machine_class = self._require_component("state_machine", Application)
+        machine_class.name = self.name
+        instance: Application = machine_class()
+        return instance
 
-    def rules(self, *, fresh: bool = True) -> Rules[Any, Any]:
-        """How the checker sees it. `fresh`: there was no state when the history began; else it may have been any."""
-        made = _part(self._module, "model", Rules)
-        return RulesOfStateMachine(self.state_machine, fresh=fresh) if made is None else made(fresh=fresh)
+    def make_model(self, *, fresh: bool = True) -> CheckerModel[Any, Any]:
+        """Create the checker model, falling back to `StateMachineModel` if the application defines none.
 
-    def users(self) -> Users:
-        """What they ask for."""
-        made: Users = self._part("generator", Users)()
-        return made
+        Args:
+            fresh: True if the state was empty at the start of the history, False if it is unknown.
+        """
+        model_class = _find_component(self._module, "model", CheckerModel)
+        return StateMachineModel(self.state_machine, fresh=fresh) if model_class is None else model_class(fresh=fresh)
 
-    def words(self) -> "ClientSide":
-        """How people type operations and read answers."""
-        from paxos_twisted.apps.cli import ClientSide  # noqa: PLC0415 - a node needs no command line
+    def make_generator(self) -> OpGenerator:
+        """Create the random operation generator."""
+        generator: OpGenerator = self._require_component("generator", OpGenerator)()
+        return generator
 
-        made: ClientSide = self._part("cli", ClientSide)()
-        made.application = self.name
-        return made
+    def make_cli(self) -> "AppCli":
+        """Create the application's `AppCli`."""
+        from paxos_twisted.apps.cli import AppCli  # noqa: PLC0415 - nodes do not need the CLI
+
+        app_cli: AppCli = self._require_component("cli", AppCli)()
+        app_cli.application = self.name
+        return app_cli
 
     @property
     def program(self) -> str:
-        """What people type to be its clients."""
-        return f"{self.name}client" if self.name in WITH_PROGRAM else f"paxosclient {self.typed}"
+        """The shell command that runs the application's client."""
+        return f"{self.name}client" if self.name in BUILTIN_APPS else f"paxosclient {self.relative_spec}"
 
     @property
-    def typed(self) -> str:
-        """How one names it here, on a command line."""
-        return self.place.removeprefix(f"{Path.cwd()}/")
+    def relative_spec(self) -> str:
+        """The application's spec, relative to the working directory where possible."""
+        return self.spec.removeprefix(f"{Path.cwd()}/")
 
-    def _part(self, file: str, base: Any) -> type[Any]:
-        found = _part(self._module, file, base)
-        if found is None:
-            raise LookupError(f"the application {self.place} has no class that inherits from {base.__name__}")
-        return found
+    def _require_component(self, submodule: str, base: Any) -> type[Any]:
+        component = _find_component(self._module, submodule, base)
+        if component is None:
+            raise LookupError(f"application {self.spec} defines no subclass of {base.__name__}")
+        return component
 
 
 @cache
-def _part(module: str, file: str, base: Any) -> type[Any] | None:
-    """The class that inherits from `base`: in the module, or in a file of its folder."""
-    for name in (module, f"{module}.{file}"):
+def _find_component(module: str, submodule: str, base: Any) -> type[Any] | None:
+    """Return the subclass of `base` defined in `module` or its `submodule`, or None."""
+    for name in (module, f"{module}.{submodule}"):
         if name != module and (not hasattr(sys.modules[module], "__path__") or find_spec(name) is None):
             continue
-        for one in vars(import_module(name)).values():
-            if inspect.isclass(one) and issubclass(one, base) and one.__module__ == name:
-                return one
+        for candidate in vars(import_module(name)).values():
+            if inspect.isclass(candidate) and issubclass(candidate, base) and candidate.__module__ == name:
+                return candidate
     return None
 
 
-_FOLDERS: Final = sorted(file.parent.name for file in Path(__file__).parent.glob("*/__init__.py"))
+_SUBPACKAGES: Final = sorted(file.parent.name for file in Path(__file__).parent.glob("*/__init__.py"))
 
-APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name in (*WITH_PROGRAM, *_FOLDERS)}
-"""Each folder here is one."""
-
-
-def _announced(name: str) -> str | None:
-    """The module that an entry point of this name stands for."""
-    from importlib.metadata import entry_points  # noqa: PLC0415 - it loads slowly, and few need it
-
-    return next((point.module for point in entry_points(group=ENTRY_POINTS, name=name)), None)
+APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name in (*BUILTIN_APPS, *_SUBPACKAGES)}
+"""Applications by name: every subpackage of this package, plus those loaded by `find_application`."""
 
 
-def find(text: str, folder: Path = Path()) -> App | None:
-    """An application by its name; by that of an entry point in `ENTRY_POINTS`, or of an installed module; or by the
-    path of a Python file or folder, which begins in `folder`. It is in `APPLICATIONS` afterwards. None: there is no
-    such application.
+def _find_entry_point(name: str) -> str | None:
+    """Return the module registered under the entry point `name`, or None."""
+    from importlib.metadata import entry_points  # noqa: PLC0415 - slow to import and rarely needed
+
+    return next((entry_point.module for entry_point in entry_points(group=ENTRY_POINT_GROUP, name=name)), None)
+
+
+def find_application(text: str, base_dir: Path = Path()) -> App | None:
+    """Load an application and register it in `APPLICATIONS`.
+
+    Args:
+        text: The name of a registered application, entry point or installed module, or the path to a Python file or
+            package.
+        base_dir: The directory against which a relative path is resolved.
+
+    Returns:
+        The application, or None if the name is unknown.
 
     Raises:
-        ValueError: nothing is at this path, or no application.
+        ValueError: The path does not exist, the module is not a valid application, or its name is already in use.
     """
     if text in APPLICATIONS:
         return APPLICATIONS[text]
-    name = module = place = text
+    name = module = spec = text
     if "/" in text or text.endswith(".py"):
-        path = (folder / text).resolve()
+        path = (base_dir / text).resolve()
         name = module = path.stem
-        place = str(path)
+        spec = str(path)
         if not path.exists():
-            raise ValueError(f"there is no {path}")
+            raise ValueError(f"{path} does not exist")
         if str(path.parent) not in sys.path:
             sys.path.append(str(path.parent))
-    elif announced := _announced(text):
-        module = announced
+    elif entry_module := _find_entry_point(text):
+        module = entry_module
     elif not text.isidentifier() or find_spec(text) is None:
         return None
     file = import_module(module).__file__
-    if place != text and file is not None and not file.startswith(place):
-        raise ValueError(f"{place} needs another name: Python has a module {module} already")
-    machine = _part(module, "state_machine", Application)
-    if machine is None:
-        raise ValueError(f"{place} is no application: it has no class that inherits from Application")
-    if not hasattr(machine, "name"):
-        machine.name = name
+    if spec != text and file is not None and not file.startswith(spec):
+        raise ValueError(f"{spec} conflicts with the existing Python module {module}; rename it")
+    machine_class = _find_component(module, "state_machine", Application)
+    if machine_class is None:
+        raise ValueError(f"{spec} is not an application: it defines no subclass of Application")
+    if not hasattr(machine_class, "name"):
+        machine_class.name = name
     try:
-        machine()
-    except TypeError as error:  # a method is missing
-        raise ValueError(f"{place} is no application yet: {error}") from error
-    app = App(machine.name, module, place)
-    if APPLICATIONS.setdefault(app.name, app).place != place:
-        raise ValueError(f"{place} has the name of another application: {app.name}")
+        machine_class()
+    except TypeError as error:  # An abstract method is not implemented.
+        raise ValueError(f"{spec} is an incomplete application: {error}") from error
+    app = App(machine_class.name, module, spec)
+    if APPLICATIONS.setdefault(app.name, app).spec != spec:
+        raise ValueError(f"{spec}: application name {app.name} is already in use")
     return APPLICATIONS[app.name]

@@ -1,26 +1,29 @@
-"""Rows that come from outside (`paxosctl restore` of lines) may be any. An application says which it cannot have."""
+"""Validation of untrusted table rows, such as those that `paxosctl restore` imports from JSON lines."""
 
 from collections.abc import Iterator
 from typing import Any, Final, Protocol, runtime_checkable
 
 from paxos_twisted.statemachine.table import Table
 
-COUNT_MAX: Final = 2**62
-"""A position, a counter or a time: it can go on growing, and still fits 64 bits."""
+COUNTER_MAX: Final = 2**62
+"""Maximum imported position, counter or timestamp. It leaves headroom for growth within 64 bits."""
 
-WrongRow = tuple[Table[Any, Any], Any, str]
-"""A table, a key, and what is wrong with that row."""
+InvalidRow = tuple[Table[Any, Any], Any, str]
+"""A (table, key, error message) tuple."""
 
 
 @runtime_checkable
-class ChecksRows(Protocol):
-    """An application whose rows need more than their types."""
+class RowValidator(Protocol):
+    """An application whose rows have constraints beyond their types."""
 
-    def wrong_rows(self) -> Iterator[WrongRow]:
-        """Those that no operations can have left. Only the first one is asked for, before `derive`."""
+    def find_invalid_rows(self) -> Iterator[InvalidRow]:
+        """Yield the rows that no sequence of operations could have produced.
+
+        The caller consumes only the first one, and does so before calling `rebuild_indexes`.
+        """
         ...
 
 
-def are_counts(*numbers: int) -> bool:
-    """Whether each can be a position, a counter or a time."""
-    return all(0 <= number <= COUNT_MAX for number in numbers)
+def are_valid_counters(*numbers: int) -> bool:
+    """Return whether all numbers are in range for a position, counter or timestamp."""
+    return all(0 <= number <= COUNTER_MAX for number in numbers)

@@ -1,6 +1,9 @@
-"""Tagged structs as JSON objects, for histories and reports: the struct's name is the `kind`, bytes are hexadecimal.
+"""JSON conversion of tagged structs for histories and reports.
 
-Post("hall", b"…", "ann", "hi")  <->  {"kind": "post", "room": "hall", "id": "0f…", "author": "ann", "body": "hi"}
+The class name becomes the `kind` field, and bytes are encoded in hexadecimal::
+
+    Post("hall", b"…", "ann", "hi")
+    {"kind": "post", "room": "hall", "id": "0f…", "author": "ann", "body": "hi"}
 """
 
 from collections.abc import Container
@@ -13,75 +16,77 @@ Value = TypeVar("Value", bound=msgspec.Struct)
 Json = dict[str, object]
 
 
-def to_json(value: msgspec.Struct, hidden: Container[str] = ()) -> Json:
-    """A struct as a JSON object, without the fields `hidden`."""
-    return {"kind": kind_of(type(value))} | _fields(value, hidden)
+def to_json(value: msgspec.Struct, exclude: Container[str] = ()) -> Json:
+    """Convert a struct to a JSON object, omitting the fields in `exclude`."""
+    return {"kind": get_kind(type(value))} | _encode_fields(value, exclude)
 
 
-def kind_of(struct: type) -> str:
-    """The word for a struct: AuctionStatus is "auction-status"."""
+def get_kind(struct: type) -> str:
+    """Return a struct's class name in kebab case, such as "auction-status" for `AuctionStatus`."""
     name = struct.__name__
     return "".join(f"-{letter.lower()}" if letter.isupper() and i else letter.lower() for i, letter in enumerate(name))
 
 
-class StructReader(Generic[Value]):
-    """Reads what `to_json` has written."""
+class StructDecoder(Generic[Value]):
+    """A decoder for the output of `to_json`."""
 
     def __init__(self, *structs: type[Value]) -> None:
-        self._structs = {kind_of(struct): struct for struct in structs}
+        self._structs = {get_kind(struct): struct for struct in structs}
 
     def read(self, raw: bytes) -> Value:
-        """Decode a JSON object.
+        """Decode a JSON object into the struct named by its `kind`.
 
         Raises:
-            msgspec.DecodeError: it is none of the structs.
+            msgspec.DecodeError: The object does not match any of the structs.
         """
-        line = msgspec.json.decode(raw, type=dict[str, object])
-        kind = line.pop("kind", None)
+        fields = msgspec.json.decode(raw, type=dict[str, object])
+        kind = fields.pop("kind", None)
         struct = self._structs.get(kind) if isinstance(kind, str) else None
         if struct is None:
-            raise msgspec.ValidationError(f"unknown kind {kind!r}; there are {', '.join(self._structs)}")
-        value: Value = _read(line, struct)
+            raise msgspec.ValidationError(f"unknown kind {kind!r}; expected one of {', '.join(self._structs)}")
+        value: Value = _decode_struct(fields, struct)
         return value
 
 
-def _fields(value: msgspec.Struct, hidden: Container[str]) -> Json:
-    return {name: _plain(getattr(value, name), hidden) for name in value.__struct_fields__ if name not in hidden}
+def _encode_fields(value: msgspec.Struct, exclude: Container[str]) -> Json:
+    return {
+        name: _encode_value(getattr(value, name), exclude) for name in value.__struct_fields__ if name not in exclude
+    }
 
 
-def _plain(value: Any, hidden: Container[str]) -> object:
+def _encode_value(value: Any, exclude: Container[str]) -> object:
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, msgspec.Struct):
-        return _fields(value, hidden)
+        return _encode_fields(value, exclude)
     if isinstance(value, tuple):
-        return [_plain(item, hidden) for item in value]
+        return [_encode_value(item, exclude) for item in value]
     return value
 
 
-def _read(line: Json, struct: type[Any]) -> Any:
+def _decode_struct(fields: Json, struct: type[Any]) -> Any:
     hints = get_type_hints(struct)
     values = {}
     for field in msgspec.structs.fields(struct):
-        if field.name in line:
-            values[field.name] = _typed(line.pop(field.name), hints[field.name], field.type)
+        if field.name in fields:
+            values[field.name] = _decode_value(fields.pop(field.name), hints[field.name], field.type)
         elif field.required:
-            raise msgspec.ValidationError(f"{kind_of(struct)} needs {field.name!r}")
-    if line:
-        raise msgspec.ValidationError(f"{kind_of(struct)} has no {', '.join(map(repr, line))}")
+            raise msgspec.ValidationError(f"{get_kind(struct)} requires field {field.name!r}")
+    if fields:
+        raise msgspec.ValidationError(f"{get_kind(struct)} has no field {', '.join(map(repr, fields))}")
     return struct(**values)
 
 
-def _typed(value: object, hint: Any, full: Any) -> Any:
+def _decode_value(value: object, hint: Any, annotated_type: Any) -> Any:
     if hint is bytes:
         try:
             value = bytes.fromhex(value) if isinstance(value, str) else value
         except ValueError as error:
             raise msgspec.ValidationError(f"{value!r} is not hexadecimal: {error}") from None
     elif get_origin(hint) is tuple and isinstance(value, list):
-        item = get_args(hint)[0]
-        if isinstance(item, type) and issubclass(item, msgspec.Struct):
-            if not all(isinstance(line, dict) for line in value):
+        item_type = get_args(hint)[0]
+        if isinstance(item_type, type) and issubclass(item_type, msgspec.Struct):
+            if not all(isinstance(fields, dict) for fields in value):
                 raise msgspec.ValidationError(f"each of {value!r} must be an object")
-            return tuple(_read(dict(line), item) for line in value)
-    return msgspec.convert(value, full)
+            return tuple(_decode_struct(dict(fields), item_type) for fields in value)
+    return msgspec.convert(value, annotated_type)

@@ -1,1 +1,1 @@
-"""Judges of what clients saw: is a recorded history linearizable, and was every request applied at most once?"""
+"""Checkers for recorded client histories: linearizability, result validity and failover timing."""

@@ -1,34 +1,34 @@
-"""A cheap check beside linearizability: it needs no search, and names the guilty request at once.
+"""Validation of individual results, as a cheap complement to the linearizability check.
 
-It returns sentences, one per finding; an empty list means that nothing was found. A history that passes it may still be
-wrong.
+This check needs no search and identifies the offending request directly. A history that passes it may still violate
+linearizability.
 """
 
 from collections.abc import Iterable
 from typing import Any
 
-from paxos_twisted.apps.model import Operation, Rules
+from paxos_twisted.apps.model import CheckerModel, Operation
 
 FINDINGS_MAX = 20
-"""Nobody reads more; a last sentence says how many there were."""
+"""Maximum number of findings to list. A final entry reports how many were omitted."""
 
 
-def check_answers(operations: Iterable[Operation[Any, Any]], rules: Rules[Any, Any]) -> list[str]:
-    """Each answer is one that the application can give to that request in some state."""
+def check_results(operations: Iterable[Operation[Any, Any]], model: CheckerModel[Any, Any]) -> list[str]:
+    """Return a message for each result that the application cannot produce for its request in any state."""
     findings = []
     for operation in operations:
         op, result = operation.op, operation.result
-        if result is not None and (wrong := rules.misfit(op, result)) is not None:
-            findings.append(f"{_request(operation)}, {rules.say_op(op)}, {wrong}")
-    return _bounded(findings)
+        if result is not None and (problem := model.validate_result(op, result)) is not None:
+            findings.append(f"{_describe_request(operation)}, {model.format_op(op)}, {problem}")
+    return _truncate(findings)
 
 
-def _request(operation: Operation[Any, Any]) -> str:
-    where = f" (line {operation.call_line})" if operation.call_line else ""
-    return f"request {operation.seq} of client {operation.client}{where}"
+def _describe_request(operation: Operation[Any, Any]) -> str:
+    location = f" (line {operation.call_line})" if operation.call_line else ""
+    return f"request {operation.seq} of client {operation.client}{location}"
 
 
-def _bounded(findings: list[str]) -> list[str]:
+def _truncate(findings: list[str]) -> list[str]:
     if len(findings) <= FINDINGS_MAX:
         return findings
     return [*findings[:FINDINGS_MAX], f"… and {len(findings) - FINDINGS_MAX} more"]

@@ -1,99 +1,102 @@
-"""A violation in words: what cannot be explained, what the state was by then, and what came before."""
+"""Human-readable explanations of linearizability violations."""
 
 from collections.abc import Sequence
 from typing import Generic
 
-from paxos_twisted.apps.model import Op, Operation, Result, Rules
+from paxos_twisted.apps.model import CheckerModel, Op, Operation, Result
 from paxos_twisted.checker.history import History
-from paxos_twisted.checker.verdict import Outcome, Reached, Verdict, Violation
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.checker.verdict import Configuration, Outcome, Verdict, Violation
+from paxos_twisted.common.sanitize import escape_control_chars
 
-LISTED_MAX = 8
-"""Operations named in one list."""
+LISTED_OPERATIONS_MAX = 8
+"""Maximum number of operations in each list of an explanation."""
 
 
-def explain(verdict: Verdict[Op, Result], history: History[Op, Result], language: Rules[Op, Result]) -> list[str]:
-    """The lines of an explanation; none for a history that is ok and has no findings."""
+def explain(verdict: Verdict[Op, Result], history: History[Op, Result], model: CheckerModel[Op, Result]) -> list[str]:
+    """Return the lines that explain `verdict`, or an empty list if the history passed every check."""
     lines = [f"Finding: {finding}." for finding in verdict.findings]
     if verdict.violation is not None:
-        words = _Words(history, language)
-        lines += words.violation(verdict.violation, certain=verdict.outcome is Outcome.VIOLATION)
+        formatter = _ViolationFormatter(history, model)
+        lines += formatter.format_violation(verdict.violation, is_conclusive=verdict.outcome is Outcome.VIOLATION)
     if verdict.outcome is Outcome.UNKNOWN:
         lines.append(
-            f"The budget ended after {verdict.steps} steps in stage {verdict.stage!r}: this history may be "
-            "linearizable or not. A larger budget may tell."
+            f"The check is inconclusive: it reached the step limit after {verdict.steps} steps, in stage "
+            f"{verdict.stage!r}. Try a higher limit."
         )
-    return [visible(line) for line in lines]
+    return [escape_control_chars(line) for line in lines]
 
 
-class _Words(Generic[Op, Result]):
-    def __init__(self, history: History[Op, Result], language: Rules[Op, Result]) -> None:
+class _ViolationFormatter(Generic[Op, Result]):
+    def __init__(self, history: History[Op, Result], model: CheckerModel[Op, Result]) -> None:
         self.history = history
-        self.language = language
-        self.start = min((operation.call for operation in history.operations), default=0)
+        self.model = model
+        self.origin_ns = min((operation.call for operation in history.operations), default=0)
 
-    def violation(self, violation: Violation[Op, Result], *, certain: bool) -> list[str]:
+    def format_violation(self, violation: Violation[Op, Result], *, is_conclusive: bool) -> list[str]:
         lines = [
-            "No order of the operations explains this answer:"
-            if certain
-            else "The search, which had to leave things out, got stuck at this answer:",
-            f"    {self.operation(violation.operation)}",
+            "No linearization explains this response:"
+            if is_conclusive
+            else "The pruned search could not explain this response:",
+            f"    {self.format_operation(violation.operation)}",
         ]
-        if violation.placed:
-            lines.append("Took effect before it, the last ones:")
-            lines += self.listed(violation.placed)
-        lines.append("The situation then:")
-        for number, reached in enumerate(violation.reached):
-            lines += self.reached(violation, reached, "    or " if number else "    ")
-        if violation.open:
+        if violation.linearized:
+            lines.append("Most recent operations linearized before it:")
+            lines += self.format_operations(violation.linearized)
+        lines.append("State at that point:")
+        for index, configuration in enumerate(violation.configurations):
+            lines += self.format_configuration(violation, configuration, "    or " if index else "    ")
+        if violation.concurrent:
             lines.append(
-                "Open at that time, but no choice among them leads to the answer:"
-                if certain
-                else "Open at that time; not every choice among them was tried:"
+                "Concurrent operations (no combination of them produces the response):"
+                if is_conclusive
+                else "Concurrent operations (not all combinations were tried):"
             )
-            lines += self.listed(violation.open)
+            lines += self.format_operations(violation.concurrent)
         else:
-            lines.append("Nothing else was open that could have changed it.")
+            lines.append("No concurrent operation could have changed the state.")
         if violation.failed:
-            lines.append("Reported as failed, so certainly not applied:")
-            lines += self.listed(violation.failed)
-        if violation.restricted:
-            lines.append("The rest of the history is not needed to see this.")
+            lines.append("Failed operations (reported as not applied):")
+            lines += self.format_operations(violation.failed)
+        if violation.is_projection:
+            lines.append("The violation does not depend on the rest of the history.")
         return lines
 
-    def reached(self, violation: Violation[Op, Result], reached: Reached[Op, Result], indent: str) -> list[str]:
-        values = zip(violation.keys, reached.values, strict=True)
-        lines = [indent + ", ".join(self.language.say_value(key, value) for key, value in values)]
-        if reached.placed:
-            lines[0] += ", with the effect of"
-            lines += [f"    {line}" for line in self.listed(reached.placed)]
+    def format_configuration(
+        self, violation: Violation[Op, Result], configuration: Configuration[Op, Result], indent: str
+    ) -> list[str]:
+        values = zip(violation.keys, configuration.values, strict=True)
+        lines = [indent + ", ".join(self.model.format_value(key, value) for key, value in values)]
+        if configuration.linearized:
+            lines[0] += ", after applying"
+            lines += [f"    {line}" for line in self.format_operations(configuration.linearized)]
         return lines
 
-    def listed(self, operations: Sequence[Operation[Op, Result]]) -> list[str]:
-        lines = [f"    {self.operation(operation)}" for operation in operations[:LISTED_MAX]]
-        if len(operations) > LISTED_MAX:
-            lines.append(f"    … and {len(operations) - LISTED_MAX} more")
+    def format_operations(self, operations: Sequence[Operation[Op, Result]]) -> list[str]:
+        lines = [f"    {self.format_operation(operation)}" for operation in operations[:LISTED_OPERATIONS_MAX]]
+        if len(operations) > LISTED_OPERATIONS_MAX:
+            lines.append(f"    … and {len(operations) - LISTED_OPERATIONS_MAX} more")
         return lines
 
-    def operation(self, operation: Operation[Op, Result]) -> str:
-        """One operation in one line: what, with which end, whose, when and where in the file."""
-        end: str = operation.outcome if operation.outcome != "open" else "unknown: never answered"
+    def format_operation(self, operation: Operation[Op, Result]) -> str:
+        """Format an operation on one line, with its outcome, client, time interval and source location."""
+        outcome: str = operation.outcome if operation.outcome != "open" else "unknown: no response"
         if operation.result is not None:
-            end = self.language.say_result(operation.op, operation.result)
+            outcome = self.model.format_result(operation.op, operation.result)
         elif operation.reason:
-            end += f": {operation.reason}"
-        times = f", from {self.time(operation.call)}" if operation.call or operation.end else ""  # else there are none
-        if times and operation.end is not None:
-            times += f" to {self.time(operation.end)}"
+            outcome += f": {operation.reason}"
+        # Timestamps are optional in a history.
+        interval = f", from {self.format_time(operation.call)}" if operation.call or operation.end else ""
+        if interval and operation.end is not None:
+            interval += f" to {self.format_time(operation.end)}"
         lines = [str(line) for line in (operation.call_line, operation.end_line) if line]
-        place = ""
+        location = ""
         if lines:
             name = f"{self.history.sources[operation.source]}, " if len(self.history.sources) > 1 else ""
-            place = f", {name}line{'s' if len(lines) > 1 else ''} {' and '.join(lines)}"
+            location = f", {name}line{'s' if len(lines) > 1 else ''} {' and '.join(lines)}"
         return (
-            f"{self.language.say_op(operation.op)} -> {end} "
-            f"[request {operation.seq} of client {operation.client}{times}{place}]"
+            f"{self.model.format_op(operation.op)} -> {outcome} "
+            f"[request {operation.seq} of client {operation.client}{interval}{location}]"
         )
 
-    def time(self, nanoseconds: int) -> str:
-        return f"{(nanoseconds - self.start) / 1e6:.3f} ms"
+    def format_time(self, nanoseconds: int) -> str:
+        return f"{(nanoseconds - self.origin_ns) / 1e6:.3f} ms"

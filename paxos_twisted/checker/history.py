@@ -1,12 +1,13 @@
-"""A history: what clients asked, what they were told, and when. Recorded in memory, or read from JSON lines.
+"""Client histories: timestamped invocations and completions, recorded in memory or read from JSON Lines.
 
-One line an event, as `docs/linearizability.md` describes it. Our clients write all of this:
+Each line is one event, as described in `docs/linearizability.md`. The bundled clients write every field::
 
     {"type": "invoke", "time": 17, "process": 0, "client": 5, "seq": 1, "op": {"kind": "deposit", …}}
     {"type": "ok", "time": 21, "process": 0, "client": 5, "seq": 1, "op": {…}, "result": {…}}
 
-An operation has three ends: *ok* (answered), *fail* (certainly not applied) and *unknown* (may be applied, now, later
-or never). One that was invoked and never ended, because its client died, is unknown too.
+An operation completes as *ok* (it returned a result), *fail* (it was definitely not applied) or *unknown* (it may take
+effect at any time, or never). An operation that never completes, for example because its client crashed, is treated as
+unknown.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,100 +17,107 @@ from typing import Annotated, BinaryIO, Generic, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from paxos_twisted.apps.model import Op, Operation, Outcome, Result, Rules
+from paxos_twisted.apps.model import CheckerModel, Op, Operation, Outcome, Result
 
 LINE_BYTES_MAX = 1024 * 1024
-"""A longer line is no event of ours: a command has at most COMMAND_BYTES_MAX bytes."""
+"""Maximum line length. Valid events are shorter, because commands are limited to `COMMAND_BYTES_MAX`."""
 
 OPERATIONS_MAX = 5_000_000
-"""About a kilobyte each: more do not fit the memory of a small machine."""
+"""Maximum number of operations in a history. Each takes about 1 KB of memory."""
 
-Kind = Literal["invoke", "ok", "fail", "unknown"]
+EventType = Literal["invoke", "ok", "fail", "unknown"]
 
 
 class HistoryError(Exception):
-    """The history contradicts itself or cannot be read; the text says where."""
+    """The history is malformed or inconsistent."""
 
 
 class History(Generic[Op, Result]):
-    """The recorder, and what it has recorded.
+    """A recorded sequence of operations.
 
-    Events come in the order in which they happened: where two have the same time, this order decides. `operations` is
-    in the order of invocation within each file.
+    Events must be recorded in the order in which they occurred, which breaks ties between equal timestamps. Within each
+    source file, `operations` is in invocation order.
     """
 
     def __init__(self) -> None:
         self.operations: list[Operation[Op, Result]] = []
         self.sources: list[str] = []
-        """Names of the files read."""
-        self.newest: dict[int, int] = {}
-        """Client -> the number of its last request."""
-        self.notes: list[str] = []
-        """What was strange but harmless, one sentence each."""
+        """Names of the source files."""
+        self.last_seq: dict[int, int] = {}
+        """Sequence number of the latest request, by client ID."""
+        self.warnings: list[str] = []
+        """Warnings about non-fatal problems in the input."""
         self._index: dict[tuple[int, int], int] = {}
-        self._marks: list[tuple[int, int, int]] = []
-        """(time, source, i) for the call of operation i, (time, source, ~i) for its end."""
+        self._timed_events: list[tuple[int, int, int]] = []
+        """`(time, source, i)` for the invocation of operation i, and `(time, source, ~i)` for its completion."""
 
     def invoke(
         self, process: int, client: int, seq: int, op: Op, time: int, *, source: int = 0, line: int = 0
     ) -> Operation[Op, Result]:
-        """Request `seq` of `client` is about to be sent for the first time.
+        """Record that request `seq` of `client` is about to be sent for the first time.
+
+        Retries are not new invocations.
 
         Raises:
-            HistoryError: that request was invoked before (a repetition of a request is not a new invocation).
+            HistoryError: The request was already invoked, or the history is full.
         """
-        before = self._index.get((client, seq))
-        if before is not None:
+        existing = self._index.get((client, seq))
+        if existing is not None:
             raise HistoryError(
-                f"request {seq} of client {client} is invoked twice{_first_seen(self.operations[before], source)}"
+                f"request {seq} of client {client} is invoked twice"
+                f"{_describe_first_invocation(self.operations[existing], source)}"
             )
         if len(self.operations) >= OPERATIONS_MAX:
-            raise HistoryError(f"more than {OPERATIONS_MAX} operations; check a part of this history")
+            raise HistoryError(
+                f"history has more than {OPERATIONS_MAX} operations; split it and check the parts separately"
+            )
         operation: Operation[Op, Result] = Operation(process, client, seq, op, time, source=source, call_line=line)
         index = len(self.operations)
         self._index[client, seq] = index
-        self.newest[client] = seq
-        self._marks.append((time, source, index))
+        self.last_seq[client] = seq
+        self._timed_events.append((time, source, index))
         self.operations.append(operation)
         return operation
 
     def ok(self, process: int, client: int, seq: int, result: Result, time: int, *, line: int = 0) -> None:
-        """The request was answered with `result`.
+        """Record that the request returned `result`.
 
         Raises:
-            HistoryError: it was never invoked, by another process, later, or has ended already. So do all three.
+            HistoryError: The request was never invoked, was invoked by another process or after `time`, or has already
+                completed. `fail` and `unknown` raise in the same cases.
         """
-        self._end(process, client, seq, "ok", time, line).result = result
+        self._complete(process, client, seq, "ok", time, line).result = result
 
     def fail(self, process: int, client: int, seq: int, reason: str, time: int, *, line: int = 0) -> None:
-        """The request was certainly not applied, and will not be."""
-        self._end(process, client, seq, "fail", time, line).reason = reason
+        """Record that the request was not applied and never will be."""
+        self._complete(process, client, seq, "fail", time, line).reason = reason
 
     def unknown(self, process: int, client: int, seq: int, reason: str, time: int, *, line: int = 0) -> None:
-        """The client gave up: the request may have been applied, may still be, or never."""
-        self._end(process, client, seq, "unknown", time, line).reason = reason
+        """Record that the client gave up on the request, which may or may not take effect."""
+        self._complete(process, client, seq, "unknown", time, line).reason = reason
 
     def find(self, client: int, seq: int) -> Operation[Op, Result] | None:
-        """The operation of that request, None if it was never invoked."""
+        """Return the operation for a request, or None if it was never invoked."""
         index = self._index.get((client, seq))
         return None if index is None else self.operations[index]
 
     def events(self) -> list[int]:
-        """Calls and answers in the order of time: i is the call of operation i, ~i its answer.
+        """Return the events in time order, as i for the invocation of operation i and ~i for its response.
 
-        Failed operations do not occur, unknown ones have no answer. Events of different files at the same nanosecond
-        happened in an order that nobody knows: all their calls come first, so that they count as concurrent.
+        Failed operations are omitted, and unknown operations have no response. Simultaneous events from different files
+        have no known order, so their invocations are sorted first, which makes the operations concurrent.
         """
         operations = self.operations
         ordered: list[int] = []
         ties: list[tuple[int, int, int]] = []
-        for mark in [*sorted(self._marks, key=_time_of), (-1, 0, 0)]:  # the last one closes the last group
-            if ties and mark[0] != ties[0][0]:
+        # The sentinel flushes the last group of ties.
+        for timed_event in [*sorted(self._timed_events, key=_event_time), (-1, 0, 0)]:
+            if ties and timed_event[0] != ties[0][0]:
                 if len(ties) > 1 and len({source for _, source, _ in ties}) > 1:
-                    ties.sort(key=_is_end)
+                    ties.sort(key=_is_completion)
                 ordered.extend(event for _, _, event in ties)
                 ties.clear()
-            ties.append(mark)
+            ties.append(timed_event)
         return [
             event
             for event in ordered
@@ -117,72 +125,75 @@ class History(Generic[Op, Result]):
         ]
 
     def count(self, outcome: Outcome) -> int:
-        """Number of operations that ended like this."""
+        """Return the number of operations with the given outcome."""
         return sum(operation.outcome == outcome for operation in self.operations)
 
-    def _end(
+    def _complete(
         self, process: int, client: int, seq: int, outcome: Outcome, time: int, line: int
     ) -> Operation[Op, Result]:
         index = self._index.get((client, seq))
         if index is None:
-            raise HistoryError(f"request {seq} of client {client} ends ({outcome}) but was never invoked")
+            raise HistoryError(f"request {seq} of client {client} completes ({outcome}) but was never invoked")
         operation = self.operations[index]
         if operation.outcome != "open":
-            where = f" in line {operation.end_line}" if operation.end_line else ""
+            location = f" in line {operation.end_line}" if operation.end_line else ""
             raise HistoryError(
-                f"request {seq} of client {client} ends twice: {outcome}, after {operation.outcome}{where}"
+                f"request {seq} of client {client} completes twice: {outcome}, after {operation.outcome}{location}"
             )
         if operation.process != process:
             raise HistoryError(
-                f"request {seq} of client {client} was invoked by process {operation.process}, but ends in {process}"
+                f"request {seq} of client {client} was invoked by process {operation.process}, "
+                f"but completes in process {process}"
             )
         if time < operation.call:
-            raise HistoryError(f"request {seq} of client {client} ends at {time}, before its call at {operation.call}")
+            raise HistoryError(
+                f"request {seq} of client {client} completes at {time}, before its invocation at {operation.call}"
+            )
         operation.outcome = outcome
         operation.end = time
         operation.end_line = line
-        self._marks.append((time, operation.source, ~index))
+        self._timed_events.append((time, operation.source, ~index))
         return operation
 
 
-class _Line(msgspec.Struct):
-    type: Kind
+class _EventRecord(msgspec.Struct):
+    type: EventType
     process: int
     time: Annotated[int, Meta(ge=0)] | None = None
-    """None: the order of the lines says enough."""
+    """Timestamp in nanoseconds. If omitted, events are ordered by line number."""
     client: Annotated[int, Meta(ge=0)] | None = None
-    """None: the process has one name only."""
+    """Client ID. Defaults to `process`."""
     seq: Annotated[int, Meta(ge=1)] | None = None
-    """None: a client asks one thing after the other."""
+    """Sequence number. If omitted, the client is assumed to have one request in flight at a time."""
     op: msgspec.Raw | UnsetType = UNSET
     result: msgspec.Raw | UnsetType = UNSET
     reason: str = ""
 
 
-_decode = msgspec.json.Decoder(_Line).decode
+_decode = msgspec.json.Decoder(_EventRecord).decode
 
 
-def read_history(paths: Sequence[Path | str], language: Rules[Op, Result]) -> History[Op, Result]:
-    """Read one history from files that clients on one host wrote (one clock), line by line.
+def read_history(paths: Sequence[Path | str], model: CheckerModel[Op, Result]) -> History[Op, Result]:
+    """Merge files whose timestamps come from the same clock into one history.
 
-    A last line without an end that cannot be read is what a killed client leaves behind: it is noted and left out.
+    A killed client can leave a truncated last line, which is skipped with a warning.
 
     Raises:
-        HistoryError: a line is malformed or contradicts an earlier one; the text starts with file:line.
-        OSError: a file cannot be read.
+        HistoryError: A line is malformed or contradicts an earlier one. The message starts with `file:line`.
+        OSError: A file cannot be read.
     """
     history: History[Op, Result] = History()
     for source, path in enumerate(paths):
         history.sources.append(str(path))
         with Path(path).open("rb") as file:
-            _read_file(file, history, language, source)
+            _read_file(file, history, model, source)
     return history
 
 
-def write_history(history: History[Op, Result], language: Rules[Op, Result]) -> Iterator[bytes]:
-    """Yield the history as lines (with their ends) that `read_history` reads back, in the order of the events."""
+def write_history(history: History[Op, Result], model: CheckerModel[Op, Result]) -> Iterator[bytes]:
+    """Yield the events in time order, as newline-terminated lines that `read_history` accepts."""
     encode = msgspec.json.encode
-    for time, _, event in sorted(history._marks, key=_time_of):
+    for time, _, event in sorted(history._timed_events, key=_event_time):
         operation = history.operations[event if event >= 0 else ~event]
         line: dict[str, object] = {
             "type": "invoke" if event >= 0 else operation.outcome,
@@ -190,86 +201,86 @@ def write_history(history: History[Op, Result], language: Rules[Op, Result]) -> 
             "process": operation.process,
             "client": operation.client,
             "seq": operation.seq,
-            "op": language.write_op(operation.op),
+            "op": model.op_to_json(operation.op),
         }
         if event < 0:
             if operation.result is not None:
-                line["result"] = language.write_result(operation.result)
+                line["result"] = model.result_to_json(operation.result)
             else:
                 line["reason"] = operation.reason
         yield encode(line) + b"\n"
 
 
-def _read_file(file: BinaryIO, history: History[Op, Result], language: Rules[Op, Result], source: int) -> None:
+def _read_file(file: BinaryIO, history: History[Op, Result], model: CheckerModel[Op, Result], source: int) -> None:
     name = history.sources[source]
-    for number, raw in enumerate(_lines(file), 1):
+    for line_number, raw in enumerate(_iter_lines(file), 1):
         try:
             if len(raw) > LINE_BYTES_MAX:
                 raise HistoryError(f"the line is longer than {LINE_BYTES_MAX} bytes")
             if raw.isspace():
                 continue
             try:
-                _read_line(_decode(raw), history, language, source, number)
+                _read_line(_decode(raw), history, model, source, line_number)
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 if not raw.endswith(b"\n") and not isinstance(error, msgspec.ValidationError):
-                    history.notes.append(f"{name}:{number}: the last line is incomplete and was left out")
+                    history.warnings.append(f"{name}:{line_number}: skipped truncated last line")
                     continue
                 raise HistoryError(str(error)) from error
         except HistoryError as error:
-            raise HistoryError(f"{name}:{number}: {error}") from error
+            raise HistoryError(f"{name}:{line_number}: {error}") from error
 
 
-def _lines(file: BinaryIO) -> Iterable[bytes]:
+def _iter_lines(file: BinaryIO) -> Iterable[bytes]:
     return iter(lambda: file.readline(LINE_BYTES_MAX + 1), b"")
 
 
 def _read_line(
-    line: _Line, history: History[Op, Result], language: Rules[Op, Result], source: int, number: int
+    line: _EventRecord, history: History[Op, Result], model: CheckerModel[Op, Result], source: int, line_number: int
 ) -> None:
     process, time = line.process, line.time
     if time is None:
         if source > 0:
-            raise HistoryError('a second file needs a "time" in each line, and so does the first one')
+            raise HistoryError('merging several files requires a "time" field on every line')
         time = 0
     client = process if line.client is None else line.client
-    seq = line.seq or history.newest.get(client, 0) + (line.type == "invoke")
+    seq = line.seq or history.last_seq.get(client, 0) + (line.type == "invoke")
     if line.type == "invoke":
         if line.op is UNSET:
-            raise HistoryError('an invocation needs an "op"')
-        history.invoke(process, client, seq, language.read_op(bytes(line.op)), time, source=source, line=number)
+            raise HistoryError('an "invoke" event requires an "op" field')
+        history.invoke(process, client, seq, model.decode_op(bytes(line.op)), time, source=source, line=line_number)
         return
     operation = history.find(client, seq)
     if operation is not None:
         if operation.source != source:
             raise HistoryError(
                 f"request {seq} of client {client} was invoked in {history.sources[operation.source]}:"
-                f"{operation.call_line}; its end must stand in the same file"
+                f"{operation.call_line}; it must complete in the same file"
             )
-        if line.op is not UNSET and language.read_op(bytes(line.op)) != operation.op:
+        if line.op is not UNSET and model.decode_op(bytes(line.op)) != operation.op:
             raise HistoryError(
-                f"request {seq} of client {client} ends with another operation than it began with in line "
-                f"{operation.call_line}"
+                f"request {seq} of client {client} completes with a different operation than was invoked "
+                f"in line {operation.call_line}"
             )
     if line.type == "ok":
         if line.result is UNSET:
-            raise HistoryError('an answer (ok) needs a "result"')
-        history.ok(process, client, seq, language.read_result(bytes(line.result)), time, line=number)
+            raise HistoryError('an "ok" event requires a "result" field')
+        history.ok(process, client, seq, model.decode_result(bytes(line.result)), time, line=line_number)
     elif line.type == "fail":
-        history.fail(process, client, seq, line.reason, time, line=number)
+        history.fail(process, client, seq, line.reason, time, line=line_number)
     else:
-        history.unknown(process, client, seq, line.reason, time, line=number)
+        history.unknown(process, client, seq, line.reason, time, line=line_number)
 
 
-def _first_seen(operation: Operation[Op, Result], source: int) -> str:
+def _describe_first_invocation(operation: Operation[Op, Result], source: int) -> str:
     if not operation.call_line:
         return ""
-    where = "" if operation.source == source else "of another file"
-    return f", first in line {operation.call_line} {where}".rstrip()
+    location = "" if operation.source == source else "of another file"
+    return f", first in line {operation.call_line} {location}".rstrip()
 
 
-def _time_of(mark: tuple[int, int, int]) -> int:
-    return mark[0]
+def _event_time(timed_event: tuple[int, int, int]) -> int:
+    return timed_event[0]
 
 
-def _is_end(mark: tuple[int, int, int]) -> bool:
-    return mark[2] < 0
+def _is_completion(timed_event: tuple[int, int, int]) -> bool:
+    return timed_event[2] < 0

@@ -1,195 +1,211 @@
-"""Is a history linearizable? Yes, no with a reason, or unknown. See `docs/linearizability.md`.
+"""Staged linearizability checker. See `docs/linearizability.md`.
 
-Deciding is NP-complete [Gibbons & Korach 1997], so the search is staged, and each stage says only what it has proved:
+The problem is NP-complete [Gibbons & Korach 1997], so the search runs in stages of increasing cost:
 
-1. *lazy*: few unseen operations are tried. Success is a linearization: yes. Failure is a no only where nothing was cut.
-2. *parts*: a few keys alone, with the weaker operations of `Model.parts`. Failure is a no, and a short explanation.
-3. *wider*, then *complete*: more is tried, then everything.
+1. *lazy* tries only a few operations with unknown outcomes. Success proves linearizability. Failure proves a
+   violation only if nothing was pruned.
+2. *parts* checks the projection of the history onto a few keys, using the model's weaker per-key operations.
+   Failure proves a violation and yields a short counterexample.
+3. *wider* raises the limits of the lazy stage, and *complete* removes them.
 
-The budget is counted in steps of the model, so that the verdict is the same on every machine.
+The budget counts model steps instead of time, so the verdict is the same on every host.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Generic
 
-from paxos_twisted.apps.model import Model, Op, Operation, Prepared, Result
+from paxos_twisted.apps.model import Model, Op, Operation, PreparableModel, Result
 from paxos_twisted.checker.history import History
-from paxos_twisted.checker.search import COMPLETE, Budget, BudgetExhausted, Dead, Level, Search, Task
-from paxos_twisted.checker.verdict import Outcome, Reached, Verdict, Violation
+from paxos_twisted.checker.search import COMPLETE, Budget, BudgetExhaustedError, DeadEnd, Search, SearchLimits, Task
+from paxos_twisted.checker.verdict import Configuration, Outcome, Verdict, Violation
 
 BUDGET_STEPS = 10_000_000
-"""Half a minute to a minute of one core. A history without trouble takes a few steps an operation."""
+"""Default step budget: 30 to 60 seconds on one core. A typical history needs a few steps per operation."""
 
-LAZY = Level(slack=0, unseen_max=3, nodes_max=5_000, width=256)
-WIDER = Level(slack=1, unseen_max=6, nodes_max=100_000, width=8_192)
+LAZY = SearchLimits(slack=0, unknown_max=3, nodes_max=5_000, width=256)
+WIDER = SearchLimits(slack=1, unknown_max=6, nodes_max=100_000, width=8_192)
 
-SHORTEN_STEPS = 200_000
-SHORTEN_KEYS_MAX = 16
-"""How hard a shorter explanation is looked for, beside the budget: about a second at the most."""
+SHRINK_STEPS = 200_000
+SHRINK_KEYS_MAX = 16
+"""Maximum number of keys to try removing from a counterexample. Shrinking does not count against the budget."""
 
-FAILED_SHOWN = 4
-"""Failed operations in an explanation."""
+FAILED_OPERATIONS_SHOWN = 4
+"""Maximum number of failed operations in an explanation."""
 
 
 def check_linearizable(
     model: Model[Op, Result], history: History[Op, Result], budget: int = BUDGET_STEPS
 ) -> Verdict[Op, Result]:
-    """Search for a linearization of `history`, in at most `budget` steps of `model`.
+    """Search for a linearization of `history`, using at most `budget` steps of `model`.
 
-    An unknown operation takes effect at any time after its call, or never; a failed one never.
+    An operation with an unknown outcome may take effect at any time after its invocation, or never. A failed operation
+    never takes effect.
     """
-    return _Check(model, history, budget).run()
+    return _StagedChecker(model, history, budget).run()
 
 
-class _Check(Generic[Op, Result]):
+class _StagedChecker(Generic[Op, Result]):
     def __init__(self, model: Model[Op, Result], history: History[Op, Result], budget: int) -> None:
         self.model = model
         self.operations = history.operations
-        if isinstance(model, Prepared):
+        if isinstance(model, PreparableModel):
             model.prepare(history.operations)
         self.events = history.events()
         self.budget = budget
-        self.spent = 0
-        self.dead: _Found[Op, Result] | None = None
-        """The way the last unrestricted stage ended, if it ran out of configurations."""
-        self._touching: dict[Hashable, list[int]] = {}
+        self.steps_used = 0
+        self.last_failure: _FailedSearch[Op, Result] | None = None
+        """The most recent search that ran out of configurations, if any."""
+        self._events_by_key: dict[Hashable, list[int]] = {}
 
     def run(self) -> Verdict[Op, Result]:
-        for name, stage, share in (
-            ("lazy", self._whole(LAZY), 2),
-            ("parts", self._parts, 2),
-            ("wider", self._whole(WIDER), 2),
-            ("complete", self._whole(COMPLETE), 1),
+        for name, stage, budget_divisor in (
+            ("lazy", self._make_full_stage(LAZY), 2),
+            ("parts", self._check_projections, 2),
+            ("wider", self._make_full_stage(WIDER), 2),
+            ("complete", self._make_full_stage(COMPLETE), 1),
         ):
-            outcome = stage((self.budget - self.spent) // share)
+            outcome = stage((self.budget - self.steps_used) // budget_divisor)
             if outcome is Outcome.VIOLATION:
-                return self._violation(name)
+                return self._build_violation_verdict(name)
             if outcome is Outcome.OK:
-                return Verdict(outcome, name, self.spent)
-        return Verdict(Outcome.UNKNOWN, name, self.spent, self._describe(self.dead) if self.dead else None)
+                return Verdict(outcome, name, self.steps_used)
+        return Verdict(
+            Outcome.UNKNOWN, name, self.steps_used, self._describe(self.last_failure) if self.last_failure else None
+        )
 
-    def _whole(self, level: Level) -> Callable[[int], Outcome]:
-        def stage(allowance: int) -> Outcome:
+    def _make_full_stage(self, limits: SearchLimits) -> Callable[[int], Outcome]:
+        def stage(max_steps: int) -> Outcome:
             tasks = [Task(operation.op, operation.result, i) for i, operation in enumerate(self.operations)]
             try:
-                dead = self._search(tasks, self.events, level, allowance)
-            except BudgetExhausted:
+                dead_end = self._search(tasks, self.events, limits, max_steps)
+            except BudgetExhaustedError:
                 return Outcome.UNKNOWN
-            if dead is None:
+            if dead_end is None:
                 return Outcome.OK
-            self.dead = _Found(dead, tasks, restricted=False)
-            return Outcome.UNKNOWN if dead.cut else Outcome.VIOLATION
+            self.last_failure = _FailedSearch(dead_end, tasks, is_projection=False)
+            return Outcome.UNKNOWN if dead_end.pruned else Outcome.VIOLATION
 
         return stage
 
-    def _parts(self, allowance: int) -> Outcome:
-        """Look for a violation that shows on few keys, first on those on which the lazy search ended."""
-        stop = self.spent + allowance
-        suspects = self.dead.dead.keys if self.dead is not None else ()
-        touching = self._touching_keys()
-        others = [key for key in touching if key not in suspects]
-        groups: list[Sequence[Hashable]] = [[key] for key in suspects]
-        if len(suspects) > 1:
-            groups.append(suspects)
-        groups.extend([key] for key in others)
-        complete = True
+    def _check_projections(self, max_steps: int) -> Outcome:
+        """Look for a violation in projections onto a few keys, starting with the keys where the lazy stage failed."""
+        step_limit = self.steps_used + max_steps
+        suspect_keys = self.last_failure.dead_end.keys if self.last_failure is not None else ()
+        events_by_key = self._index_events_by_key()
+        other_keys = [key for key in events_by_key if key not in suspect_keys]
+        groups: list[Sequence[Hashable]] = [[key] for key in suspect_keys]
+        if len(suspect_keys) > 1:
+            groups.append(suspect_keys)
+        groups.extend([key] for key in other_keys)
+        all_conclusive = True
         for keys in groups:
-            found, proved = self._restricted(keys, (stop - self.spent) // 4)
-            if found is not None:
-                self.dead = found
+            failure, is_conclusive = self._check_projection(keys, (step_limit - self.steps_used) // 4)
+            if failure is not None:
+                self.last_failure = failure
                 return Outcome.VIOLATION
-            complete &= proved
-        return Outcome.OK if complete and self._is_by_key() else Outcome.UNKNOWN
+            all_conclusive &= is_conclusive
+        return Outcome.OK if all_conclusive and self._is_single_key_history() else Outcome.UNKNOWN
 
-    def _violation(self, stage: str) -> Verdict[Op, Result]:
-        """The verdict, with the shortest explanation that a small effort finds."""
-        assert self.dead is not None
-        found = self.dead
-        steps = self.spent
-        if not found.restricted:
-            found = self._restricted(found.dead.keys, SHORTEN_STEPS)[0] or found
-        if found.restricted:
-            found = self._shorten(found)
-        return Verdict(Outcome.VIOLATION, stage, steps, self._describe(found))
+    def _build_violation_verdict(self, stage: str) -> Verdict[Op, Result]:
+        """Build the verdict for a violation, spending a bounded effort on shrinking the counterexample."""
+        assert self.last_failure is not None
+        failure = self.last_failure
+        steps = self.steps_used
+        if not failure.is_projection:
+            failure = self._check_projection(failure.dead_end.keys, SHRINK_STEPS)[0] or failure
+        if failure.is_projection:
+            failure = self._shrink(failure)
+        return Verdict(Outcome.VIOLATION, stage, steps, self._describe(failure))
 
-    def _shorten(self, found: "_Found[Op, Result]") -> "_Found[Op, Result]":
-        """Leave out keys as long as the violation shows without them."""
-        for key in found.dead.keys[:SHORTEN_KEYS_MAX]:
-            fewer = [other for other in found.dead.keys if other != key]
-            if fewer:
-                found = self._restricted(fewer, SHORTEN_STEPS)[0] or found
-        return found
+    def _shrink(self, failure: "_FailedSearch[Op, Result]") -> "_FailedSearch[Op, Result]":
+        """Remove keys from the counterexample as long as the violation persists."""
+        for key in failure.dead_end.keys[:SHRINK_KEYS_MAX]:
+            remaining_keys = [other for other in failure.dead_end.keys if other != key]
+            if remaining_keys:
+                failure = self._check_projection(remaining_keys, SHRINK_STEPS)[0] or failure
+        return failure
 
-    def _restricted(self, keys: Sequence[Hashable], allowance: int) -> "tuple[_Found[Op, Result] | None, bool]":
-        """Check what the history says of `keys`. Returns the violation if there is one, and whether it was decided."""
-        touching = self._touching_keys()
-        inside = set(keys)
+    def _check_projection(
+        self, keys: Sequence[Hashable], max_steps: int
+    ) -> "tuple[_FailedSearch[Op, Result] | None, bool]":
+        """Check the projection of the history onto `keys`.
+
+        Returns:
+            The failed search if there is a violation (otherwise None), and whether the check was conclusive.
+        """
+        events_by_key = self._index_events_by_key()
+        key_set = set(keys)
         tasks: list[Task[Op, Result]] = []
         events: list[int] = []
-        tasks_of: dict[int, range] = {}
-        for at in sorted({at for key in keys for at in touching[key]}):
-            event = self.events[at]
+        task_ids_by_event: dict[int, range] = {}
+        for position in sorted({position for key in keys for position in events_by_key[key]}):
+            event = self.events[position]
             if event >= 0:
                 start = len(tasks)
-                seen = self._inside(event, inside)
-                if seen is None:
+                projected = self._project(event, key_set)
+                if projected is None:
                     return None, False
-                tasks.extend(seen)
-                tasks_of[event] = range(start, len(tasks))
-                events.extend(tasks_of[event])
+                tasks.extend(projected)
+                task_ids_by_event[event] = range(start, len(tasks))
+                events.extend(task_ids_by_event[event])
             else:
-                events.extend(~number for number in tasks_of[~event])
+                events.extend(~task_id for task_id in task_ids_by_event[~event])
         try:
-            dead = self._search(tasks, events, COMPLETE, allowance)
-        except BudgetExhausted:
+            dead_end = self._search(tasks, events, COMPLETE, max_steps)
+        except BudgetExhaustedError:
             return None, False
-        return (None if dead is None else _Found(dead, tasks, restricted=True)), True
+        return (None if dead_end is None else _FailedSearch(dead_end, tasks, is_projection=True)), True
 
-    def _inside(self, index: int, inside: set[Hashable]) -> list[Task[Op, Result]] | None:
-        """What an operation does to the keys `inside`; None when that cannot be said without the others."""
+    def _project(self, index: int, key_set: set[Hashable]) -> list[Task[Op, Result]] | None:
+        """Project an operation onto `key_set`, or return None if the model cannot decompose it."""
         op, result = self.operations[index].op, self.operations[index].result
         keys = self.model.keys
-        if inside.issuperset(keys(op, result)):
+        if key_set.issuperset(keys(op, result)):
             return [Task(op, result, index)]
-        parts = self.model.parts(op, result)
-        return None if parts is None else [Task(*part, index) for part in parts if inside.issuperset(keys(*part))]
+        parts = self.model.decompose(op, result)
+        return None if parts is None else [Task(*part, index) for part in parts if key_set.issuperset(keys(*part))]
 
     def _search(
-        self, tasks: Sequence[Task[Op, Result]], events: Sequence[int], level: Level, allowance: int
-    ) -> Dead[Op, Result] | None:
-        budget = Budget(allowance)
+        self, tasks: Sequence[Task[Op, Result]], events: Sequence[int], limits: SearchLimits, max_steps: int
+    ) -> DeadEnd[Op, Result] | None:
+        budget = Budget(max_steps)
         try:
-            return Search(self.model, tasks, budget, level).run(events)
+            return Search(self.model, tasks, budget, limits).run(events)
         finally:
-            self.spent += allowance - max(budget.left, 0)
+            self.steps_used += max_steps - max(budget.remaining, 0)
 
-    def _touching_keys(self) -> dict[Hashable, list[int]]:
-        """For each key, the events of the operations that touch it, as places in `events`."""
-        if not self._touching:
-            for at, event in enumerate(self.events):
+    def _index_events_by_key(self) -> dict[Hashable, list[int]]:
+        """Map each key to the indexes in `events` of the operations that access it."""
+        if not self._events_by_key:
+            for position, event in enumerate(self.events):
                 operation = self.operations[event if event >= 0 else ~event]
                 for key in self.model.keys(operation.op, operation.result):
-                    self._touching.setdefault(key, []).append(at)
-        return self._touching
+                    self._events_by_key.setdefault(key, []).append(position)
+        return self._events_by_key
 
-    def _is_by_key(self) -> bool:
-        """Whether every operation touches one key only, so that the keys can be judged alone."""
+    def _is_single_key_history(self) -> bool:
+        """Return whether every operation accesses exactly one key, so that keys can be checked independently."""
         return all(len(self.model.keys(operation.op, operation.result)) == 1 for operation in self.operations)
 
-    def _describe(self, found: "_Found[Op, Result]") -> Violation[Op, Result]:
-        dead, tasks = found.dead, found.tasks
-        target = tasks[dead.number].origin
+    def _describe(self, failure: "_FailedSearch[Op, Result]") -> Violation[Op, Result]:
+        dead_end, tasks = failure.dead_end, failure.tasks
+        target = tasks[dead_end.task_id].origin
         return Violation(
             operation=self.operations[target],
-            keys=dead.keys,
-            reached=[Reached(values, self._origins(tasks, numbers)) for values, numbers in dead.configs],
-            open=sorted(self._origins(tasks, dead.open), key=_is_unknown),
-            placed=self._origins(tasks, dead.placed),
-            failed=self._failed(set(dead.keys), self.operations[target])[-FAILED_SHOWN:],
-            restricted=found.restricted,
+            keys=dead_end.keys,
+            configurations=[
+                Configuration(values, self._resolve_operations(tasks, task_ids))
+                for values, task_ids in dead_end.configs
+            ],
+            concurrent=sorted(self._resolve_operations(tasks, dead_end.concurrent), key=_is_unknown),
+            linearized=self._resolve_operations(tasks, dead_end.linearized),
+            failed=self._find_failed_operations(set(dead_end.keys), self.operations[target])[-FAILED_OPERATIONS_SHOWN:],
+            is_projection=failure.is_projection,
         )
 
-    def _failed(self, keys: set[Hashable], target: Operation[Op, Result]) -> list[Operation[Op, Result]]:
+    def _find_failed_operations(
+        self, keys: set[Hashable], target: Operation[Op, Result]
+    ) -> list[Operation[Op, Result]]:
         end = target.call if target.end is None else target.end
         return [
             operation
@@ -199,17 +215,21 @@ class _Check(Generic[Op, Result]):
             and not keys.isdisjoint(self.model.keys(operation.op, None))
         ]
 
-    def _origins(self, tasks: Sequence[Task[Op, Result]], numbers: Iterable[int]) -> list[Operation[Op, Result]]:
-        return [self.operations[tasks[number].origin] for number in numbers]
+    def _resolve_operations(
+        self, tasks: Sequence[Task[Op, Result]], task_ids: Iterable[int]
+    ) -> list[Operation[Op, Result]]:
+        return [self.operations[tasks[task_id].origin] for task_id in task_ids]
 
 
-class _Found(Generic[Op, Result]):
-    """A search that ran out of configurations, and what it searched."""
+class _FailedSearch(Generic[Op, Result]):
+    """A search that ran out of configurations, together with its input."""
 
-    def __init__(self, dead: Dead[Op, Result], tasks: Sequence[Task[Op, Result]], *, restricted: bool) -> None:
-        self.dead = dead
+    def __init__(
+        self, dead_end: DeadEnd[Op, Result], tasks: Sequence[Task[Op, Result]], *, is_projection: bool
+    ) -> None:
+        self.dead_end = dead_end
         self.tasks = tasks
-        self.restricted = restricted
+        self.is_projection = is_projection
 
 
 def _is_unknown(operation: Operation[Op, Result]) -> bool:

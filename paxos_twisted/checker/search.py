@@ -1,23 +1,24 @@
-"""The search for a linearization: configurations, kept apart by key, advanced at each answer.
+"""Just-in-time linearization search over configurations that are factored by key.
 
-**Just in time** [Lowe 2017]. An operation need not be placed before its answer arrives: any linearization can be cut
-behind each answered operation. So we read calls and answers in the order of time and keep every configuration (which
-open operations are placed, and the state) that the answers so far allow. When the answer of X arrives, each
-configuration without X is extended by open operations that end in X. No configuration left: not linearizable.
+**Just-in-time linearization** [Lowe 2017]. An operation need not be linearized before its response arrives. The search
+therefore processes events in time order and keeps every configuration (a state, plus the set of pending operations
+already linearized) that is consistent with the responses so far. When X returns, each configuration without X is
+extended by sequences of pending operations that end in X. If no configuration remains, the history is not linearizable.
 
-**By key** [after Horn & Kroening 2015]. The set of configurations is kept as a product of factors, each for its own
-keys. Only operations that touch keys of several factors join them, and when that is decided they part again. So an
-uncertainty about one account is not multiplied by the one about another.
+**Factoring by key** [after Horn & Kroening 2015]. The set of configurations is stored as a product of factors over
+disjoint keys. An operation that spans several factors joins them, and they split again once it is resolved. Uncertainty
+about one key is therefore not multiplied by uncertainty about another.
 
-**Only what matters.** Of the sequences that end in X we keep those in which every other operation is followed by one
-that shares a key with it, up to X: the others can as well come later. Reads are placed as soon as they fit: whatever
-can happen then, can happen after them, too. Operations whose answer nobody saw can always be placed later: of two
-configurations with the same state the one that has used fewer of them allows everything that the other allows.
+**Partial-order reduction.** A sequence that ends in X is kept only if each operation in it is linked to X by a chain of
+later operations with shared keys; any other operation can be linearized after X instead. Reads are linearized as soon
+as they match, because they do not restrict what can follow. Unknown operations (those without a response) can always be
+linearized later, so of two configurations with the same state, one that has used a subset of the other's unknown
+operations dominates it.
 
-**In their order.** Operations that can take effect in one order only are tried in that order, see `Ranked`.
+**Ranking.** Operations that can take effect in only one order are tried in that order. See `RankedModel`.
 
-**Lazily.** A `Level` bounds how many unseen operations are tried; a factor from which something was left out is *cut*.
-If an uncut factor runs out of configurations the history is not linearizable; if a cut one does, we do not know.
+**Pruning.** `SearchLimits` bounds the search, and a factor from which configurations were dropped is marked as pruned.
+Running out of configurations proves a violation only if the factor was not pruned.
 """
 
 from collections import deque
@@ -25,493 +26,520 @@ from collections.abc import Hashable, Iterable, Sequence
 from itertools import count, islice
 from typing import Generic, NamedTuple, TypeVar
 
-from paxos_twisted.apps.model import Model, Op, Ranked, Result, State
+from paxos_twisted.apps.model import Model, Op, RankedModel, Result, State
 
 Config = tuple[State, int]
-"""Values of a factor's keys, and which of the open operations are placed, as bits."""
+"""The values of a factor's keys, and a bitmask of the pending operations that are already linearized."""
 
 
 class Task(NamedTuple, Generic[Op, Result]):
-    """One operation to place."""
+    """An operation to linearize."""
 
     op: Op
     result: Result | None
-    """None: nobody saw the answer."""
+    """The observed result, or None if the outcome is unknown."""
     origin: int
-    """Number of the operation in the history that it stands for."""
+    """Index of the history operation that this task was derived from."""
 
 
-class Level(NamedTuple):
-    """How much is tried before something is left out."""
+class SearchLimits(NamedTuple):
+    """Bounds beyond which the search is pruned."""
 
     slack: int
-    """Unseen operations placed before an answered one beyond the smallest number that explains its answer."""
-    unseen_max: int
-    """Unseen operations placed before one answered operation."""
+    """Number of unknown operations to try beyond the minimum that explains a response."""
+    unknown_max: int
+    """Maximum number of unknown operations to linearize for one response."""
     nodes_max: int
-    """Configurations looked at for one answer."""
+    """Maximum number of configurations to visit for one response."""
     width: int
-    """Configurations kept in one factor."""
+    """Maximum number of configurations in a factor."""
 
 
 CONFIGS_SHOWN = 4
-"""Configurations in an explanation; nobody reads more."""
+"""Maximum number of configurations in an explanation."""
 
-PLACED_SHOWN = 6
-"""Earlier operations in an explanation."""
+PRECEDING_OPERATIONS_SHOWN = 6
+"""Maximum number of preceding operations in an explanation."""
 
 UNBOUNDED = 2**62
-COMPLETE = Level(UNBOUNDED, UNBOUNDED, UNBOUNDED, UNBOUNDED)
-"""Nothing is left out."""
+COMPLETE = SearchLimits(UNBOUNDED, UNBOUNDED, UNBOUNDED, UNBOUNDED)
+"""Limits for an exhaustive search."""
 
 
-KEYS_A_STEP = 16
-"""A step costs one more for so many further keys: who lists hundreds of keys looks at all of them."""
+KEYS_PER_STEP = 16
+"""Number of keys that cost one extra step. This accounts for operations, such as listings, that access many keys."""
 
 
-class BudgetExhausted(Exception):
-    """The steps allowed are used up."""
+class BudgetExhaustedError(Exception):
+    """The search has used up its step budget."""
 
 
 class Budget:
-    """Steps of the search that may still be taken: a measure of time that is the same on every machine."""
+    """A counter of remaining search steps, which serves as a deterministic time limit."""
 
-    __slots__ = ("left",)
+    __slots__ = ("remaining",)
 
     def __init__(self, steps: int) -> None:
-        self.left = steps
+        self.remaining = steps
 
-    def take(self, steps: int) -> None:
-        """Pay for `steps`.
+    def consume(self, steps: int) -> None:
+        """Deduct `steps` from the budget.
 
         Raises:
-            BudgetExhausted: there are not that many left.
+            BudgetExhaustedError: Fewer than `steps` steps remain.
         """
-        self.left -= steps
-        if self.left < 0:
-            raise BudgetExhausted
+        self.remaining -= steps
+        if self.remaining < 0:
+            raise BudgetExhaustedError
 
 
-class Open(Generic[Op, Result]):
-    """An operation that was called and is not yet placed in every configuration."""
+class PendingOp(Generic[Op, Result]):
+    """An invoked operation that is not yet linearized in every configuration."""
 
-    __slots__ = ("bit", "closed", "is_read", "keys", "number", "op", "rank", "result", "twin")
+    __slots__ = ("bit", "duplicate_of", "is_read", "is_retired", "keys", "op", "rank", "result", "task_id")
 
     def __init__(
-        self, number: int, task: Task[Op, Result], keys: tuple[Hashable, ...], bit: int, is_read: bool
+        self, task_id: int, task: Task[Op, Result], keys: tuple[Hashable, ...], bit: int, is_read: bool
     ) -> None:
-        self.number = number
+        self.task_id = task_id
         self.op = task.op
         self.result = task.result
         self.keys = keys
         self.bit = bit
         self.is_read = is_read
-        self.closed = False
-        """Placed in every configuration."""
+        self.is_retired = False
+        """Whether the operation is linearized in every configuration."""
         self.rank: int | None = None
-        """See `Ranked`."""
-        self.twin: Open[Op, Result] | None = None
-        """The same unseen operation, called earlier. The two cannot be told apart, so that one is placed first."""
+        """Position in the order required by a `RankedModel` model, or None if the operation is unranked."""
+        self.duplicate_of: PendingOp[Op, Result] | None = None
+        """An identical unknown operation that was invoked earlier. By symmetry, that one is linearized first."""
 
 
-class Dead(NamedTuple, Generic[Op, Result]):
-    """No configuration can be extended by this operation."""
+class DeadEnd(NamedTuple, Generic[Op, Result]):
+    """A response that no configuration can explain, with context for reporting it."""
 
-    number: int
-    """Of the task whose answer cannot be explained."""
-    cut: bool
-    """Something had been left out: a larger level may find a way."""
+    task_id: int
+    """Index of the task whose response cannot be explained."""
+    pruned: bool
+    """Whether the search was pruned, in which case higher limits may still find a linearization."""
     keys: tuple[Hashable, ...]
     configs: Sequence[tuple[State, tuple[int, ...]]]
-    """The last configurations reached, at most CONFIGS_SHOWN: values of `keys`, and the tasks placed in this
-    one but not in all."""
-    open: tuple[int, ...]
-    """The tasks that were tried before it."""
-    placed: tuple[int, ...]
-    """The last tasks on `keys` that are placed in every configuration, about in the order of their effects."""
+    """Up to `CONFIGS_SHOWN` final configurations: the values of `keys`, and the pending tasks linearized in each."""
+    concurrent: tuple[int, ...]
+    """The concurrent tasks that were candidates to precede the failing task."""
+    linearized: tuple[int, ...]
+    """The most recent tasks on `keys` that are linearized in every configuration, in approximate order."""
 
 
-class _Seen:
-    """Configurations that were met, and those that they dominate."""
+class _VisitedSet:
+    """A set of visited configurations, which also covers the configurations that they dominate."""
 
-    __slots__ = ("_budget", "_met", "_unseen")
+    __slots__ = ("_budget", "_unknown_bits", "_unknown_masks")
 
-    def __init__(self, unseen_bits: list[int], budget: Budget) -> None:
-        self._unseen = sum(unseen_bits)
-        self._met: dict[Config, list[int]] = {}
+    def __init__(self, unknown_bits: list[int], budget: Budget) -> None:
+        self._unknown_bits = sum(unknown_bits)
+        self._unknown_masks: dict[Config, list[int]] = {}
         self._budget = budget
 
-    def is_new(self, values: State, placed: int) -> bool:
-        """Whether none with the same values and answered operations, and as few unseen ones, was asked for before."""
-        mine = placed & self._unseen
-        kept = self._met.get((values, placed ^ mine))
-        if kept is None:
-            self._met[values, placed ^ mine] = [mine]
+    def add_if_new(self, values: State, linearized: int) -> bool:
+        """Add a configuration and return True, unless a visited configuration equals or dominates it."""
+        unknown_mask = linearized & self._unknown_bits
+        visited_masks = self._unknown_masks.get((values, linearized ^ unknown_mask))
+        if visited_masks is None:
+            self._unknown_masks[values, linearized ^ unknown_mask] = [unknown_mask]
             return True
-        self._budget.take(len(kept) >> 4)
-        if any(other & mine == other for other in kept):
+        self._budget.consume(len(visited_masks) >> 4)
+        if any(other & unknown_mask == other for other in visited_masks):
             return False
-        kept.append(mine)
+        visited_masks.append(unknown_mask)
         return True
 
 
 class _Factor:
-    """The configurations over some keys, independent of all other keys."""
+    """The possible configurations of a set of keys, independent of all other keys."""
 
-    __slots__ = ("configs", "cut", "keys")
+    __slots__ = ("configs", "keys", "pruned")
 
-    def __init__(self, keys: tuple[Hashable, ...], configs: list[Config], cut: bool) -> None:
+    def __init__(self, keys: tuple[Hashable, ...], configs: list[Config], pruned: bool) -> None:
         self.keys = keys
-        self.configs = configs  # never empty between two events
-        self.cut = cut
+        self.configs = configs  # Never empty between events.
+        self.pruned = pruned
 
 
-_Found = TypeVar("_Found")
+_T = TypeVar("_T")
 
 
-class _Path(NamedTuple, Generic[_Found]):
-    """How a configuration was reached, backwards."""
+class _Path(NamedTuple, Generic[_T]):
+    """A linked list of the operations that led to a configuration, most recent first."""
 
-    before: "_Path[_Found] | None"
-    placed: _Found
+    parent: "_Path[_T] | None"
+    operation: _T
     changed: bool
 
 
 class Search(Generic[Op, Result]):
-    """One pass over a history. Feed it with `call` and `answer`, in the order of time."""
+    """A single pass over a history, driven by calls to `on_invoke` and `on_response` in time order."""
 
     def __init__(
-        self, model: Model[Op, Result], tasks: Sequence[Task[Op, Result]], budget: Budget, level: Level
+        self, model: Model[Op, Result], tasks: Sequence[Task[Op, Result]], budget: Budget, limits: SearchLimits
     ) -> None:
         self._model = model
-        self._rank = model.rank if isinstance(model, Ranked) else None
+        self._rank = model.rank if isinstance(model, RankedModel) else None
         self._tasks = tasks
         self._budget = budget
-        self._level = level
+        self._limits = limits
         self._factors: dict[Hashable, _Factor] = {}
-        self._open_at: dict[Hashable, list[Open[Op, Result]]] = {}
-        self._open: dict[int, Open[Op, Result]] = {}
-        self._by_bit: dict[int, Open[Op, Result]] = {}
+        self._pending_by_key: dict[Hashable, list[PendingOp[Op, Result]]] = {}
+        self._awaiting_response: dict[int, PendingOp[Op, Result]] = {}
+        self._by_bit: dict[int, PendingOp[Op, Result]] = {}
         self._free_bits: list[int] = []
-        self._placed: list[int] = []
+        self._linearized: list[int] = []
 
-    def run(self, events: Sequence[int]) -> Dead[Op, Result] | None:
-        """Take all events (i: call of task i, ~i: its answer). Returns None when there is a linearization.
+    def run(self, events: Sequence[int]) -> DeadEnd[Op, Result] | None:
+        """Process all events, and return None if a linearization exists.
+
+        Args:
+            events: The events in time order, as i for the invocation of task i and ~i for its response.
 
         Raises:
-            BudgetExhausted: the answer was not found in the steps allowed.
+            BudgetExhaustedError: The budget ran out before the search finished.
         """
         for event in events:
             if event >= 0:
-                self.call(event)
-            elif (dead := self.answer(~event)) is not None:
-                return dead
+                self.on_invoke(event)
+            elif (dead_end := self.on_response(~event)) is not None:
+                return dead_end
         return None
 
-    def call(self, number: int) -> None:
-        """Task `number` may take effect from now on."""
-        task = self._tasks[number]
-        unseen = task.result is None
+    def on_invoke(self, task_id: int) -> None:
+        """Mark a task as pending, so that it can be linearized from now on."""
+        task = self._tasks[task_id]
+        is_unknown = task.result is None
         is_read = self._model.is_read(task.op, task.result)
-        if unseen and is_read:
+        if is_unknown and is_read:
             return
         keys = self._model.keys(task.op, task.result)
         bit = self._free_bits.pop() if self._free_bits else 1 << len(self._by_bit)
-        opened = Open(number, task, keys, bit, is_read)
-        self._by_bit[bit] = opened
-        if unseen:
-            for other in self._open_at.get(keys[0], ()):
+        pending = PendingOp(task_id, task, keys, bit, is_read)
+        self._by_bit[bit] = pending
+        if is_unknown:
+            for other in self._pending_by_key.get(keys[0], ()):
                 if other.result is None and other.op == task.op:
-                    opened.twin = other
+                    pending.duplicate_of = other
         else:
-            self._open[number] = opened
+            self._awaiting_response[task_id] = pending
             if self._rank is not None:
-                opened.rank = self._rank(task.op, task.result)
+                pending.rank = self._rank(task.op, task.result)
         for key in keys:
-            self._open_at.setdefault(key, []).append(opened)
+            self._pending_by_key.setdefault(key, []).append(pending)
 
-    def answer(self, number: int) -> Dead[Op, Result] | None:
-        """Task `number` has taken effect. Returns why it cannot have, or None."""
-        target = self._open.pop(number)
-        if target.closed:
+    def on_response(self, task_id: int) -> DeadEnd[Op, Result] | None:
+        """Linearize a task that has returned. Return a `DeadEnd` if that is impossible, otherwise None."""
+        target = self._awaiting_response.pop(task_id)
+        if target.is_retired:
             return None
-        if self._answer_alone(target):
+        if self._try_fast_path(target):
             return None
-        return self._answer_among(target)
+        return self._search_interleavings(target)
 
-    def _answer_alone(self, target: Open[Op, Result]) -> bool:
-        """The usual case: nothing else is open on these keys and each has one value. True: done."""
+    def _try_fast_path(self, target: PendingOp[Op, Result]) -> bool:
+        """Linearize `target` if its keys have unambiguous values and no other pending operations.
+
+        Returns:
+            True on success, or False if the full search is required.
+        """
         factors = []
         state = []
         for key in target.keys:
-            factor = self._factor(key)
-            if len(self._open_at[key]) > 1 or len(factor.keys) > 1 or len(factor.configs) > 1:
+            factor = self._get_factor(key)
+            if len(self._pending_by_key[key]) > 1 or len(factor.keys) > 1 or len(factor.configs) > 1:
                 return False
             factors.append(factor)
             state.append(factor.configs[0][0][0])
-        self._budget.take(1)
+        self._budget.consume(1)
         after = self._model.step(tuple(state), target.op, target.result)
         if after is None:
             return False
         for factor, value in zip(factors, after, strict=True):
             factor.configs[0] = ((value,), 0)
-        self._close(target)
+        self._retire(target)
         return True
 
-    def _answer_among(self, target: Open[Op, Result]) -> Dead[Op, Result] | None:
-        level = self._level
-        first: int | None = None
-        for unseen in [UNBOUNDED] if level.slack == UNBOUNDED else count():
-            relevant, keys, cut = self._relevant(target, unseen)
+    def _search_interleavings(self, target: PendingOp[Op, Result]) -> DeadEnd[Op, Result] | None:
+        limits = self._limits
+        min_unknown: int | None = None
+        for unknown_max in [UNBOUNDED] if limits.slack == UNBOUNDED else count():
+            relevant, keys, pruned = self._find_relevant(target, unknown_max)
             factor = self._join(keys)
-            done = [config for config in factor.configs if config[1] & target.bit]
-            todo = [config for config in factor.configs if not config[1] & target.bit]
-            found, more = self._extend(factor, todo, relevant, target, unseen)
-            cut |= more
-            if first is None and (done or found):
-                first = unseen
-            if not cut or unseen >= level.unseen_max or (first is not None and unseen >= first + level.slack):
+            with_target = [config for config in factor.configs if config[1] & target.bit]
+            without_target = [config for config in factor.configs if not config[1] & target.bit]
+            extended, extension_pruned = self._extend(factor, without_target, relevant, target, unknown_max)
+            pruned |= extension_pruned
+            if min_unknown is None and (with_target or extended):
+                min_unknown = unknown_max
+            if (
+                not pruned
+                or unknown_max >= limits.unknown_max
+                or (min_unknown is not None and unknown_max >= min_unknown + limits.slack)
+            ):
                 break
-        factor.cut |= cut
-        configs = self._fewest_unseen([*done, *found])
+        factor.pruned |= pruned
+        configs = self._drop_dominated([*with_target, *extended])
         if not configs:
-            tried = tuple(opened.number for opened in relevant if opened is not target)
-            last = self._last_placed(set(factor.keys))
-            return Dead(target.number, factor.cut, factor.keys, self._shown(factor.configs), tried, last)
-        if len(configs) > level.width:
-            configs = sorted(configs, key=_placed_count)[: level.width]
-            factor.cut = True
+            tried = tuple(pending.task_id for pending in relevant if pending is not target)
+            preceding = self._find_preceding(set(factor.keys))
+            return DeadEnd(
+                target.task_id, factor.pruned, factor.keys, self._sample_configs(factor.configs), tried, preceding
+            )
+        if len(configs) > limits.width:
+            configs = sorted(configs, key=_count_linearized)[: limits.width]
+            factor.pruned = True
         factor.configs = configs
-        self._settle(factor, target)
+        self._simplify(factor, target)
         return None
 
-    def _relevant(
-        self, target: Open[Op, Result], unseen: int
-    ) -> tuple[list[Open[Op, Result]], dict[Hashable, None], bool]:
-        """The open operations that share keys with `target`, directly or through others.
+    def _find_relevant(
+        self, target: PendingOp[Op, Result], unknown_max: int
+    ) -> tuple[list[PendingOp[Op, Result]], dict[Hashable, None], bool]:
+        """Find the pending operations that share keys with `target`, directly or transitively.
 
         Returns:
-            The operations by age; all their keys (a dict is a set in a known order); whether some were left out because
-            more than `unseen` unseen operations would be needed to get to them.
+            The operations in task order, their keys (a dict used as an ordered set), and whether any operation was
+            skipped because reaching it takes more than `unknown_max` unknown operations.
         """
         keys = dict.fromkeys(target.keys)
-        found = {target.number: target}
-        edge = list(target.keys)
+        reachable = {target.task_id: target}
+        frontier = list(target.keys)
         hops = 0
-        beyond: dict[int, Open[Op, Result]] = {}
+        next_hop: dict[int, PendingOp[Op, Result]] = {}
         while True:
-            while edge:
-                for opened in self._open_at[edge.pop()]:
-                    if opened.number in found:
+            while frontier:
+                for pending in self._pending_by_key[frontier.pop()]:
+                    if pending.task_id in reachable:
                         continue
-                    if opened.result is None:
-                        beyond[opened.number] = opened
+                    if pending.result is None:
+                        next_hop[pending.task_id] = pending
                         continue
-                    found[opened.number] = opened
-                    edge += [key for key in opened.keys if key not in keys]
-                    keys |= dict.fromkeys(opened.keys)
-            for number in found:
-                beyond.pop(number, None)
-            if not beyond or hops >= unseen:
+                    reachable[pending.task_id] = pending
+                    frontier += [key for key in pending.keys if key not in keys]
+                    keys |= dict.fromkeys(pending.keys)
+            for task_id in reachable:
+                next_hop.pop(task_id, None)
+            if not next_hop or hops >= unknown_max:
                 break
             hops += 1
-            found |= beyond
-            for opened in beyond.values():
-                edge += [key for key in opened.keys if key not in keys]
-                keys |= dict.fromkeys(opened.keys)
-            beyond = {}
-        return [found[number] for number in sorted(found)], keys, bool(beyond)
+            reachable |= next_hop
+            for pending in next_hop.values():
+                frontier += [key for key in pending.keys if key not in keys]
+                keys |= dict.fromkeys(pending.keys)
+            next_hop = {}
+        return [reachable[task_id] for task_id in sorted(reachable)], keys, bool(next_hop)
 
     def _extend(
         self,
         factor: _Factor,
         configs: list[Config],
-        relevant: list[Open[Op, Result]],
-        target: Open[Op, Result],
-        unseen_max: int,
+        relevant: list[PendingOp[Op, Result]],
+        target: PendingOp[Op, Result],
+        unknown_max: int,
     ) -> tuple[list[Config], bool]:
-        """Place open operations up to and with `target`. Returns the configurations, and whether any were left out."""
-        step, budget, nodes_max = self._model.step, self._budget, self._level.nodes_max
-        index = {key: at for at, key in enumerate(factor.keys)}
-        earlier = _earlier(relevant)
+        """Extend `configs` by sequences of pending operations that end in `target`.
+
+        Returns:
+            The resulting configurations, and whether the search was pruned.
+        """
+        step, budget, nodes_max = self._model.step, self._budget, self._limits.nodes_max
+        index = {key: position for position, key in enumerate(factor.keys)}
+        predecessors = _find_predecessors(relevant)
         moves = [
-            (opened, tuple(index[key] for key in opened.keys), earlier.get(opened.number, 0)) for opened in relevant
+            (pending, tuple(index[key] for key in pending.keys), predecessors.get(pending.task_id, 0))
+            for pending in relevant
         ]
-        cost = sum(1 + len(places) // KEYS_A_STEP for _, places, _ in moves)
-        cost_of_new = len(factor.keys) // KEYS_A_STEP
-        queue: deque[tuple[State, int, int, _Path[Open[Op, Result]] | None]] = deque(
-            (values, placed, 0, None) for values, placed in configs
+        cost = sum(1 + len(positions) // KEYS_PER_STEP for _, positions, _ in moves)
+        copy_cost = len(factor.keys) // KEYS_PER_STEP
+        queue: deque[tuple[State, int, int, _Path[PendingOp[Op, Result]] | None]] = deque(
+            (values, linearized, 0, None) for values, linearized in configs
         )
-        found: dict[Config, None] = {}
-        seen = _Seen([opened.bit for opened in relevant if opened.result is None], budget)
-        for values, placed in configs:
-            seen.is_new(values, placed)
-        cut = False
+        extended: dict[Config, None] = {}
+        visited = _VisitedSet([pending.bit for pending in relevant if pending.result is None], budget)
+        for values, linearized in configs:
+            visited.add_if_new(values, linearized)
+        pruned = False
         nodes = 0
         while queue:
             nodes += 1
             if nodes > nodes_max:
-                return list(found), True
-            values, placed, unseen, path = queue.popleft()
-            budget.take(cost)
+                return list(extended), True
+            values, linearized, unknown_count, path = queue.popleft()
+            budget.consume(cost)
             changes = []
-            at_first = placed
-            for opened, places, first in moves:
-                if placed & opened.bit or placed & first != first:
+            initial_mask = linearized
+            for pending, positions, predecessor in moves:
+                if linearized & pending.bit or linearized & predecessor != predecessor:
                     continue
-                before = tuple([values[place] for place in places])
-                after = step(before, opened.op, opened.result)
+                before = tuple([values[position] for position in positions])
+                after = step(before, pending.op, pending.result)
                 if after is None:
                     continue
-                if opened.is_read and after == before:
-                    placed |= opened.bit
-                    path = _Path(path, opened, False)
-                elif opened.result is not None or after != before:
-                    changes.append((opened, places, after))
-            if placed & target.bit:
+                if pending.is_read and after == before:
+                    linearized |= pending.bit
+                    path = _Path(path, pending, False)
+                elif pending.result is not None or after != before:
+                    changes.append((pending, positions, after))
+            if linearized & target.bit:
                 if _leads_to(path, target):
-                    found[values, placed] = None
+                    extended[values, linearized] = None
                 continue
-            if placed != at_first and not seen.is_new(values, placed):
+            if linearized != initial_mask and not visited.add_if_new(values, linearized):
                 continue
-            budget.take(cost_of_new * len(changes))
-            for opened, places, after in changes:
-                if opened is target:
+            budget.consume(copy_cost * len(changes))
+            for pending, positions, after in changes:
+                if pending is target:
                     if _leads_to(path, target):
-                        found[_changed(values, places, after), placed | target.bit] = None
+                        extended[_replace_values(values, positions, after), linearized | target.bit] = None
                     continue
-                more = unseen
-                if opened.result is None:
-                    twin = opened.twin
-                    if twin is not None and not twin.closed and not placed & twin.bit:
+                next_unknown_count = unknown_count
+                if pending.result is None:
+                    duplicate_of = pending.duplicate_of
+                    if duplicate_of is not None and not duplicate_of.is_retired and not linearized & duplicate_of.bit:
                         continue
-                    more += 1
-                    if more > unseen_max:
-                        cut = True
+                    next_unknown_count += 1
+                    if next_unknown_count > unknown_max:
+                        pruned = True
                         continue
-                new = _changed(values, places, after)
-                if seen.is_new(new, placed | opened.bit):
-                    queue.append((new, placed | opened.bit, more, _Path(path, opened, True)))
-        return list(found), cut
+                new_values = _replace_values(values, positions, after)
+                if visited.add_if_new(new_values, linearized | pending.bit):
+                    queue.append((new_values, linearized | pending.bit, next_unknown_count, _Path(path, pending, True)))
+        return list(extended), pruned
 
-    def _shown(self, configs: list[Config]) -> list[tuple[State, tuple[int, ...]]]:
-        """The simplest configurations, for people."""
-        simplest = sorted(configs, key=_placed_count)[:CONFIGS_SHOWN]
-        return [(values, tuple(self._by_bit[bit].number for bit in _bits(placed))) for values, placed in simplest]
+    def _sample_configs(self, configs: list[Config]) -> list[tuple[State, tuple[int, ...]]]:
+        """Select the configurations with the fewest linearized operations, for use in an explanation."""
+        simplest = sorted(configs, key=_count_linearized)[:CONFIGS_SHOWN]
+        return [
+            (values, tuple(self._by_bit[bit].task_id for bit in _split_bits(linearized)))
+            for values, linearized in simplest
+        ]
 
-    def _last_placed(self, keys: set[Hashable]) -> tuple[int, ...]:
+    def _find_preceding(self, keys: set[Hashable]) -> tuple[int, ...]:
         tasks, model = self._tasks, self._model
-        touching = (
-            number
-            for number in reversed(self._placed)
-            if not keys.isdisjoint(model.keys(tasks[number].op, tasks[number].result))
+        matching = (
+            task_id
+            for task_id in reversed(self._linearized)
+            if not keys.isdisjoint(model.keys(tasks[task_id].op, tasks[task_id].result))
         )
-        return tuple(reversed([*islice(touching, PLACED_SHOWN)]))
+        return tuple(reversed([*islice(matching, PRECEDING_OPERATIONS_SHOWN)]))
 
-    def _fewest_unseen(self, configs: list[Config]) -> list[Config]:
-        """Drop configurations that another one dominates: same state, same answered ones, fewer unseen ones placed."""
+    def _drop_dominated(self, configs: list[Config]) -> list[Config]:
+        """Drop configurations that differ from another only by having linearized more unknown operations."""
         if len(configs) < 2:
             return configs
         used = 0
-        for _, placed in configs:
-            used |= placed
-        seen = _Seen([bit for bit in _bits(used) if self._by_bit[bit].result is None], self._budget)
-        return [config for config in sorted(configs, key=_placed_count) if seen.is_new(*config)]
+        for _, linearized in configs:
+            used |= linearized
+        visited = _VisitedSet([bit for bit in _split_bits(used) if self._by_bit[bit].result is None], self._budget)
+        return [config for config in sorted(configs, key=_count_linearized) if visited.add_if_new(*config)]
 
-    def _factor(self, key: Hashable) -> _Factor:
+    def _get_factor(self, key: Hashable) -> _Factor:
         factor = self._factors.get(key)
         if factor is None:
-            factor = self._factors[key] = _Factor((key,), [((self._model.initial(key),), 0)], False)
+            factor = self._factors[key] = _Factor((key,), [((self._model.initial_value(key),), 0)], False)
         return factor
 
     def _join(self, keys: Iterable[Hashable]) -> _Factor:
-        """The one factor that holds all these keys: the product of theirs."""
-        factors = list({id(factor): factor for factor in map(self._factor, keys)}.values())
+        """Replace the factors that contain `keys` with their product, and return it."""
+        factors = list({id(factor): factor for factor in map(self._get_factor, keys)}.values())
         if len(factors) == 1:
             return factors[0]
-        factors.sort(key=_size)
+        factors.sort(key=_count_configs)
         joined: list[Config] = [((), 0)]
-        cut = False
+        pruned = False
         for factor in factors:
-            cut |= factor.cut
-            self._budget.take(len(joined) * len(factor.configs))
-            joined = [(values + more, placed | also) for values, placed in joined for more, also in factor.configs]
-            if len(joined) > self._level.width:
-                joined = sorted(joined, key=_placed_count)[: self._level.width]
-                cut = True
-        whole = _Factor(tuple(key for factor in factors for key in factor.keys), joined, cut)
-        for key in whole.keys:
-            self._factors[key] = whole
-        return whole
+            pruned |= factor.pruned
+            self._budget.consume(len(joined) * len(factor.configs))
+            joined = [
+                (values + factor_values, linearized | factor_mask)
+                for values, linearized in joined
+                for factor_values, factor_mask in factor.configs
+            ]
+            if len(joined) > self._limits.width:
+                joined = sorted(joined, key=_count_linearized)[: self._limits.width]
+                pruned = True
+        product = _Factor(tuple(key for factor in factors for key in factor.keys), joined, pruned)
+        for key in product.keys:
+            self._factors[key] = product
+        return product
 
-    def _settle(self, factor: _Factor, target: Open[Op, Result]) -> None:
-        """Forget operations that are placed in every configuration, and let go of keys that are certain."""
-        always = -1
-        ever = 0
-        for _, placed in factor.configs:
-            always &= placed
-            ever |= placed
-        for bit in _bits(always & ~target.bit):
-            self._close(self._by_bit[bit])
-        self._close(target)  # every configuration has it, and it is the last that they have in common
-        factor.configs = [(values, placed & ~always) for values, placed in factor.configs]
+    def _simplify(self, factor: _Factor, target: PendingOp[Op, Result]) -> None:
+        """Retire operations that are linearized in every configuration, and split off keys with a known value."""
+        in_all = -1
+        in_any = 0
+        for _, linearized in factor.configs:
+            in_all &= linearized
+            in_any |= linearized
+        for bit in _split_bits(in_all & ~target.bit):
+            self._retire(self._by_bit[bit])
+        self._retire(target)  # The target is the last operation that all configurations have in common.
+        factor.configs = [(values, linearized & ~in_all) for values, linearized in factor.configs]
         if len(factor.keys) == 1:
             return
-        tied = {key for bit in _bits(ever & ~always) for key in self._by_bit[bit].keys}
-        first = factor.configs[0][0]
-        stay = []
-        for at, key in enumerate(factor.keys):
-            if key in tied or any(values[at] != first[at] for values, _ in factor.configs):
-                stay.append(at)
+        coupled_keys = {key for bit in _split_bits(in_any & ~in_all) for key in self._by_bit[bit].keys}
+        first_values = factor.configs[0][0]
+        retained = []
+        for position, key in enumerate(factor.keys):
+            if key in coupled_keys or any(values[position] != first_values[position] for values, _ in factor.configs):
+                retained.append(position)
             else:
-                self._factors[key] = _Factor((key,), [((first[at],), 0)], factor.cut)
-        if len(stay) < len(factor.keys):
-            factor.configs = [(tuple([values[at] for at in stay]), placed) for values, placed in factor.configs]
-            factor.keys = tuple(factor.keys[at] for at in stay)
+                self._factors[key] = _Factor((key,), [((first_values[position],), 0)], factor.pruned)
+        if len(retained) < len(factor.keys):
+            factor.configs = [
+                (tuple([values[position] for position in retained]), linearized)
+                for values, linearized in factor.configs
+            ]
+            factor.keys = tuple(factor.keys[position] for position in retained)
 
-    def _close(self, opened: Open[Op, Result]) -> None:
-        opened.closed = True
-        self._placed.append(opened.number)
-        self._free_bits.append(opened.bit)
-        for key in opened.keys:
-            self._open_at[key].remove(opened)
-
-
-def _earlier(opened: Iterable[Open[Op, Result]]) -> dict[int, int]:
-    """By number of the operation, the bit of the one that has the next lower rank on the same key."""
-    earlier: dict[int, int] = {}
-    last: dict[Hashable, int] = {}
-    for _, number, each in sorted((each.rank, each.number, each) for each in opened if each.rank is not None):
-        earlier[number] = last.get(each.keys[0], 0)
-        last[each.keys[0]] = each.bit
-    return earlier
+    def _retire(self, pending: PendingOp[Op, Result]) -> None:
+        pending.is_retired = True
+        self._linearized.append(pending.task_id)
+        self._free_bits.append(pending.bit)
+        for key in pending.keys:
+            self._pending_by_key[key].remove(pending)
 
 
-def _leads_to(path: "_Path[Open[Op, Result]] | None", target: Open[Op, Result]) -> bool:
-    """Whether every change on the way shares keys, through those behind it, with `target`: none could come later."""
+def _find_predecessors(pending: Iterable[PendingOp[Op, Result]]) -> dict[int, int]:
+    """Map each ranked task to the bit of its predecessor on the same key, or to 0 if it has none."""
+    predecessors: dict[int, int] = {}
+    last_bit: dict[Hashable, int] = {}
+    for _, task_id, op in sorted((op.rank, op.task_id, op) for op in pending if op.rank is not None):
+        predecessors[task_id] = last_bit.get(op.keys[0], 0)
+        last_bit[op.keys[0]] = op.bit
+    return predecessors
+
+
+def _leads_to(path: "_Path[PendingOp[Op, Result]] | None", target: PendingOp[Op, Result]) -> bool:
+    """Return whether every write on `path` is linked to `target` by shared keys, so that none can be postponed."""
     keys = set(target.keys)
     while path is not None:
-        opened = path.placed
-        if opened is not target:
-            if not keys.isdisjoint(opened.keys):
-                keys.update(opened.keys)
+        pending = path.operation
+        if pending is not target:
+            if not keys.isdisjoint(pending.keys):
+                keys.update(pending.keys)
             elif path.changed:
                 return False
-        path = path.before
+        path = path.parent
     return True
 
 
-def _changed(values: State, places: tuple[int, ...], after: State) -> State:
-    if len(values) == len(places) == 1:
+def _replace_values(values: State, positions: tuple[int, ...], after: State) -> State:
+    if len(values) == len(positions) == 1:
         return after
-    new = list(values)
-    for place, value in zip(places, after, strict=True):
-        new[place] = value
-    return tuple(new)
+    new_values = list(values)
+    for position, value in zip(positions, after, strict=True):
+        new_values[position] = value
+    return tuple(new_values)
 
 
-def _bits(mask: int) -> list[int]:
-    """The bits of a mask of 0 or more, lowest first."""
+def _split_bits(mask: int) -> list[int]:
+    """Return the set bits of a non-negative mask, lowest first."""
     bits = []
     while mask:
         low = mask & -mask
@@ -520,9 +548,9 @@ def _bits(mask: int) -> list[int]:
     return bits
 
 
-def _placed_count(config: Config) -> int:
+def _count_linearized(config: Config) -> int:
     return config[1].bit_count()
 
 
-def _size(factor: _Factor) -> int:
+def _count_configs(factor: _Factor) -> int:
     return len(factor.configs)

@@ -1,4 +1,4 @@
-"""The three verdicts, and what a violation consists of."""
+"""Result types of the linearizability checker."""
 
 from collections.abc import Hashable, Sequence
 from enum import Enum
@@ -8,51 +8,51 @@ from paxos_twisted.apps.model import Op, Operation, Result, State
 
 
 class Outcome(Enum):
-    """What the checker says of a history."""
+    """The checker's conclusion about a history."""
 
     OK = "ok"
-    """There is a linearization: one was found."""
+    """A linearization was found."""
     VIOLATION = "violation"
-    """There is none."""
+    """No linearization exists."""
     UNKNOWN = "unknown"
-    """The budget did not suffice to tell."""
+    """The step budget ran out before the checker reached a conclusion."""
 
 
-class Reached(NamedTuple, Generic[Op, Result]):
-    """A configuration: one of the situations in which the system can have been, after all that was answered before."""
+class Configuration(NamedTuple, Generic[Op, Result]):
+    """A possible state of the system, given all earlier responses."""
 
     values: State
-    """Of `Violation.keys`."""
-    placed: Sequence[Operation[Op, Result]]
-    """Operations that have taken effect in this situation, but not in every other."""
+    """The values of `Violation.keys`."""
+    linearized: Sequence[Operation[Op, Result]]
+    """Operations that have taken effect in this configuration but not in all others."""
 
 
 class Violation(NamedTuple, Generic[Op, Result]):
-    """Why a history is not linearizable."""
+    """A counterexample to linearizability."""
 
     operation: Operation[Op, Result]
-    """Its answer is the first that no order of the operations explains, looking at `keys` only."""
+    """The first operation whose response no ordering of the operations on `keys` explains."""
     keys: tuple[Hashable, ...]
-    reached: Sequence[Reached[Op, Result]]
-    """The last configurations before its answer, the simplest ones."""
-    open: Sequence[Operation[Op, Result]]
-    """Operations under way, then unknown ones, that could have come before it. They do not help."""
-    placed: Sequence[Operation[Op, Result]]
-    """The last operations on these keys that have taken effect in all of them."""
+    configurations: Sequence[Configuration[Op, Result]]
+    """The simplest of the configurations that were possible just before the response."""
+    concurrent: Sequence[Operation[Op, Result]]
+    """Operations that could have preceded `operation`: those in flight, then those with unknown outcomes."""
+    linearized: Sequence[Operation[Op, Result]]
+    """The most recent operations on `keys` that have taken effect in every configuration."""
     failed: Sequence[Operation[Op, Result]]
-    """Operations on these keys that were reported as certainly not applied, the last ones called before the answer."""
-    restricted: bool
-    """The rest of the history was not needed; of operations that touch other keys too, only the effect here was."""
+    """The most recent failed operations on `keys` that were invoked before the response."""
+    is_projection: bool
+    """Whether the projection of the history onto `keys` is enough to show the violation."""
 
 
 class Verdict(NamedTuple, Generic[Op, Result]):
-    """The checker's answer."""
+    """The result of checking a history."""
 
     outcome: Outcome
     stage: str
-    """What decided, or where the budget ended: lazy, parts, wider, complete; answers (a result that fits no state)."""
+    """The last stage that ran: a search stage (lazy, parts, wider or complete), or the initial result validation."""
     steps: int
-    """Steps of the model taken."""
+    """Number of model steps used."""
     violation: Violation[Op, Result] | None = None
     findings: tuple[str, ...] = ()
-    """Sentences of the cheap checks, see `paxos_twisted.checker.exactly_once`."""
+    """Messages about invalid results, from `paxos_twisted.checker.exactly_once`."""

@@ -1,1 +1,1 @@
-"""paxosctl: look at a cluster, check it and break it on purpose."""
+"""The `paxosctl` cluster administration tool."""

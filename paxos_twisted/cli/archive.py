@@ -1,4 +1,4 @@
-"""paxosctl archive: every command of a running cluster, in a folder. See `paxos_twisted.storage.archive`."""
+"""`paxosctl archive`: continuous log archiving. See `paxos_twisted.storage.archive` for the format."""
 
 import calendar
 import gzip
@@ -12,255 +12,285 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.admin.admin_client import NodeApi, NodeError, NodeRefused
-from paxos_twisted.cli.backup_commands import fetch, least_busy, present_members
-from paxos_twisted.cli.command_line import Settings, fail, print_json, with_settings
-from paxos_twisted.cli.point_in_time import Stretch, check_archive, date, disk_failed
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeRejectedError
+from paxos_twisted.cli.backup_commands import choose_backup_source, discover_members, download_backup
+from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json
+from paxos_twisted.cli.point_in_time import RecoveryWindow, exit_with_os_error, format_time, verify_archive
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.storage.archive import (
-    BACKUP,
-    GONE,
-    LOG,
-    NAME,
-    UNFINISHED,
-    LogFile,
-    PassageError,
-    logs_in,
-    names_in,
-    newest_log,
+    BACKUP_SUFFIX,
+    HTTP_GONE,
+    LOG_SUFFIX,
+    NAME_FORMAT,
+    UNFINISHED_SUFFIX,
+    ArchiveLogWriter,
+    SegmentError,
+    list_archive_names,
+    list_logs,
+    open_latest_log,
 )
-from paxos_twisted.storage.backup import Backup, BackupError, Head
-from paxos_twisted.storage.directory import Lock
-from paxos_twisted.storage.errors import StoreLocked
+from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
+from paxos_twisted.storage.directory import DirectoryLock
+from paxos_twisted.storage.errors import StoreLockedError
 
-POLL_S: Final = 0.5
-"""Nodes are asked so often for what is new."""
+POLL_INTERVAL_S: Final = 0.5
 
-PATIENCE_S: Final = 5.0
-"""If only some nodes say that commands are gone, the others may still have them: they may be on their way into the next
-epoch."""
+COMPACTED_GRACE_S: Final = 5.0
+"""Time to keep retrying when only some nodes report that the requested commands were compacted.
 
-BACKUP_S: Final = 86_400
-"""A new backup is made each day, so that a restore has the commands of a day to repeat at most."""
+The other nodes may still have them but be unavailable during an epoch transition.
+"""
+
+BACKUP_INTERVAL_S: Final = 86_400
+"""Interval between base backups, which limits a restore to replaying one day of commands."""
 
 
 @click.command()
-@click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--keep", type=click.IntRange(min=1), metavar="DAYS", help="Delete what is older. Default: nothing.")
-@click.option("--verify", is_flag=True, help="Only check what is in FOLDER: apply all of it again.")
-@with_settings
-def archive(settings: Settings, folder: Path, keep: int | None, verify: bool) -> None:
-    """Write every command of a cluster to FOLDER, until ctrl-C.
+@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.option(
+    "--retention",
+    "retention_days",
+    type=click.IntRange(min=1),
+    metavar="DAYS",
+    help="Delete files not needed to restore the last DAYS days. Default: keep all files.",
+)
+@click.option("--verify", is_flag=True, help="Verify the archive by replaying it, then exit.")
+@pass_options
+def archive(options: GlobalOptions, directory: Path, retention_days: int | None, verify: bool) -> None:
+    """Continuously archive the log to DIRECTORY.
 
-    It begins with a backup, and makes a new one each day. `paxosctl restore` makes a new cluster of it, as it was at
-    any moment. Clients notice nothing.
+    Takes a base backup initially and once a day, and runs until interrupted. Use `paxosctl restore` for point-in-time
+    recovery. The cluster stays available.
 
-    When it is started again it goes on where it was. If a node does not have the commands in between any more, it says
-    what is missing, and makes a new backup.
+    After a restart, archiving resumes from the last archived slot. If the nodes have already compacted those commands,
+    the gap is reported and a new base backup is taken.
     """
     if verify:
-        for stretch in check_archive(folder):
-            _show(settings, stretch)
+        for window in verify_archive(directory):
+            _print_window(options, window)
         return
-    config = settings.config()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # in order, as by ctrl-C
+    config = options.config()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Shut down cleanly, as on Ctrl-C.
     try:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        lock = Lock(folder)
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        lock = DirectoryLock(directory)
         try:
-            Archive(settings, config, folder, keep).run()
+            Archiver(options, config, directory, retention_days).run()
         finally:
             lock.release()
-    except StoreLocked as error:
+    except StoreLockedError as error:
         fail(str(error))
     except OSError as error:
-        disk_failed(error, folder)
+        exit_with_os_error(error, directory)
 
 
-class Archive:
-    """Follows a cluster."""
+class Archiver:
+    """Poller that copies a cluster's log and periodic base backups to a directory."""
 
-    def __init__(self, settings: Settings, config: Config, folder: Path, keep: int | None) -> None:
-        self._settings = settings
+    def __init__(self, options: GlobalOptions, config: Config, directory: Path, retention_days: int | None) -> None:
+        self._options = options
         self._config = config
-        self._apis = settings.apis(config)  # of the members, once one has said who they are
-        self._folder = folder
-        self._keep = keep
-        self._log = newest_log(folder)
-        self._node = NO_NODE  # that is asked first
-        self._trouble = ""
-        self._polled = self._followed = time.monotonic()
-        age_ms = 0 if self._log is None else max(_now_ms() - self._log.begun_ms, 0)
-        self._backed_up = time.monotonic() - age_ms / 1000
+        self._apis = options.apis(config)  # Replaced once a node reports the current membership.
+        self._directory = directory
+        self._retention_days = retention_days
+        self._log = open_latest_log(directory)
+        self._source_node = NO_NODE  # Polled first.
+        self._last_error = ""
+        self._last_poll_s = self._last_success_s = time.monotonic()
+        age_ms = 0 if self._log is None else max(_now_ms() - self._log.started_ms, 0)
+        self._last_backup_s = time.monotonic() - age_ms / 1000
 
     def run(self) -> None:
-        """Until ctrl-C."""
-        for name in names_in(self._folder):
-            if (self._folder / f"{name}{BACKUP}{UNFINISHED}").exists():  # a backup was broken off
-                self._drop_log(self._folder / f"{name}{BACKUP}")
-                (self._folder / f"{name}{BACKUP}{UNFINISHED}").unlink()
-        if self._log is None and (logs := logs_in(self._folder)):
-            self._say(f"the end of {logs[-1].name} is damaged: a new backup follows", damaged=str(logs[-1]))
+        """Archive until interrupted."""
+        for name in list_archive_names(self._directory):
+            if (
+                self._directory / f"{name}{BACKUP_SUFFIX}{UNFINISHED_SUFFIX}"
+            ).exists():  # Left by an interrupted backup.
+                self._remove_orphaned_log(self._directory / f"{name}{BACKUP_SUFFIX}")
+                (self._directory / f"{name}{BACKUP_SUFFIX}{UNFINISHED_SUFFIX}").unlink()
+        if self._log is None and (logs := list_logs(self._directory)):
+            self._report(f"the end of {logs[-1].name} is corrupt; taking a new backup", corrupt=str(logs[-1]))
         try:
             while True:
                 log = self._log
-                if log is None or not self._follow(log):
-                    self._begin(least_busy(self._look()))
-                elif time.monotonic() - self._backed_up >= BACKUP_S:  # others may have another log
-                    self._begin(self._apis.get(self._node) or least_busy(self._apis))
-                time.sleep(POLL_S)
+                if log is None or not self._poll_log(log):
+                    self._take_backup(choose_backup_source(self._refresh_members()))
+                # Prefer the current source, because other nodes may have a different log.
+                elif time.monotonic() - self._last_backup_s >= BACKUP_INTERVAL_S:
+                    self._take_backup(self._apis.get(self._source_node) or choose_backup_source(self._apis))
+                time.sleep(POLL_INTERVAL_S)
         finally:
             if self._log is not None:
                 self._log.close()
 
-    def _follow(self, log: LogFile) -> bool:
-        """Write down what is new. False: the nodes do not have it any more."""
-        self._polled = time.monotonic()
-        name, gone, trouble = log.log, 0, ""
-        for api in self._choice():
+    def _poll_log(self, log: ArchiveLogWriter) -> bool:
+        """Append new commands to `log`. Return False if the nodes have already compacted them."""
+        self._last_poll_s = time.monotonic()
+        name, compacted_count, error_message = log.log_id, 0, ""
+        for api in self._candidate_sources():
             try:
-                while not self._take(log, api):
+                while not self._fetch_segment(log, api):
                     pass
-            except NodeRefused as error:
-                gone += error.code == GONE
-                trouble = str(error)
-            except (NodeError, PassageError) as error:
-                trouble = f"node {api.node}: {error}"
+            except NodeRejectedError as error:
+                compacted_count += error.code == HTTP_GONE
+                error_message = str(error)
+            except (NodeError, SegmentError) as error:
+                error_message = f"node {api.node}: {error}"
             else:
-                self._node, self._followed = api.node, self._polled
-                self._complain("")
-                if log.log != name:
-                    self._look()
+                self._source_node, self._last_success_s = api.node, self._last_poll_s
+                self._report_error("")
+                if log.log_id != name:
+                    self._refresh_members()
                 return True
-        if gone == len(self._apis) or (gone and self._polled - self._followed >= PATIENCE_S):
+        if compacted_count == len(self._apis) or (
+            compacted_count and self._last_poll_s - self._last_success_s >= COMPACTED_GRACE_S
+        ):
             return False
-        self._complain(trouble)
+        self._report_error(error_message)
         return True
 
-    def _take(self, log: LogFile, api: NodeApi) -> bool:
-        """Write down the next passage, and say whether there is nothing more."""
-        with api.long_order("archive", {"log": log.log, "slot": log.slot}) as answer:
-            sealed = answer.read()
-        return log.add(_now_ms(), sealed)
+    def _fetch_segment(self, log: ArchiveLogWriter, api: AdminClient) -> bool:
+        """Fetch and append the next log segment, and return whether the archive has caught up."""
+        with api.post_streaming("archive", {"log": log.log_id, "slot": log.slot}) as response:
+            encoded = response.read()
+        return log.add(_now_ms(), encoded)
 
-    def _look(self) -> dict[NodeId, NodeApi]:
-        """See who the members are now."""
-        self._apis = present_members(self._settings, self._config, self._apis)
+    def _refresh_members(self) -> dict[NodeId, AdminClient]:
+        self._apis = discover_members(self._options, self._config, self._apis)
         return self._apis
 
-    def _choice(self) -> Iterator[NodeApi]:
-        """All nodes, first the one that was asked last."""
-        yield from sorted(self._apis.values(), key=lambda api: api.node != self._node)
+    def _candidate_sources(self) -> Iterator[AdminClient]:
+        """Yield all nodes, starting with the most recent source."""
+        yield from sorted(self._apis.values(), key=lambda api: api.node != self._source_node)
 
-    def _begin(self, api: NodeApi | None) -> None:
-        """Make a backup, and meanwhile follow what comes behind it: nodes keep that for some seconds only."""
-        old = self._log
+    def _take_backup(self, api: AdminClient | None) -> None:
+        """Take a base backup while polling for later commands, which nodes retain for only a few seconds."""
+        old_log = self._log
         if api is None:
-            self._complain("no node answers")
+            self._report_error("no node is reachable")
             return
-        self._node = api.node
-        file = self._folder / f"{self._next_name()}{BACKUP}"
+        self._source_node = api.node
+        file = self._directory / f"{self._next_name()}{BACKUP_SUFFIX}"
         if file.exists():
             return
-        new: list[LogFile] = []
+        new_logs: list[ArchiveLogWriter] = []
 
-        def meanwhile(head: Head) -> None:
-            if not new:
-                self._refuse_another_cluster(head)
-                if old is not None:
-                    self._follow(old)
-                new.append(LogFile(file.with_suffix(LOG), head.log, head.slot))
-                self._follow(new[0])
-            elif time.monotonic() - self._polled >= POLL_S:
-                self._follow(new[0])
+        def on_progress(header: BackupHeader) -> None:
+            if not new_logs:
+                self._check_same_cluster(header)
+                if old_log is not None:
+                    self._poll_log(old_log)
+                new_logs.append(ArchiveLogWriter(file.with_suffix(LOG_SUFFIX), header.log_id, header.slot))
+                self._poll_log(new_logs[0])
+            elif time.monotonic() - self._last_poll_s >= POLL_INTERVAL_S:
+                self._poll_log(new_logs[0])
 
         try:
-            head = fetch(api, file, meanwhile=meanwhile).head
+            header = download_backup(api, file, on_progress=on_progress).header
         except (NodeError, BackupError) as error:
-            self._complain(f"node {api.node}: {error}")
+            self._report_error(f"node {api.node}: {error}")
             return
         finally:
-            self._drop_log(file)
-        (self._log,) = new
-        self._backed_up = time.monotonic()
-        if old is not None:
-            old.close()
-        if old is not None and (old.log != head.log or old.slot < head.slot):
-            end = f", and up to slot {head.slot}" if old.slot < head.slot else f"; it goes on after slot {head.slot}"
-            self._say(
-                f"what was asked from {date(old.seen_ms)} to {date(self._log.begun_ms)} is missing: after slot "
-                f"{old.slot}{end}",
-                missing=[old.seen_ms, self._log.begun_ms],
+            self._remove_orphaned_log(file)
+        (self._log,) = new_logs
+        self._last_backup_s = time.monotonic()
+        if old_log is not None:
+            old_log.close()
+        if old_log is not None and (old_log.log_id != header.log_id or old_log.slot < header.slot):
+            end = (
+                f" through slot {header.slot}" if old_log.slot < header.slot else f"; resuming after slot {header.slot}"
             )
-        self._say(f"{file.name}: the state after slot {head.slot}; commands follow", backup=str(file), slot=head.slot)
-        self._forget(min(_now_ms(), head.date_ms))  # one wrong clock deletes nothing
+            self._report(
+                f"gap in the archive from {format_time(old_log.last_received_ms)} to "
+                f"{format_time(self._log.started_ms)}: commands are "
+                f"missing after slot {old_log.slot}{end}",
+                missing=[old_log.last_received_ms, self._log.started_ms],
+            )
+        self._report(
+            f"{file.name}: base backup at slot {header.slot}; archiving commands", backup=str(file), slot=header.slot
+        )
+        # Use the earlier of two clocks, so that one wrong clock cannot cause deletions.
+        self._prune(min(_now_ms(), header.wall_time_ms))
 
-    def _refuse_another_cluster(self, head: Head) -> None:
-        """Its backups would hide the older ones, and let them be deleted. Not every other cluster can be told: after a
-        gap, a later epoch or another process of EPaxos looks the same."""
-        for path in logs_in(self._folder)[-1:]:
-            with suppress(BackupError), gzip.open(path.with_suffix(BACKUP)) as source:  # a damaged one says nothing
-                old = Backup(source).head
+    def _check_same_cluster(self, header: BackupHeader) -> None:
+        """Exit if the archive belongs to another cluster, whose backups would be shadowed and pruned.
+
+        Detection is best effort: after a gap, another cluster is indistinguishable from a later epoch or from another
+        EPaxos process.
+        """
+        for path in list_logs(self._directory)[-1:]:
+            # Skip the check if the backup is corrupt.
+            with suppress(BackupError), gzip.open(path.with_suffix(BACKUP_SUFFIX)) as source:
+                previous = BackupReader(source).header
                 if (
-                    (head.cluster, head.engine, head.application) != (old.cluster, old.engine, old.application)
-                    or head.epoch < old.epoch
-                    or (head.epoch == old.epoch and head.log != old.log and ENGINES[head.engine].is_ordered)
+                    (header.cluster, header.engine, header.application)
+                    != (previous.cluster, previous.engine, previous.application)
+                    or header.epoch < previous.epoch
+                    or (
+                        header.epoch == previous.epoch
+                        and header.log_id != previous.log_id
+                        and ENGINES[header.engine].is_totally_ordered
+                    )
                 ):
-                    fail(f"{self._folder} is the archive of another cluster (a restored one is new): name a new folder")
+                    fail(
+                        f"{self._directory} is the archive of another cluster (a restore creates a new cluster); "
+                        "use a new directory"
+                    )
 
     @staticmethod
-    def _drop_log(backup: Path) -> None:
-        """Delete the log of a backup that was begun, unless the backup has become whole."""
+    def _remove_orphaned_log(backup: Path) -> None:
+        """Delete the log file that belongs to `backup` unless the backup completed."""
         if not backup.exists():
-            backup.with_suffix(LOG).unlink(missing_ok=True)
+            backup.with_suffix(LOG_SUFFIX).unlink(missing_ok=True)
 
     def _next_name(self) -> str:
-        """The date; but behind all names that are there, whatever the clock says: the last one is restored."""
+        """Return a timestamp name that sorts after all existing names, even if the clock moved backward."""
         date_s = _now_ms() // 1000
-        for name in names_in(self._folder)[-1:]:
-            date_s = max(date_s, calendar.timegm(time.strptime(name, NAME)) + 1)
-        return time.strftime(NAME, time.gmtime(date_s))
+        for name in list_archive_names(self._directory)[-1:]:
+            date_s = max(date_s, calendar.timegm(time.strptime(name, NAME_FORMAT)) + 1)
+        return time.strftime(NAME_FORMAT, time.gmtime(date_s))
 
-    def _forget(self, now_ms: int) -> None:
-        """Delete what is too old, but never the newest backup before that time."""
-        if self._keep is None:
+    def _prune(self, now_ms: int) -> None:
+        """Delete expired files, keeping the latest backup before the cutoff."""
+        if self._retention_days is None:
             return
-        oldest = time.strftime(NAME, time.gmtime(now_ms / 1000 - self._keep * 86_400))
-        kept = max((path.stem for path in logs_in(self._folder) if path.stem <= oldest), default="")
-        for name in names_in(self._folder):
-            log = self._folder / f"{name}{LOG}"
-            if name < kept and log.exists():  # a backup without a log may be somebody else's
-                log.with_suffix(BACKUP).unlink(missing_ok=True)
+        cutoff = time.strftime(NAME_FORMAT, time.gmtime(now_ms / 1000 - self._retention_days * 86_400))
+        oldest_retained = max((path.stem for path in list_logs(self._directory) if path.stem <= cutoff), default="")
+        for name in list_archive_names(self._directory):
+            log = self._directory / f"{name}{LOG_SUFFIX}"
+            if name < oldest_retained and log.exists():  # A backup without a log may not be part of the archive.
+                log.with_suffix(BACKUP_SUFFIX).unlink(missing_ok=True)
                 log.unlink()
 
-    def _complain(self, trouble: str) -> None:
-        """Say what is wrong, once."""
-        if trouble != self._trouble:
-            self._trouble = trouble
-            if trouble:
-                self._say(f"waits: {trouble}", waits=trouble)
+    def _report_error(self, error_message: str) -> None:
+        """Report a change of error state. An empty message means that archiving has resumed."""
+        if error_message != self._last_error:
+            self._last_error = error_message
+            if error_message:
+                self._report(f"waiting: {error_message}", waiting=error_message)
             else:
-                self._say("goes on", waits="")
+                self._report("resumed", waiting="")
 
-    def _say(self, text: str, **facts: Any) -> None:
-        if self._settings.is_json:
-            print_json(facts)
+    def _report(self, text: str, **fields: Any) -> None:
+        if self._options.is_json:
+            print_json(fields)
         else:
-            click.echo(f"{date(_now_ms())}  {text}")
+            click.echo(f"{format_time(_now_ms())}  {text}")
 
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _show(settings: Settings, stretch: Stretch) -> None:
-    if settings.is_json:
-        print_json(stretch._asdict())
+def _print_window(options: GlobalOptions, window: RecoveryWindow) -> None:
+    if options.is_json:
+        print_json(window._asdict())
         return
     click.echo(
-        f"{date(stretch.begin_ms)} to {date(stretch.end_ms)}: all is here, from slot {stretch.first} to {stretch.last}"
+        f"{format_time(window.start_ms)} to {format_time(window.end_ms)}: recoverable from slot "
+        f"{window.first_slot} to {window.last_slot}"
     )
-    if not stretch.is_followed:
-        click.echo("then something is missing")
+    if not window.is_contiguous:
+        click.echo("gap in the archive")

@@ -1,4 +1,4 @@
-"""paxosctl backup and restore: the state of a cluster in one file, and a new cluster that begins with it."""
+"""`paxosctl backup` and `paxosctl restore`."""
 
 import contextlib
 import fcntl
@@ -12,170 +12,192 @@ from pathlib import Path
 import click
 import msgspec
 
-from paxos_twisted.admin.admin_client import NodeApi, NodeError, NodeStatus, all_statuses
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeStatus, fetch_statuses
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import (
     EXIT_UNKNOWN,
-    Settings,
-    chosen,
+    GlobalOptions,
     exit_with_problems,
     fail,
+    pass_options,
     print_json,
-    with_settings,
+    select_nodes,
 )
-from paxos_twisted.cli.export import LINES, read_lines
+from paxos_twisted.cli.export import JSONL_SUFFIX, import_rows
 from paxos_twisted.cli.point_in_time import (
-    Found,
-    Point,
-    PointType,
-    date,
-    disk_failed,
-    opened,
+    RecoveryTarget,
+    RecoveryTargetType,
+    RestoredState,
+    exit_with_os_error,
+    format_time,
+    open_backup,
     read_archive,
     read_backup,
 )
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError
-from paxos_twisted.consensus.records import SnapshotTaken
+from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.statemachine.replicated_state import Assembly, ReplicatedState, SnapshotError, digest_of, pieces_of
-from paxos_twisted.storage.archive import UNFINISHED
-from paxos_twisted.storage.backup import Backup, BackupError, Head, Source
-from paxos_twisted.storage.directory import FirstState, begin, contents, create, sync_directory
+from paxos_twisted.statemachine.replicated_state import (
+    ReplicatedState,
+    SnapshotError,
+    SnapshotLoader,
+    compute_snapshot_digest,
+    iter_snapshot_chunks,
+)
+from paxos_twisted.storage.archive import UNFINISHED_SUFFIX
+from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader, ByteSource
+from paxos_twisted.storage.directory import InitialState, bootstrap, create, list_contents, sync_directory
 from paxos_twisted.storage.errors import StoreError
 
-PATIENCE_S = 30.0
-"""A node that sends nothing for so long has gone."""
+DOWNLOAD_TIMEOUT_S = 30.0
+"""Minimum idle timeout while downloading a backup."""
 
-TRIES = 3
-AGAIN_S = 0.5
-"""A node may die while it gives its state, or be asked just when the leader or the members change."""
+BACKUP_ATTEMPTS = 3
+RETRY_DELAY_S = 0.5
+"""Delay before retrying a download, which can fail on a crash, leader change or reconfiguration."""
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
-@click.option("--node", type=int, help="Take the state of this node. Default: a follower.")
-@click.option("--stale", is_flag=True, help="Take what the node has, even without a majority.")
-@click.option("--verify", is_flag=True, help="Only check FILE.")
-@with_settings
-def backup(settings: Settings, file: Path, node: int | None, stale: bool, verify: bool) -> None:
-    """Write the state of a running cluster to FILE.
+@click.option("--node", type=int, help="Node to back up. Default: a follower.")
+@click.option("--stale", is_flag=True, help="Back up the node's local state even without a quorum.")
+@click.option("--verify", is_flag=True, help="Verify FILE instead of creating it.")
+@pass_options
+def backup(options: GlobalOptions, file: Path, node: int | None, stale: bool, verify: bool) -> None:
+    """Back up a running cluster to FILE.
 
-    It contains everything that was answered before (with EPaxos: a second before). Clients notice nothing.
-    `paxosctl restore` makes a new cluster from it.
+    The backup includes every write acknowledged before it started (with EPaxos, at least one second before). The
+    cluster stays available. Use `paxosctl restore` to create a new cluster from the backup.
     """
     if verify:
-        with opened(file) as found:
-            for _ in found:
+        with open_backup(file) as reader:
+            for _ in reader:
                 pass
-        _say(settings, file, found, "is good")
+        _print_summary(options, file, reader, "is valid")
         return
-    if file.suffix == LINES:
+    if file.suffix == JSONL_SUFFIX:
         raise click.UsageError(
-            f"`restore` would take it for lines of JSON. Name it {file.stem}.backup: `export` makes lines of that."
+            f"The {JSONL_SUFFIX} suffix is reserved for JSON Lines. Back up to {file.stem}.backup and convert it "
+            "with `paxosctl export`."
         )
     if file.exists():
-        fail(f"{file} exists; it is left as it is")
-    config = settings.config()
-    apis = settings.apis(config)
-    if node is not None:  # it may have moved, or have come after the file was written
-        apis |= present_members(settings, config, apis)
+        fail(f"{file} already exists; not overwriting it")
+    config = options.config()
+    apis = options.apis(config)
+    if node is not None:  # The node may have moved or joined since the configuration was written.
+        apis |= discover_members(options, config, apis)
         if node not in apis:
-            raise click.UsageError(f"There is no node {node}; there are {', '.join(map(str, sorted(apis)))}.")
+            raise click.UsageError(f"Unknown node {node}; expected one of {', '.join(map(str, sorted(apis)))}.")
     started = time.monotonic()
-    for tries_left in reversed(range(TRIES)):
-        asked = apis[NodeId(node)] if node is not None else least_busy(apis)
-        if asked is None:
-            fail("no node answers", EXIT_UNKNOWN)
+    for retries_left in reversed(range(BACKUP_ATTEMPTS)):
+        source = apis[NodeId(node)] if node is not None else choose_backup_source(apis)
+        if source is None:
+            fail("no node is reachable", EXIT_UNKNOWN)
         try:
-            found = fetch(asked, file, is_stale=stale)
+            reader = download_backup(source, file, allow_stale=stale)
         except (NodeError, BackupError) as error:
-            if not tries_left:
-                fail(f"node {asked.node}: {error}")
-            time.sleep(AGAIN_S)
-            if node is None:  # the file may name only nodes that have left
-                apis = present_members(settings, config, apis)
+            if not retries_left:
+                fail(f"node {source.node}: {error}")
+            time.sleep(RETRY_DELAY_S)
+            if node is None:  # All configured nodes may have been removed.
+                apis = discover_members(options, config, apis)
         else:
-            _say(settings, file, found, f"was written in {time.monotonic() - started:.1f} s, from node {asked.node}")
+            _print_summary(
+                options, file, reader, f"was written in {time.monotonic() - started:.1f} s, from node {source.node}"
+            )
             return
 
 
-def present_members(settings: Settings, config: Config, apis: dict[NodeId, NodeApi]) -> dict[NodeId, NodeApi]:
-    """The pages of the newest members of which these nodes know; their own, if none of them answers."""
-    seen = [one for one in all_statuses(apis).values() if isinstance(one, NodeStatus) and one.members]
-    if not seen:
+def discover_members(
+    options: GlobalOptions, config: Config, apis: dict[NodeId, AdminClient]
+) -> dict[NodeId, AdminClient]:
+    """Return clients for the latest membership known to `apis`, or `apis` if none reports one."""
+    statuses = [status for status in fetch_statuses(apis).values() if isinstance(status, NodeStatus) and status.members]
+    if not statuses:
         return apis
-    newest = max(seen, key=lambda status: status.epoch)
-    return {NodeId(one.node): settings.api(config, one) for one in newest.later_members or newest.members}
+    latest = max(statuses, key=lambda status: status.epoch)
+    return {NodeId(member.node): options.api(config, member) for member in latest.last_known_members or latest.members}
 
 
-def least_busy(apis: dict[NodeId, NodeApi]) -> NodeApi | None:
-    """A node that serves and does not lead; or else the one that knows most."""
-    seen = {node: status for node, status in all_statuses(apis).items() if isinstance(status, NodeStatus)}
-    if not seen:
+def choose_backup_source(apis: dict[NodeId, AdminClient]) -> AdminClient | None:
+    """Prefer a ready follower, then a ready leader, then the most up-to-date reachable node."""
+    statuses = {node: status for node, status in fetch_statuses(apis).items() if isinstance(status, NodeStatus)}
+    if not statuses:
         return None
-    if serving := [node for node in seen if seen[node].ready]:
-        return apis[min(serving, key=lambda node: (seen[node].role == "leader", node))]
-    return apis[max(seen, key=lambda node: (seen[node].role != "forgotten", seen[node].epoch, seen[node].applied))]
+    if serving := [node for node in statuses if statuses[node].ready]:
+        return apis[min(serving, key=lambda node: (statuses[node].role == "leader", node))]
+    return apis[
+        max(
+            statuses,
+            key=lambda node: (statuses[node].role != "fenced", statuses[node].epoch, statuses[node].applied),
+        )
+    ]
 
 
-def fetch(
-    api: NodeApi, file: Path, *, is_stale: bool = False, meanwhile: Callable[[Head], None] = lambda head: None
-) -> Backup:
-    """Ask a node for its state, check it, and write it down. All or nothing. `meanwhile` is called again and again.
+def download_backup(
+    api: AdminClient,
+    file: Path,
+    *,
+    allow_stale: bool = False,
+    on_progress: Callable[[BackupHeader], None] = lambda header: None,
+) -> BackupReader:
+    """Download and verify a backup, and write it to `file` atomically.
+
+    `on_progress` is called after the header and after each chunk.
 
     Raises:
-        NodeError: the node does not give it.
-        BackupError: it was damaged on the way.
+        NodeError: The node is unreachable or rejected the request.
+        BackupError: The received data is corrupt or truncated.
     """
-    patient = api.with_timeout(max(api.timeout_s, PATIENCE_S))
+    download_api = api.with_timeout(max(api.timeout_s, DOWNLOAD_TIMEOUT_S))
     try:
-        with _written(file) as out, patient.long_order("backup", {"stale": is_stale}) as answer:
-            found = Backup(_Copied(answer, out))
-            meanwhile(found.head)
-            for _ in found:
-                meanwhile(found.head)
+        with _write_atomically(file) as out, download_api.post_streaming("backup", {"stale": allow_stale}) as response:
+            reader = BackupReader(_TeeReader(response, out))
+            on_progress(reader.header)
+            for _ in reader:
+                on_progress(reader.header)
     except OSError as error:
-        disk_failed(error, file)
-    return found
+        exit_with_os_error(error, file)
+    return reader
 
 
 @contextlib.contextmanager
-def _written(path: Path) -> Iterator[gzip.GzipFile]:
-    """A new file, compressed. It gets its name when it is whole and durable. Only its owner may read it.
+def _write_atomically(path: Path) -> Iterator[gzip.GzipFile]:
+    """Yield a gzip stream to an owner-only temporary file, then fsync the file and rename it to `path`.
 
-    Until then its name is always the same, so what a killed program has left is used again. Only who has the lock of
-    the file with that name may change, rename or delete it.
+    The temporary name is fixed, so a file left by a killed process is reused. Only the process that holds the lock on
+    that file may modify, rename or delete it.
     """
-    unfinished = path.with_name(path.name + UNFINISHED)
-    with open(unfinished, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+    temp_path = path.with_name(path.name + UNFINISHED_SUFFIX)
+    with open(temp_path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            is_ours = os.path.samestat(os.fstat(file.fileno()), unfinished.stat())
+            holds_lock = os.path.samestat(os.fstat(file.fileno()), temp_path.stat())
         except (BlockingIOError, FileNotFoundError):
-            is_ours = False
-        if not is_ours:
+            holds_lock = False
+        if not holds_lock:
             fail(f"{path} is being written by another paxosctl: wait for it, or choose another name")
         try:
             if path.exists():
-                fail(f"{path} exists; it is left as it is")
+                fail(f"{path} already exists; not overwriting it")
             file.truncate(0)
             with gzip.GzipFile(fileobj=file, mode="wb", compresslevel=1) as out:
                 yield out
             file.flush()
             sync_file(file.fileno())
-            unfinished.rename(path)
+            temp_path.rename(path)
         except BaseException:
-            unfinished.unlink(missing_ok=True)
+            temp_path.unlink(missing_ok=True)
             raise
     sync_directory(path.absolute().parent)
 
 
-class _Copied:
-    """What is read is also written down."""
+class _TeeReader:
+    """A reader that copies everything it reads to an output file."""
 
-    def __init__(self, source: Source, out: gzip.GzipFile) -> None:
+    def __init__(self, source: ByteSource, out: gzip.GzipFile) -> None:
         self._source = source
         self._out = out
 
@@ -184,102 +206,110 @@ class _Copied:
         try:
             self._out.write(data)
         except OSError as error:
-            disk_failed(error, Path(str(self._out.name)))
+            exit_with_os_error(error, Path(str(self._out.name)))
         return data
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
 @click.argument("node")
-@click.option("--until", type=PointType(), help='A slot, or a moment such as "2026-12-22 14:03:05".')
-@with_settings
-def restore(settings: Settings, file: Path, node: str, until: Point | None) -> None:
-    """Make the data directories of a new cluster from a backup.
+@click.option(
+    "--until", type=RecoveryTargetType(), help='Recovery target: a slot, or a time such as "2026-12-22 14:03:05".'
+)
+@pass_options
+def restore(options: GlobalOptions, file: Path, node: str, until: RecoveryTarget | None) -> None:
+    """Create a new cluster's data directories from a backup.
 
-    NODE is an id, or all if all nodes run on this machine. Use the same FILE for all nodes, and then start them.
-    The new cluster may have another size and another engine.
+    NODE is a node ID, or "all" if all nodes run on this host. Restore the same FILE on every node, then start the
+    nodes. The new cluster may have a different size and engine.
 
-    FILE may also be the folder of `paxosctl archive`. Then you get the newest state in it, or the one at an earlier
-    point: --until. Name the same point for all nodes. Or a file of lines, such as shop.jsonl, from `paxosctl export`.
+    FILE may also be a .jsonl file from `paxosctl export`, or a directory from `paxosctl archive`. An archive is
+    restored to its latest state unless --until is given. Use the same recovery target on every node.
     """
-    config = settings.config()
-    nodes = chosen(config, node)
+    config = options.config()
+    nodes = select_nodes(config, node)
     if until is not None and not file.is_dir():
-        raise click.UsageError("A backup has one state only. --until is for the folder of an archive.")
-    for one in nodes:
-        _check_directory(config, one)
-    if file.suffix == LINES and not file.is_dir():
-        found = read_lines(file, config)
+        raise click.UsageError("--until requires an archive directory; a backup contains a single state.")
+    for node_id in nodes:
+        _check_directory(config, node_id)
+    if file.suffix == JSONL_SUFFIX and not file.is_dir():
+        restored = import_rows(file, config)
     else:
-        found = read_archive(file, until) if file.is_dir() else read_backup(file)
-    first = _first_state(config, found, file)
-    made: dict[NodeId, tuple[Path, str]] = {}
-    for one in nodes:
-        path = config.node(one).data_dir
+        restored = read_archive(file, until) if file.is_dir() else read_backup(file)
+    initial_state = _build_initial_state(config, restored, file)
+    created: dict[NodeId, tuple[Path, str]] = {}
+    for node_id in nodes:
+        path = config.node(node_id).data_dir
         try:
-            made[one] = path, create(path, config.shared.cluster, one, first)
+            created[node_id] = path, create(path, config.shared.cluster, node_id, initial_state)
         except StoreError as error:
-            fail(f"node {one}: {error}")
+            fail(f"node {node_id}: {error}")
         except (OSError, sqlite3.Error) as error:
-            fail(f"node {one}: {path}: {error}")
-    if len(made) == len(config.nodes):
-        begin(made, config.shared.cluster)
-    if settings.is_json:
-        print_json({"slot": first.taken.slot, "nodes": {str(one): str(path) for one, (path, _) in made.items()}})
+            fail(f"node {node_id}: {path}: {error}")
+    if len(created) == len(config.nodes):
+        bootstrap(created, config.shared.cluster)
+    if options.is_json:
+        print_json(
+            {
+                "slot": initial_state.snapshot.slot,
+                "nodes": {str(node_id): str(path) for node_id, (path, _) in created.items()},
+            }
+        )
         return
-    for one, (path, _) in made.items():
+    for node_id, (path, _) in created.items():
         click.echo(
-            f"node {one}: {path} has the state after slot {first.taken.slot}. To start it, type: "
-            f"paxosnode --config {config.path} --node-id {one}"
+            f"node {node_id}: restored {path} to slot {initial_state.snapshot.slot}. Start it with: paxosnode --config "
+            f"{config.path} --node-id {node_id}"
         )
 
 
 def _check_directory(config: Config, node: NodeId) -> None:
-    """End the program, unless the data directory of this node can be made."""
+    """Exit unless the node's data directory is empty or can be created."""
     try:
         config.check_node(node)
     except ConfigError as error:
         exit_with_problems(error)
     path = config.node(node).data_dir
-    if found := contents(path):
+    if entries := list_contents(path):
         fail(
-            f"node {node}: {path} is not empty (it holds {', '.join(found[:5])}); nothing was restored. A restore "
-            "makes a new cluster, in directories of its own. If a restore was broken off, empty all directories that "
-            "it has made, and do it again"
+            f"node {node}: {path} is not empty (it contains {', '.join(entries[:5])}); nothing was "
+            "restored. A restore creates a new cluster and requires empty directories. If an earlier "
+            "restore was interrupted, empty all directories that it created and retry"
         )
 
 
-def _first_state(config: Config, found: Found, file: Path) -> FirstState:
-    """A state that was found in `file`, as a new cluster begins with it."""
-    shared, head = config.shared, found.head
-    is_ordered = ENGINES[shared.engine].is_ordered
-    if head.application != shared.application:
-        fail(f"{file} has the state of a {head.application}, and {config.path} is for a {shared.application}")
+def _build_initial_state(config: Config, restored: RestoredState, file: Path) -> InitialState:
+    """Verify the state restored from `file` and convert it to the new cluster's initial snapshot."""
+    shared, header = config.shared, restored.header
+    is_ordered = ENGINES[shared.engine].is_totally_ordered
+    if header.application != shared.application:
+        fail(f"{file} is for application {header.application}, but {config.path} specifies {shared.application}")
     application = APPLICATIONS[shared.application].state_machine()
-    application.format = head.format
-    state = ReplicatedState(application, shared.session_expiry, is_ordered=is_ordered)
-    assembly, pieces, digest = Assembly(state, found.slot), found.pieces, found.digest
+    application.format = header.format
+    state = ReplicatedState(application, shared.session_ttl_slots, is_ordered=is_ordered)
+    loader, chunks, digest = SnapshotLoader(state, restored.slot), restored.chunks, restored.digest
     try:
-        for piece in pieces:
-            assembly.add(piece)
-        assembly.check(digest)
+        for chunk in chunks:
+            loader.add(chunk)
+        loader.verify(digest)
     except SnapshotError as error:
         fail(f"{file}: {error}")
-    if head.engine not in ENGINES or ENGINES[head.engine].is_ordered != is_ordered:
-        # Sessions are counted differently there: their clients are told that they have expired.
-        state.take_over(assembly)
-        state.sessions.end_all(found.slot)
-        pieces = list(pieces_of(state))
-        digest = digest_of(found.slot, pieces)
-    return FirstState(SnapshotTaken(found.slot, len(pieces), digest), pieces, head.format)
+    if header.engine not in ENGINES or ENGINES[header.engine].is_totally_ordered != is_ordered:
+        # Ordered and unordered engines track sessions differently, so expire all sessions.
+        state.install_from(loader)
+        state.sessions.expire_all(restored.slot)
+        chunks = list(iter_snapshot_chunks(state))
+        digest = compute_snapshot_digest(restored.slot, chunks)
+    return InitialState(SnapshotCompleteRecord(restored.slot, len(chunks), digest), chunks, header.format)
 
 
-def _say(settings: Settings, file: Path, found: Backup, what: str) -> None:
-    size, head = file.stat().st_size, found.head
-    if settings.is_json:
-        print_json({"file": str(file), "bytes": size, **msgspec.structs.asdict(head), "digest": found.digest})
+def _print_summary(options: GlobalOptions, file: Path, reader: BackupReader, outcome: str) -> None:
+    size, header = file.stat().st_size, reader.header
+    if options.is_json:
+        print_json({"file": str(file), "bytes": size, **msgspec.structs.asdict(header), "digest": reader.digest})
         return
     click.echo(
-        f"{file} {what}: cluster {head.cluster}, {head.application}, after slot {head.slot}, {date(head.date_ms)}, "
+        f"{file} {outcome}: cluster {header.cluster}, {header.application}, after slot {header.slot}, "
+        f"{format_time(header.wall_time_ms)}, "
         f"{size:,} bytes"
     )

@@ -1,4 +1,4 @@
-"""paxosctl certs: the certificates with which nodes and users prove who they are."""
+"""`paxosctl cert`: list, issue and renew TLS certificates."""
 
 import datetime as dt
 
@@ -7,46 +7,82 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from paxos_twisted.cli.command_line import EXIT_CODES, Settings, fail, print_json, with_settings
-from paxos_twisted.config.certificates import make_certificates
-from paxos_twisted.security.identity import IdentityError, day
+from paxos_twisted.cli.command_line import EXIT_CODES_HELP, GlobalOptions, fail, pass_options, print_json
+from paxos_twisted.config.certificates import ensure_certificates
+from paxos_twisted.security.identity import IdentityError, format_date
 
 
-@click.command(epilog=EXIT_CODES)
-@click.argument("action", type=click.Choice(["show", "make", "renew"]), default="show")
-@click.argument("users", nargs=-1, metavar="[USER]...")
-@with_settings
-def certs(settings: Settings, action: str, users: tuple[str, ...]) -> None:
-    """Show the certificates of a cluster, or make some.
+@click.group("cert", epilog=EXIT_CODES_HELP)
+def cert_group() -> None:
+    """List, issue and renew TLS certificates.
 
-    \b
-      paxosctl certs            whom they name, and when they end
-      paxosctl certs make       make what the nodes of the configuration lack, and what ends soon
-      paxosctl certs make ann   … and one for ann: give her ca.crt, ann.crt and ann.key
-      paxosctl certs renew      make all anew, except for the authority
-
-    They are in the folder `certs` beside the configuration. To make them, its ca.key is needed. Nodes notice new files
-    within seconds, and need no restart.
+    Certificates are stored in the `certs` directory next to the configuration. Issuing them requires its ca.key.
+    Nodes reload changed files within seconds, without a restart.
     """
-    from paxos_twisted.security.ca import issued  # noqa: PLC0415 (its library takes a while to load)
 
-    config = settings.config()
+
+@cert_group.command("list")
+@pass_options
+def list_command(options: GlobalOptions) -> None:
+    """List certificates with their subjects and expiry dates."""
+    _print_certificates(options)
+
+
+@cert_group.command("issue")
+@click.argument("users", nargs=-1, metavar="[USER]...")
+@pass_options
+def issue_command(options: GlobalOptions, users: tuple[str, ...]) -> None:
+    """Issue certificates that are missing or expire soon.
+
+    Covers the configured nodes, the operator and each USER. A user needs ca.crt, USER.crt and USER.key.
+    """
+    _issue(options, users, reissue=False)
+
+
+@cert_group.command("renew")
+@click.argument("users", nargs=-1, metavar="[USER]...")
+@pass_options
+def renew_command(options: GlobalOptions, users: tuple[str, ...]) -> None:
+    """Reissue all certificates except the CA's."""
+    _issue(options, users, reissue=True)
+
+
+def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool) -> None:
     try:
-        if action != "show":
-            made = make_certificates(config, users, anew=action == "renew")
-            click.echo(f"made: {', '.join(made)}" if made else "nothing to do", err=True)
-        found = issued(config.certs)
+        issued_names = ensure_certificates(options.config(), users, renew=reissue)
     except (IdentityError, OSError, ValueError) as error:
         fail(str(error))
-    if not found:
-        fail(f"there are no certificates in {config.certs}; make some: paxosctl certs make")
-    if settings.is_json:
-        print_json([{"name": one.name, "uri": one.uri, "ends": one.ends} for one in found])
+    click.echo(f"issued: {', '.join(issued_names)}" if issued_names else "nothing to do", err=True)
+    _print_certificates(options)
+
+
+def _print_certificates(options: GlobalOptions) -> None:
+    from paxos_twisted.security.ca import list_certificates  # noqa: PLC0415 - cryptography is slow to import
+
+    config = options.config()
+    try:
+        certificates = list_certificates(config.cert_dir)
+    except (IdentityError, OSError, ValueError) as error:
+        fail(str(error))
+    if not certificates:
+        fail(f"no certificates found in {config.cert_dir}; run: paxosctl cert issue")
+    if options.is_json:
+        print_json(
+            [
+                {"name": certificate.name, "uri": certificate.uri, "expires": certificate.expires_at}
+                for certificate in certificates
+            ]
+        )
         return
-    table = Table("file", "names", "ends", "", box=box.SIMPLE_HEAD, pad_edge=False)
-    for one in found:
-        left = one.ends - dt.datetime.now(dt.UTC)
-        cluster, *who = one.uri.removeprefix("spiffe://").split("/")
-        names = " ".join(who) or f"cluster {cluster}"
-        table.add_row(f"{one.name}.crt", names, day(one.ends.timestamp()), "" if left.days >= 30 else "soon")
+    table = Table("file", "subject", "expires", "", box=box.SIMPLE_HEAD, pad_edge=False)
+    for certificate in certificates:
+        remaining = certificate.expires_at - dt.datetime.now(dt.UTC)
+        cluster, *principal = certificate.uri.removeprefix("spiffe://").split("/")
+        subject = " ".join(principal) or f"cluster {cluster}"
+        table.add_row(
+            f"{certificate.name}.crt",
+            subject,
+            format_date(certificate.expires_at.timestamp()),
+            "" if remaining.days >= 30 else "soon",
+        )
     Console(markup=False, highlight=False).print(table)

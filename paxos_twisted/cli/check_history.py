@@ -1,4 +1,4 @@
-"""`paxosctl check-history`: read history files, judge them, say so."""
+"""`paxosctl check-history`: check recorded client histories for linearizability."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -8,9 +8,9 @@ import click
 import msgspec
 
 from paxos_twisted.apps.cli_option import ApplicationType
-from paxos_twisted.apps.model import Op, Result, Rules
+from paxos_twisted.apps.model import CheckerModel, Op, Result
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.checker.exactly_once import check_answers
+from paxos_twisted.checker.exactly_once import check_results
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError, read_history
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
@@ -18,71 +18,72 @@ from paxos_twisted.checker.verdict import Outcome, Verdict
 
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4}
 
-USED_BEFORE = "nothing is wrong if the cluster was in use before the history began: check it with --start any"
+INITIAL_STATE_HINT = "the history is linearizable if the cluster was not initially empty; try --initial-state any"
 
 
 class CheckedHistory(NamedTuple):
-    """A verdict and what it is about."""
+    """A verdict with the history and model that produced it."""
 
     verdict: Verdict[Any, Any]
     history: History[Any, Any]
-    model: Rules[Any, Any]
+    model: CheckerModel[Any, Any]
 
-    def lines(self) -> list[str]:
-        """The explanation in words; empty when there is nothing to explain."""
+    def explanation(self) -> list[str]:
+        """Return lines of text that explain the verdict, if it needs explaining."""
         return explain(self.verdict, self.history, self.model)
 
 
 def check_history(
-    paths: Sequence[Path | str], model_name: str = "bank", budget: int = BUDGET_STEPS, *, fresh: bool = True
+    paths: Sequence[Path | str], model_name: str = "bank", max_steps: int = BUDGET_STEPS, *, fresh: bool = True
 ) -> Verdict[Any, Any]:
-    """Judge the history that these files hold together.
+    """Check the combined history in `paths`.
 
     Raises:
-        HistoryError: a file is malformed, or there is no such model.
-        OSError: a file cannot be read.
+        HistoryError: A file is malformed or the model is unknown.
+        OSError: A file cannot be read.
     """
-    return check_files(paths, model_name, budget, fresh=fresh).verdict
+    return check_files(paths, model_name, max_steps, fresh=fresh).verdict
 
 
 def check_files(
-    paths: Sequence[Path | str], model_name: str = "bank", budget: int = BUDGET_STEPS, *, fresh: bool = True
+    paths: Sequence[Path | str], model_name: str = "bank", max_steps: int = BUDGET_STEPS, *, fresh: bool = True
 ) -> CheckedHistory:
-    """Like `check_history`, with what is needed to explain the verdict."""
+    """Check the combined history in `paths`, keeping the context needed to explain the verdict."""
     if model_name not in APPLICATIONS:
-        raise HistoryError(f"there is no model {model_name!r}; there are {', '.join(sorted(APPLICATIONS))}")
-    model = APPLICATIONS[model_name].rules(fresh=fresh)
+        raise HistoryError(f"unknown model {model_name!r}; expected one of {', '.join(sorted(APPLICATIONS))}")
+    model = APPLICATIONS[model_name].make_model(fresh=fresh)
     history = read_history(paths, model)
-    return CheckedHistory(check_recorded(model, history, budget), history, model)
+    return CheckedHistory(check_loaded_history(model, history, max_steps), history, model)
 
 
-def model_of(paths: Sequence[Path | str]) -> str:
-    """The application whose clients wrote these files, by the first operation. A file without a readable one is the
-    bank's: whoever reads it will say what is wrong.
+def detect_model(paths: Sequence[Path | str]) -> str:
+    """Detect the application from the first operation in the history files.
+
+    Falls back to "bank" if no file starts with a valid line, leaving the history reader to report the error.
 
     Raises:
-        HistoryError: no model knows that operation.
-        OSError: a file cannot be read.
+        HistoryError: No model recognizes the operation.
+        OSError: A file cannot be read.
     """
     for path in paths:
         with Path(path).open("rb") as file:
             line = file.readline(LINE_BYTES_MAX)
         try:
-            op = bytes(_read_first(line).op)
+            op = bytes(_decode_first_line(line).op)
         except (msgspec.DecodeError, UnicodeDecodeError):
             continue
-        nearly = ""
+        type_hint = ""
         for name, app in APPLICATIONS.items():
             try:
-                app.rules().read_op(op)
+                app.make_model().decode_op(op)
             except msgspec.DecodeError as error:
-                if str(error).startswith("Expected"):  # it has such an operation, with values of other types
-                    nearly = f" ({name}: {error})"
+                if str(error).startswith("Expected"):  # The operation exists, but a field has the wrong type.
+                    type_hint = f" ({name}: {error})"
                 continue
             return name
         raise HistoryError(
-            f"{path}:1: no model knows the operation {op[:200].decode()}{nearly}; there are {', '.join(APPLICATIONS)}"
-            ". For an application of your own, say --model FILE.py"
+            f"{path}:1: no model recognizes the operation {op[:200].decode()}{type_hint}; tried "
+            f"{', '.join(APPLICATIONS)}. For a custom application, pass --model FILE.py"
         )
     return "bank"
 
@@ -91,15 +92,15 @@ class _FirstLine(msgspec.Struct):
     op: msgspec.Raw
 
 
-_read_first = msgspec.json.Decoder(_FirstLine).decode
+_decode_first_line = msgspec.json.Decoder(_FirstLine).decode
 
 
-def check_recorded(
-    model: Rules[Op, Result], history: History[Op, Result], budget: int = BUDGET_STEPS
+def check_loaded_history(
+    model: CheckerModel[Op, Result], history: History[Op, Result], max_steps: int = BUDGET_STEPS
 ) -> Verdict[Op, Result]:
-    """Judge a history in memory: linearizability, and whether each answer fits its request."""
-    findings = tuple(check_answers(history.operations, model))
-    verdict = check_linearizable(model, history, budget)
+    """Check that an in-memory history is linearizable and that each reply is valid for its request."""
+    findings = tuple(check_results(history.operations, model))
+    verdict = check_linearizable(model, history, max_steps)
     if findings:
         verdict = verdict._replace(findings=findings)
         if verdict.outcome is not Outcome.VIOLATION:
@@ -113,51 +114,56 @@ def check_recorded(
     "--model",
     "model_name",
     type=ApplicationType(),
-    help="The application of the cluster. Default: that of the first line.",
+    help="Application model. Default: detected from the first line.",
 )
 @click.option(
-    "--budget",
+    "--max-steps",
     type=click.IntRange(1),
     default=BUDGET_STEPS,
     show_default=True,
-    help="Steps of the search. Then the verdict is unknown.",
+    help="Search step limit. If it is reached, the verdict is unknown.",
 )
 @click.option(
-    "--start",
+    "--initial-state",
     type=click.Choice(["empty", "any"]),
     default="empty",
     show_default=True,
-    help="The state at the beginning: empty, or any (the cluster was in use before).",
+    help="State at the start of the history. Use any if the cluster already had data.",
 )
 @click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
-@click.option("--json", "output", flag_value="json", help="The same as --output json.")
+@click.option("--json", "output", flag_value="json", help="Shorthand for --output json.")
 @click.pass_context
 def check_history_command(
-    context: click.Context, files: tuple[Path, ...], model_name: str | None, budget: int, start: str, output: str
+    context: click.Context,
+    files: tuple[Path, ...],
+    model_name: str | None,
+    max_steps: int,
+    initial_state: str,
+    output: str,
 ) -> None:
     """Check that a history is linearizable.
 
-    FILES are histories of clients (--history), all recorded on one host. See docs/linearizability.md.
+    FILES are client histories recorded with --history, all on the same host. See docs/linearizability.md.
 
     \b
-    Exit codes: 0 ok, 3 violation, 4 unknown, 2 wrong arguments or file.
-    """
+    Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown.
+    """  # noqa: D301 - Click interprets \b
     try:
-        model_name = model_name or model_of(files)
-        checked = check_files(files, model_name, budget, fresh=start == "empty")
+        model_name = model_name or detect_model(files)
+        checked = check_files(files, model_name, max_steps, fresh=initial_state == "empty")
         if (
-            start == "empty"
+            initial_state == "empty"
             and checked.verdict.outcome is Outcome.VIOLATION
-            and check_history(files, model_name, budget, fresh=False).outcome is Outcome.OK
+            and check_history(files, model_name, max_steps, fresh=False).outcome is Outcome.OK
         ):
-            checked.history.notes.append(USED_BEFORE)
+            checked.history.warnings.append(INITIAL_STATE_HINT)
     except (HistoryError, OSError) as error:
         raise click.UsageError(str(error)) from error
-    click.echo(_json(checked) if output == "json" else _table(checked))
+    click.echo(_format_json(checked) if output == "json" else _format_table(checked))
     context.exit(EXIT_CODES[checked.verdict.outcome])
 
 
-def _table(checked: CheckedHistory) -> str:
+def _format_table(checked: CheckedHistory) -> str:
     verdict, history = checked.verdict, checked.history
     rows = [
         ("verdict", verdict.outcome.value),
@@ -167,14 +173,14 @@ def _table(checked: CheckedHistory) -> str:
         ("unknown", str(history.count("unknown") + history.count("open"))),
         ("clients", str(len({operation.client for operation in history.operations}))),
         ("steps", f"{verdict.steps} ({verdict.stage})"),
-        *(("note", note) for note in history.notes),
+        *(("note", note) for note in history.warnings),
     ]
     lines = [f"{name:<12}{value}" for name, value in rows]
-    explanation = checked.lines()
+    explanation = checked.explanation()
     return "\n".join([*lines, "", *explanation] if explanation else lines)
 
 
-def _json(checked: CheckedHistory) -> str:
+def _format_json(checked: CheckedHistory) -> str:
     verdict, history = checked.verdict, checked.history
     violation = verdict.violation
     report = {
@@ -187,7 +193,7 @@ def _json(checked: CheckedHistory) -> str:
         "unknown": history.count("unknown") + history.count("open"),
         "clients": len({operation.client for operation in history.operations}),
         "findings": list(verdict.findings),
-        "notes": history.notes,
+        "notes": history.warnings,
         "violation": None
         if violation is None or verdict.outcome is not Outcome.VIOLATION
         else {
@@ -196,6 +202,6 @@ def _json(checked: CheckedHistory) -> str:
             "keys": list(violation.keys),
             "line": violation.operation.end_line or None,
         },
-        "explanation": checked.lines(),
+        "explanation": checked.explanation(),
     }
     return msgspec.json.format(msgspec.json.encode(report), indent=2).decode()

@@ -1,4 +1,4 @@
-"""What paxosctl, paxoscluster and paxossim have in common: any terminal will do, and ctrl-C is no failure."""
+"""The Click group shared by `paxosctl`, `paxoscluster` and `paxossim`."""
 
 import codecs
 import gc
@@ -14,47 +14,46 @@ import click
 from paxos_twisted.common.process import GC_THRESHOLD
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 
-ERRORS: Final = "plain"
-"""The name under which encoders know `_plain`."""
+ERROR_HANDLER_NAME: Final = "plain"
+"""The name under which `_replace_with_ascii` is registered with `codecs`."""
 
-PLAIN: Final = dict(zip("✓✗★●◌❄▲→─━▁▂▃▄▅▆▇█", "+x**o#^>-=########", strict=True)) | {"…": "..."}
-"""What is written instead on a terminal that lacks a sign. Everything else becomes a question mark."""
+ASCII_FALLBACKS: Final = dict(zip("✓✗★●◌❄▲→─━▁▂▃▄▅▆▇█", "+x**o#^>-=########", strict=True)) | {"…": "..."}
+"""Replacements for symbols that the terminal cannot encode. Other characters become "?"."""
 
 
-class Program(click.Group):
-    """The commands of one program.
+class ProgramGroup(click.Group):
+    """A top-level command group with lazy loading, ASCII fallback and Ctrl-C handling.
 
-    Those that stand `elsewhere` (name -> "module:command") are loaded when they are asked for: a program need not know
-    the part of the project that they belong to.
+    `lazy_commands` maps names to "module:command" paths, which are imported on first use.
     """
 
-    def __init__(self, *args: Any, elsewhere: Mapping[str, str] = MappingProxyType({}), **more: Any) -> None:
-        super().__init__(*args, **more)
-        self.elsewhere = elsewhere
+    def __init__(self, *args: Any, lazy_commands: Mapping[str, str] = MappingProxyType({}), **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.lazy_commands = lazy_commands
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """All names, in the order of the help."""
-        return sorted([*super().list_commands(ctx), *self.elsewhere])
+        """Return the sorted names of all commands, including lazy ones."""
+        return sorted([*super().list_commands(ctx), *self.lazy_commands])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The command of that name, if there is one."""
-        if cmd_name not in self.elsewhere:
+        """Return the named command, importing it if necessary, or None if it is unknown."""
+        if cmd_name not in self.lazy_commands:
             return super().get_command(ctx, cmd_name)
-        module, _, command = self.elsewhere[cmd_name].partition(":")
-        found = getattr(import_module(module), command)
-        assert isinstance(found, click.Command)
-        return found
+        module, _, command = self.lazy_commands[cmd_name].partition(":")
+        loaded = getattr(import_module(module), command)
+        assert isinstance(loaded, click.Command)
+        return loaded
 
-    def main(self, *args: Any, **more: Any) -> Any:
-        """Run it, as click does, on a terminal of whatever encoding."""
+    def main(self, *args: Any, **kwargs: Any) -> Any:
+        """Configure the output streams and the garbage collector, then run the program."""
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper):
-                stream.reconfigure(errors=ERRORS)
+                stream.reconfigure(errors=ERROR_HANDLER_NAME)
         gc.set_threshold(GC_THRESHOLD)  # Simulations and history checks allocate heavily.
-        return super().main(*args, **more)
+        return super().main(*args, **kwargs)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run a command; click alone would call ctrl-C a failure."""
+        """Run the command, exiting with status 130 on Ctrl-C instead of Click's status 1."""
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
@@ -62,11 +61,11 @@ class Program(click.Group):
             raise SystemExit(EXIT_INTERRUPTED) from None
 
 
-def _plain(error: UnicodeError) -> tuple[str, int]:
-    """An error handler for encoders."""
+def _replace_with_ascii(error: UnicodeError) -> tuple[str, int]:
+    """Handle an encoding error by substituting ASCII characters."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
-    return "".join(PLAIN.get(letter, "?") for letter in error.object[error.start : error.end]), error.end
+    return "".join(ASCII_FALLBACKS.get(char, "?") for char in error.object[error.start : error.end]), error.end
 
 
-codecs.register_error(ERRORS, _plain)
+codecs.register_error(ERROR_HANDLER_NAME, _replace_with_ascii)

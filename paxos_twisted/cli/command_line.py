@@ -1,4 +1,4 @@
-"""What the commands of paxosctl share: which cluster, how to print, how long to wait, how to end."""
+"""Options, exit codes and output helpers shared by the `paxosctl` commands."""
 
 import json
 import os
@@ -13,12 +13,19 @@ import msgspec
 from rich.console import Console
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import TIMEOUT_S, MemberStatus, NodeApi, NodeError, apis_of, who_asks
+from paxos_twisted.admin.admin_client import (
+    TIMEOUT_S,
+    AdminClient,
+    MemberStatus,
+    NodeError,
+    load_caller_identity,
+    make_admin_clients,
+)
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
-from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, WHERE, find_config
+from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, find_config
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
@@ -26,14 +33,14 @@ EXIT_USAGE: Final = 2
 EXIT_VIOLATION: Final = 3
 EXIT_UNKNOWN: Final = 4
 
-EXIT_CODES: Final = """\b
+EXIT_CODES_HELP: Final = """\b
 Exit codes:
-  0    done, all is well
-  1    a node refused, or something failed
-  2    wrong arguments, or a configuration that cannot be used
-  3    a guarantee is violated
-  4    a node does not answer, or not in time; or no client is served
-  5    the output cannot be written
+  0    success
+  1    the operation failed or was rejected
+  2    invalid arguments or configuration
+  3    consistency violation
+  4    node unreachable, timeout, or cluster unavailable
+  5    cannot write output
   130  interrupted
 """
 
@@ -41,12 +48,12 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class DurationType(click.ParamType[float]):
-    """A time with its unit, e.g. 250ms; seconds for the program."""
+    """A Click parameter type for durations such as 250ms."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Seconds."""
+        """Convert a duration to seconds."""
         if isinstance(value, float):
             return value
         try:
@@ -55,53 +62,55 @@ class DurationType(click.ParamType[float]):
             self.fail(str(error), param, ctx)
 
 
-def options(function: Function) -> Function:
-    """Add --config, --output and --timeout. They may stand before or behind the command's name."""
+def global_options(function: Function) -> Function:
+    """Add --config, --output and --timeout, which are accepted before or after the command name."""
     for option in (
-        click.option("--timeout", type=DurationType(), help=f"Time limit for each node. Default: {TIMEOUT_S:g}s."),
-        click.option("--output", type=click.Choice(["table", "json"]), help="Format of the results. Default: table."),
+        click.option("--timeout", type=DurationType(), help=f"Request timeout per node. Default: {TIMEOUT_S:g}s."),
+        click.option("--output", type=click.Choice(["table", "json"]), help="Output format. Default: table."),
         click.option(
             "--config",
             "-c",
             type=click.Path(path_type=Path),
-            help=f"Configuration of the cluster. Default: {WHERE}.  [env: PAXOS_CONFIG]",
+            help=f"Cluster configuration file. Default: {DEFAULT_CONFIG_HELP}.  [env: PAXOS_CONFIG]",
         ),
     ):
         function = option(function)
     return function
 
 
-def with_settings(command: Callable[..., None]) -> Callable[..., None]:
-    """Give a command these options. It gets them as `Settings`, with those that stood before its name."""
+def pass_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the global options to a command and pass them as its first argument."""
 
     @wraps(command)
-    def run(settings: Settings, /, config: Path | None, output: str | None, timeout: float | None, **own: Any) -> None:
-        command(settings.take(config, output, timeout), **own)
+    def wrapper(
+        options: GlobalOptions, /, config: Path | None, output: str | None, timeout: float | None, **kwargs: Any
+    ) -> None:
+        command(options.update(config, output, timeout), **kwargs)
 
-    return options(click.pass_obj(run))
+    return global_options(click.pass_obj(wrapper))
 
 
-class Settings:
-    """The shared options, gathered from both places; the last one wins."""
+class GlobalOptions:
+    """Options common to all commands. Values after the command name override those before it."""
 
     def __init__(self) -> None:
-        self._given: dict[str, Any] = {}
+        self._values: dict[str, Any] = {}
 
-    def take(self, config: Path | None, output: str | None, timeout: float | None) -> "Settings":
-        """Remember the options of one place."""
-        given = {"config": config, "output": output, "timeout": timeout}
-        self._given |= {name: value for name, value in given.items() if value is not None}
+    def update(self, config: Path | None, output: str | None, timeout: float | None) -> "GlobalOptions":
+        """Merge in the options that are not None, and return self."""
+        values = {"config": config, "output": output, "timeout": timeout}
+        self._values |= {name: value for name, value in values.items() if value is not None}
         return self
 
     @property
     def is_json(self) -> bool:
         """Whether results are printed as JSON."""
-        return bool((self._given.get("output") or os.environ.get("PAXOS_OUTPUT")) == "json")
+        return bool((self._values.get("output") or os.environ.get("PAXOS_OUTPUT")) == "json")
 
     @property
     def timeout_s(self) -> float:
-        """For one answer of one node."""
-        return float(self._given.get("timeout", TIMEOUT_S))
+        """The request timeout per node."""
+        return float(self._values.get("timeout", TIMEOUT_S))
 
     def config_path(self) -> Path:
         """Return the path of the cluster configuration.
@@ -109,28 +118,28 @@ class Settings:
         Raises:
             click.UsageError: No configuration was specified or found.
         """
-        if path := find_config(self._given.get("config")):
+        if path := find_config(self._values.get("config")):
             return path
         raise click.UsageError(
             f"{CONFIG_NOT_FOUND}. Pass --config FILE, set PAXOS_CONFIG, or start a local cluster: paxoscluster up"
         )
 
     def config(self) -> Config:
-        """The configuration; the program ends when it cannot be used."""
+        """Load the cluster configuration, or exit if it is invalid."""
         return load_or_exit(self.config_path())
 
-    def apis(self, config: Config) -> dict[NodeId, NodeApi]:
-        """The pages of all nodes."""
-        return apis_of(config, self.timeout_s)
+    def apis(self, config: Config) -> dict[NodeId, AdminClient]:
+        """Return an admin client for each configured node."""
+        return make_admin_clients(config, self.timeout_s)
 
-    def api(self, config: Config, member: MemberStatus) -> NodeApi:
-        """The pages of a member, which the configuration may not name."""
+    def api(self, config: Config, member: MemberStatus) -> AdminClient:
+        """Return an admin client for a member, which need not be in the configuration."""
         http = parse_address(member.http) if member.http else None
-        return NodeApi(NodeId(member.node), http, self.timeout_s, identity=who_asks(config))
+        return AdminClient(NodeId(member.node), http, self.timeout_s, identity=load_caller_identity(config))
 
 
 def load_or_exit(path: Path) -> Config:
-    """Read a configuration; when it cannot be used, print every problem on stderr and end the program."""
+    """Load a configuration, or print its errors and exit."""
     try:
         return load(path)
     except ConfigError as error:
@@ -138,45 +147,47 @@ def load_or_exit(path: Path) -> Config:
 
 
 def exit_with_problems(error: ConfigError) -> NoReturn:
-    """Print what is wrong, one problem a line, and end the program."""
+    """Print each configuration error to stderr and exit with `EXIT_USAGE`."""
     for problem in error.problems:
         click.echo(problem, err=True)
     raise SystemExit(EXIT_USAGE)
 
 
-def chosen(config: Config, word: str) -> list[NodeId]:
-    """The nodes that an argument means: an id, or "all".
+def select_nodes(config: Config, selector: str) -> list[NodeId]:
+    """Resolve a NODE argument, which is a node ID or "all".
 
     Raises:
-        click.UsageError: there is no such node.
+        click.UsageError: The node is not in the configuration.
     """
-    if word == "all":
+    if selector == "all":
         return list(config.members)
-    if word.isdecimal() and int(word) in config.members:
-        return [NodeId(int(word))]
+    if selector.isdecimal() and int(selector) in config.members:
+        return [NodeId(int(selector))]
     ids = ", ".join(map(str, config.members))
-    raise click.UsageError(f"There is no node {word!r}; there are {ids}, and all.")
+    raise click.UsageError(f"Unknown node {selector!r}; expected {ids} or all.")
 
 
 def fail(text: str, code: int = EXIT_FAILED) -> NoReturn:
-    """Say why on stderr, in red on a terminal, and end the program."""
+    """Print an error to stderr, in red on a terminal, and exit with `code`."""
     color = sys.stderr.isatty() and not os.environ.get("NO_COLOR")
     click.echo(click.style(text, fg="red") if color else text, err=True)
     raise SystemExit(code)
 
 
 def print_json(value: Any) -> None:
-    """Print a value as JSON; errors of nodes as their sentences."""
+    """Print a value as JSON, encoding each `NodeError` as `{"error": message}`."""
 
-    def plain(other: Any) -> Any:
-        return {"error": str(other)} if isinstance(other, NodeError) else str(other)
+    def encode_fallback(obj: Any) -> Any:
+        return {"error": str(obj)} if isinstance(obj, NodeError) else str(obj)
 
-    text = msgspec.json.encode(value, enc_hook=plain)
+    text = msgspec.json.encode(value, enc_hook=encode_fallback)
     click.echo(json.dumps(json.loads(text), indent=2, ensure_ascii=False))
 
 
-def per_node(results: Mapping[NodeId, Any | NodeError], said: Callable[[Any], str], *, is_json: bool) -> NoReturn:
-    """Print what came of an order for each node, and end the program: with success if all obeyed."""
+def exit_with_results(
+    results: Mapping[NodeId, Any | NodeError], format_result: Callable[[Any], str], *, is_json: bool
+) -> NoReturn:
+    """Print each node's result and exit, with status 0 only if all nodes succeeded."""
     if is_json:
         print_json({str(node): result for node, result in results.items()})
     else:
@@ -185,5 +196,5 @@ def per_node(results: Mapping[NodeId, Any | NodeError], said: Callable[[Any], st
             if isinstance(result, NodeError):
                 console.print(Text.assemble(("✗", "red"), f" node {node}: ", (str(result), "red")))
             else:
-                console.print(Text.assemble(("✓", "green"), f" node {node}: {said(result)}"))
+                console.print(Text.assemble(("✓", "green"), f" node {node}: {format_result(result)}"))
     raise SystemExit(EXIT_FAILED if any(isinstance(result, NodeError) for result in results.values()) else EXIT_OK)

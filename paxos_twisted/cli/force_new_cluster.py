@@ -1,4 +1,4 @@
-"""paxosctl rescue: a majority is gone for good, and the cluster goes on from what one node has."""
+"""`paxosctl force-new-cluster`: forced recovery from one node's data after permanent quorum loss."""
 
 import contextlib
 import os
@@ -11,223 +11,261 @@ from typing import NamedTuple
 
 import click
 
-from paxos_twisted.admin.admin_client import MemberStatus, NodeStatus, all_statuses
+from paxos_twisted.admin.admin_client import MemberStatus, NodeStatus, fetch_statuses
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.cli.command_line import Settings, chosen, fail, print_json, with_settings
+from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.engine import LogDamaged
-from paxos_twisted.consensus.node_metadata import Standing
-from paxos_twisted.consensus.records import size_of_values
+from paxos_twisted.consensus.engine import LogCorruptError
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.records import payload_size
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.protocol.command import Seat
+from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
-from paxos_twisted.storage.directory import DATABASE, Lock, enter_epoch, first_state, standing_of
+from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_initial_state, read_metadata
 from paxos_twisted.storage.errors import StoreError
-from paxos_twisted.storage.member_cache import Later, Since, noted_founders
-from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.verify import check_terms, examine, open_log
+from paxos_twisted.storage.member_cache import LastKnownMembers, MemberJoinTimes, load_initial_members
+from paxos_twisted.storage.recovery import RecoveryResult
+from paxos_twisted.storage.verify import check_immutable_settings, open_log, verify_store
 
 
-class Rest(NamedTuple):
-    """What is left of a cluster: all that one node has stored, decided or not."""
+class SurvivingState(NamedTuple):
+    """The state recovered from one node's log, including undecided commands."""
 
     state: ReplicatedState
-    standing: Standing
-    stored_ms: int
-    """When it stored the last command, since 1970, by its own clock; 0: it has only got a whole state."""
-    unusable: int
-    """Later commands that it has, too, but not all before them."""
+    metadata: NodeMetadata
+    last_write_ms: int
+    """The node's Unix time when it last stored a command, or 0 if it has only received a snapshot."""
+    unusable_commands: int
+    """The number of stored commands that cannot be applied because earlier ones are missing."""
     findings: list[str]
 
 
-@click.command()
+@click.command("force-new-cluster")
 @click.argument("node")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@with_settings
-def rescue(settings: Settings, node: str, yes: bool) -> None:
-    """Go on from the data of one node, when most others are lost for good.
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
+@pass_options
+def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
+    """Recover from permanent quorum loss.
 
-    Type it on the machine of NODE, which must be stopped. First it says what the node knows and what may be lost. If
-    you agree, NODE becomes a cluster of its own, which others can join. It never listens to the old nodes again.
+    Creates a one-member cluster from NODE's data. Acknowledged writes may be lost.
+
+    Stop NODE and run this command on its host. It summarizes the possible data loss and prompts for confirmation.
+    Afterward, NODE rejects messages from the old cluster, and other nodes can join it.
     """
-    config = settings.config()
+    config = options.config()
     if node == "all":
-        raise click.UsageError("One node is rescued: the one that knows most.")
-    (one,) = chosen(config, node)
-    path = config.node(one).data_dir
-    standing = standing_of(path)
-    seats = config.seats_of(one, standing, noted_founders(path))
-    then = config.with_seats(one, seats)
-    _check_none_serves(settings, config, one, [*seats, *Later(path).seats(standing), *config.seats])
-    _check_others(settings, then, one, dict(standing.founders))
+        raise click.UsageError("Specify a single node, preferably the most up-to-date one.")
+    (node_id,) = select_nodes(config, node)
+    path = config.node(node_id).data_dir
+    metadata = read_metadata(path)
+    member_infos = config.resolve_members(node_id, metadata, load_initial_members(path))
+    last_config = config.with_members(node_id, member_infos)
+    _check_cluster_unavailable(
+        options, config, node_id, [*member_infos, *LastKnownMembers(path).get_members(metadata), *config.member_infos]
+    )
+    _check_quorum_lost(options, last_config, node_id, dict(metadata.initial_members))
     try:
-        rest = read_rest(then, one, path)
-        facts = _facts(then, one, rest)
-        click.echo("\n".join(facts), err=settings.is_json)
+        surviving = read_surviving_state(last_config, node_id, path)
+        summary = _summarize_data_loss(last_config, node_id, surviving)
+        click.echo("\n".join(summary), err=options.is_json)
         if not yes:
-            click.confirm("\nGo on from this, and leave the other nodes behind?", abort=True, err=True)
-        kept = _begin(config, one, path, rest)
+            click.confirm("\nCreate a new cluster from this state and remove all other members?", abort=True, err=True)
+        old_log_path = _create_single_member_cluster(config, node_id, path, surviving)
     except StoreError as error:
-        fail(f"node {one}: {error}")
+        fail(f"node {node_id}: {error}")
     except (OSError, sqlite3.Error) as error:
-        fail(f"node {one}: {path}: {error}")
-    others = ", ".join(str(member) for member in config.members if member != one)
-    is_old = set(then.members) != set(config.members)
-    choose = " The file names other nodes than the last members: write there those that you want." * is_old
+        fail(f"node {node_id}: {path}: {error}")
+    others = ", ".join(str(member) for member in config.members if member != node_id)
+    config_is_stale = set(last_config.members) != set(config.members)
+    config_hint = " The file does not match the last membership; edit it to list the intended nodes." * config_is_stale
     steps = [
-        f"1. Start node {one} as always. It serves clients at once, alone.",
-        f"2. Start the other nodes of {config.path} ({others}), on lost disks with --first-start.{choose}",
-        "3. Let them in: paxosctl members set",
+        f"1. Start node {node_id} as usual. It serves clients immediately.",
+        f"2. Start the other nodes in {config.path} ({others}), with --init if their data is lost.{config_hint}",
+        "3. Add them to the cluster: paxosctl member apply",
     ]
-    if settings.is_json:
-        print_json({"node": one, "slot": rest.state.applied, "facts": facts, "kept": str(kept), "next": steps})
+    if options.is_json:
+        print_json(
+            {
+                "node": node_id,
+                "slot": surviving.state.applied,
+                "summary": summary,
+                "old_log": str(old_log_path),
+                "next": steps,
+            }
+        )
         return
-    click.echo(f"\nNode {one} is a cluster of its own now. What to do next:\n")
+    click.echo(f"\nNode {node_id} is now a one-member cluster. Next steps:\n")
     click.echo("\n".join(f"  {step}" for step in steps))
     click.echo(
-        "\nOld nodes that are found again can be let in, too. But do not start most of them before step 3: while "
-        f"node {one} is away they would go on as the old cluster.\n"
-        f"The old log is kept in {kept}. Delete it when you are content."
+        "\nRecovered old nodes can also rejoin. Do not start a majority of them before step 3: if node "
+        f"{node_id} is unreachable, they would resume as the old cluster.\nThe old log is kept in {old_log_path}. "
+        "Delete it after verifying the recovery."
     )
 
 
-def _check_none_serves(settings: Settings, config: Config, one: NodeId, seats: list[Seat]) -> None:
-    """The cluster may have gone on without this node, so the members that others know of are asked too. One id may
-    stand at several addresses here."""
-    known, asked = {(seat.node, seat.http) for seat in seats if seat.node != one}, set[tuple[NodeId, str]]()
-    while others := dict(known - asked):
-        asked |= others.items()
-        apis = {node: settings.api(config, MemberStatus(node, "", http)) for node, http in others.items()}
-        for node, status in sorted(all_statuses(apis).items()):
+def _check_cluster_unavailable(
+    options: GlobalOptions, config: Config, node_id: NodeId, member_infos: list[MemberInfo]
+) -> None:
+    """Exit if any node of the cluster is serving clients.
+
+    The membership may have changed without this node, so members reported by other nodes are queried too. One node ID
+    may therefore have several addresses.
+    """
+    discovered, queried = (
+        {(member.node, member.http) for member in member_infos if member.node != node_id},
+        set[tuple[NodeId, str]](),
+    )
+    while others := dict(discovered - queried):
+        queried |= others.items()
+        apis = {node: options.api(config, MemberStatus(node, "", http)) for node, http in others.items()}
+        for node, status in sorted(fetch_statuses(apis).items()):
             if isinstance(status, NodeStatus) and status.cluster == config.shared.cluster:
                 if status.ready:
-                    advice = f"start node {one}, or let it in: paxosctl members set"
-                    fail(f"node {node} serves clients, so nothing is lost: {advice}")
-                told = status.later_members or status.members
-                known |= {(NodeId(other.node), other.http) for other in told if other.node != one}
+                    advice = f"start node {node_id}, or add it with `paxosctl member apply`"
+                    fail(f"node {node} is serving clients, so forced recovery is not needed; {advice}")
+                reported = status.last_known_members or status.members
+                discovered |= {(NodeId(other.node), other.http) for other in reported if other.node != node_id}
 
 
-def _check_others(settings: Settings, config: Config, one: NodeId, identities: dict[NodeId, str]) -> None:
-    """A cluster that could serve is not to be rescued. Nodes that have lost their disks do not count."""
-    statuses = all_statuses({node: api for node, api in settings.apis(config).items() if node != one})
-    seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
-    up = [status.node for status in seen if status.identity == identities.get(NodeId(status.node))]
-    if starting := [status.node for status in seen if status.is_starting]:
-        fail(f"node {starting[0]} reads its log, so nobody knows yet what it has: wait for it, or stop it")
+def _check_quorum_lost(options: GlobalOptions, config: Config, node_id: NodeId, storage_ids: dict[NodeId, str]) -> None:
+    """Exit if a quorum could still form. Nodes that lost their data do not count toward it."""
+    statuses = fetch_statuses({node: api for node, api in options.apis(config).items() if node != node_id})
+    reachable = [status for status in statuses.values() if isinstance(status, NodeStatus)]
+    intact = [status.node for status in reachable if status.storage_id == storage_ids.get(NodeId(status.node))]
+    if starting := [status.node for status in reachable if status.is_starting]:
+        fail(f"node {starting[0]} is still replaying its log; wait for it to finish, or stop it")
     if len(config.nodes) == 1:
-        fail(f"node {one} is the only member, so it needs no rescue: start it")
-    if len(up) + 1 > len(config.nodes) // 2:
+        fail(f"node {node_id} is the only member, so forced recovery is not needed; start the node")
+    if len(intact) + 1 > len(config.nodes) // 2:
         fail(
-            f"node {' and '.join(map(str, up))} still has data: start node {one}, and a majority goes on by itself. "
-            "If it does not, stop all nodes and type this again"
+            f"node {' and '.join(map(str, intact))} still has data; start node {node_id} to restore the quorum. "
+            "If the cluster does not recover, stop all nodes and retry"
         )
 
 
-def read_rest(config: Config, one: NodeId, path: Path) -> Rest:
-    """The state after all that the node has stored, as far as nothing is missing before it.
+def read_surviving_state(config: Config, node_id: NodeId, path: Path) -> SurvivingState:
+    """Recover the state from a node's snapshot and log, up to the first gap.
 
     Raises:
-        StoreError: the data directory cannot be used, or is in use.
-        OSError, sqlite3.Error: the disk failed.
+        StoreError: The data directory is invalid or locked.
+        OSError: A file operation failed.
+        sqlite3.Error: The database cannot be read.
     """
     if not path.is_dir():
-        fail(f"node {one}: the data directory {path} does not exist")
-    if path.stat().st_uid != os.geteuid():  # the node could not read what is written here
-        fail(f"the data directory {path} belongs to {path.owner()}: type this as that user (sudo -u {path.owner()} …)")
-    lock = Lock(path)
+        fail(f"node {node_id}: the data directory {path} does not exist")
+    if path.stat().st_uid != os.geteuid():  # The node could not read files written by another user.
+        fail(f"the data directory {path} belongs to {path.owner()}; run this as that user (sudo -u {path.owner()} …)")
+    lock = DirectoryLock(path)
     try:
-        with contextlib.closing(open_log(path)) as connection:  # closing it copies the write-ahead file into the log
-            seal, recovered, _ = found = examine(path, connection, config.shared.cluster, one)
-        check_terms(path, found, config.shared.terms)
+        # Closing the connection checkpoints the SQLite WAL.
+        with contextlib.closing(open_log(path)) as connection:
+            codec, recovered, _ = verified = verify_store(path, connection, config.shared.cluster, node_id)
+        check_immutable_settings(path, verified, config.shared.immutable_settings)
     finally:
         lock.release()
-    if recovered.snapshot_lost is not None:
-        fail(f"node {one} cannot be rescued: " + "; ".join(recovered.findings))
+    if recovered.lost_snapshot_slot is not None:
+        fail(f"node {node_id} cannot be recovered: " + "; ".join(recovered.findings))
     try:
-        state, unusable = _settled(config, one, recovered, seal.about.format)
+        state, unusable_commands = _replay_as_decided(config, node_id, recovered, codec.store_header.format)
     except (SnapshotError, UnsupportedCommandError) as error:
-        fail(f"node {one} cannot be rescued: {error}")
+        fail(f"node {node_id} cannot be recovered: {error}")
     if state.applied == NO_SLOT:
-        fail(f"node {one} has no data: there is nothing to rescue")
-    return Rest(state, recovered.standing, recovered.last.date_ms, unusable, recovered.findings)
+        fail(f"node {node_id} has no data to recover")
+    return SurvivingState(
+        state, recovered.metadata, recovered.end_marker.wall_time_ms, unusable_commands, recovered.findings
+    )
 
 
-def _settled(config: Config, one: NodeId, recovered: Recovered, format_no: int) -> tuple[ReplicatedState, int]:
-    """Let the engine take everything in the log as decided, and apply what it gives out."""
+def _replay_as_decided(
+    config: Config, node_id: NodeId, recovered: RecoveryResult, format_version: int
+) -> tuple[ReplicatedState, int]:
+    """Apply all logged values as if decided. Return the state and the number of unusable commands."""
     shared = config.shared
-    kind = ENGINES[shared.engine]
+    engine_spec = ENGINES[shared.engine]
     application = APPLICATIONS[shared.application].state_machine()
-    application.format = format_no
-    state = ReplicatedState(application, shared.session_expiry, is_ordered=kind.is_ordered, state_mib=shared.state_mib)
-    recovered.fill(state)
-    records = [*recovered.records, kind.as_decided(recovered.records)]
+    application.format = format_version
+    state = ReplicatedState(
+        application,
+        shared.session_ttl_slots,
+        is_ordered=engine_spec.is_totally_ordered,
+        state_quota_mib=shared.state_quota_mib,
+    )
+    recovered.restore_state(state)
+    records = [*recovered.records, engine_spec.force_commit_record(recovered.records)]
     members, snapshot = config.members, recovered.floor
     try:
-        engine = kind.make(
-            one, members, shared.settings, Random(0), records, recovered.lost, snapshot, state.applied,
-            application=application, part=state.engine_part,
+        engine = engine_spec.factory(
+            node_id, members, shared.settings, Random(0), records, recovered.lost_headers, snapshot, state.applied,
+            application=application, engine_state=state.engine_state,
         )  # fmt: skip
-    except LogDamaged as damaged:
-        fail(f"node {one} cannot be rescued: {damaged}")
+    except LogCorruptError as error:
+        fail(f"node {node_id} cannot be recovered: {error}")
     while runs := engine.take_output().decided:
         for run in runs:
-            if state.seal is None:
+            if state.reconfiguration is None:
                 state.apply(run.slot, state.decode_run(run.slot, run.count, run.body))
-    if not kind.is_ordered:
+    if not engine_spec.is_totally_ordered:
         return state, int(engine.status()["log"]["buffered_slots"])
-    ends = [record.header.slot + record.header.count - 1 for record in recovered.records if size_of_values(record)]
-    return state, max([0, *(end - state.applied for end in ends)])
+    last_slots = [record.header.slot + record.header.count - 1 for record in recovered.records if payload_size(record)]
+    return state, max([0, *(end - state.applied for end in last_slots)])
 
 
-def _facts(config: Config, one: NodeId, rest: Rest) -> list[str]:
-    """What the node knows, and what may be lost."""
-    state = rest.state
-    members = ", ".join(map(str, sorted(seat.node for seat in rest.standing.seats) or config.members))
-    if rest.stored_ms:
-        last = f"It stored the last command on {_date(rest.stored_ms)}"
-    elif since_ms := Since(config.node(one).data_dir).dates_ms.get(dict(rest.standing.founders).get(one, "")):
-        last = f"It has stored no command since it became a member on {_date(since_ms)}"
+def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingState) -> list[str]:
+    """Return lines that describe the recovered state and the writes that may be lost."""
+    state = surviving.state
+    members = ", ".join(map(str, sorted(member.node for member in surviving.metadata.members) or config.members))
+    if surviving.last_write_ms:
+        last_write = f"It stored the last command on {_format_time(surviving.last_write_ms)}"
+    elif since_ms := MemberJoinTimes(config.node(node_id).data_dir).join_times_ms.get(
+        dict(surviving.metadata.initial_members).get(node_id, "")
+    ):
+        last_write = f"It has stored no command since it became a member on {_format_time(since_ms)}"
     else:
-        last = "It got that as a whole, and does not know when"
-    facts = [
+        last_write = "The state came from a snapshot of unknown age"
+    summary = [
         f"Cluster {config.shared.cluster}, epoch {state.epoch}, nodes {members}.",
-        f"Node {one} has everything up to slot {state.applied}. {last}.",
-        "Lost: what clients were answered after that, and perhaps single answers of the second before.",
-        "If the node was behind the others at that time, more is lost.",
+        f"Node {node_id} has all commands up to slot {state.applied}. {last_write}.",
+        "Writes acknowledged after that time are lost, as may be some from the preceding second.",
+        "If the node was lagging at that time, more writes are lost.",
     ]
-    if rest.unusable:
-        facts.append(f"It has {rest.unusable} later commands, but not all before them: they are lost, too.")
-    if state.seal is not None:
-        seats = ", ".join(map(str, sorted(seat.node for seat in state.seal.members)))
-        facts.append(f"Its last command gives the cluster to nodes {seats}: if one of them has data, rescue that one.")
-    if rest.standing.forgotten:
-        facts.append(f"Its data directory is not the newest: {rest.standing.forgotten}.")
-    return [*facts, *(f"Damage: {finding}." for finding in rest.findings)]
+    if surviving.unusable_commands:
+        summary.append(f"{surviving.unusable_commands} later commands follow a gap in the log and will be discarded.")
+    if state.reconfiguration is not None:
+        next_members = ", ".join(map(str, sorted(member.node for member in state.reconfiguration.members)))
+        summary.append(
+            f"Its last command changes the membership to nodes {next_members}. If one of them has data, recover from "
+            "that node instead."
+        )
+    if surviving.metadata.fence_reason:
+        summary.append(f"Its data directory is stale: {surviving.metadata.fence_reason}.")
+    return [*summary, *(f"Corruption: {finding}." for finding in surviving.findings)]
 
 
-def _date(ms: int) -> str:
+def _format_time(ms: int) -> str:
     return time.strftime("%Y-%m-%d at %H:%M:%S", time.localtime(ms / 1000))
 
 
-def _begin(config: Config, one: NodeId, path: Path, rest: Rest) -> Path:
-    """Replace the log by that of a new cluster, which has one node. Returns where the old one is kept.
+def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, surviving: SurvivingState) -> Path:
+    """Replace the log with that of a new one-member cluster, and return the path of the old log.
 
     Raises:
-        StoreError, OSError, sqlite3.Error: as above.
+        StoreError: The data directory is invalid or locked.
+        OSError: A file operation failed.
+        sqlite3.Error: The database cannot be written.
     """
-    node, state = config.node(one), rest.state
+    node, state = config.node(node_id), surviving.state
     now = time.gmtime()
-    kept = path / time.strftime("before-rescue-%Y%m%d-%H%M%S.db", now)
-    os.link(path / DATABASE, kept)
-    identity = secrets.token_hex(16)
-    seat = Seat(one, str(node.address), str(node.http or ""), identity)
-    standing = Standing(
-        founders=((one, identity),),
+    old_log_path = path / time.strftime("before-recovery-%Y%m%d-%H%M%S.db", now)
+    os.link(path / DATABASE_FILE, old_log_path)
+    storage_id = secrets.token_hex(16)
+    member = MemberInfo(node_id, str(node.address), str(node.http or ""), storage_id)
+    metadata = NodeMetadata(
+        initial_members=((node_id, storage_id),),
         is_member=True,
         epoch=state.epoch + 1,
-        seats=(seat,),
-        rescue=f"{time.strftime('%Y-%m-%d %H:%M:%S UTC', now)} {secrets.token_hex(4)}",
+        members=(member,),
+        forced_recovery_id=f"{time.strftime('%Y-%m-%d %H:%M:%S UTC', now)} {secrets.token_hex(4)}",
     )
-    enter_epoch(path, config.shared.cluster, one, identity, standing, first_state(state))
-    return kept
+    enter_epoch(path, config.shared.cluster, node_id, storage_id, metadata, make_initial_state(state))
+    return old_log_path

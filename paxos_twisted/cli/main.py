@@ -1,4 +1,4 @@
-"""`paxosctl`: look at a cluster, check it, give it orders, break it on purpose."""
+"""The `paxosctl` entry point, and its inspection and fault injection commands."""
 
 import contextlib
 import time
@@ -12,303 +12,323 @@ from rich.live import Live
 from rich.text import Text
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import NodeApi, NodeError, NodeStatus, all_statuses, ask_all, who_leads
-from paxos_twisted.admin.cluster_events import collect, merged, table
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeStatus, fetch_statuses, find_leader, query_all
+from paxos_twisted.admin.cluster_events import collect_events, merge_events, render_events_table
 from paxos_twisted.admin.consistency_check import (
-    LEADERLESS,
-    MARKS,
+    LEADERLESS_ENGINES,
+    VERDICT_SYMBOLS,
     Statuses,
     Verdict,
-    is_served,
-    judge,
-    verdict_of,
-    wait_until_quiet,
+    check_consistency,
+    is_available,
+    overall_verdict,
+    wait_until_quiescent,
 )
 from paxos_twisted.cli.archive import archive
 from paxos_twisted.cli.backup_commands import backup, restore
-from paxos_twisted.cli.certificate_commands import certs
+from paxos_twisted.cli.certificate_commands import cert_group
 from paxos_twisted.cli.check_history import check_history_command
-from paxos_twisted.cli.click_group import Program
+from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.command_line import (
-    EXIT_CODES,
+    EXIT_CODES_HELP,
     EXIT_FAILED,
     EXIT_OK,
     EXIT_UNKNOWN,
     EXIT_VIOLATION,
     DurationType,
-    Settings,
-    chosen,
+    GlobalOptions,
+    exit_with_results,
     fail,
-    options,
-    per_node,
+    global_options,
+    pass_options,
     print_json,
-    with_settings,
+    select_nodes,
 )
 from paxos_twisted.cli.config_commands import config_group
 from paxos_twisted.cli.export import export
-from paxos_twisted.cli.force_new_cluster import rescue
-from paxos_twisted.cli.member_commands import members
-from paxos_twisted.cli.prometheus_sd import targets
-from paxos_twisted.cli.tables import STYLES, checks_table, cluster_screen
-from paxos_twisted.cli.trace import film as film_of
-from paxos_twisted.cli.trace import show as show_way
-from paxos_twisted.cli.trace import tell
-from paxos_twisted.cli.trace import trace as trace_one
-from paxos_twisted.cli.ui_proxy import live
-from paxos_twisted.cli.user_commands import audit, users
-from paxos_twisted.cli.watch import Screen, wanted, wanted_options
-from paxos_twisted.cli.watch import watch as watch_all
+from paxos_twisted.cli.force_new_cluster import force_new_cluster
+from paxos_twisted.cli.member_commands import member_group, upgrade_group
+from paxos_twisted.cli.prometheus_sd import prometheus_sd
+from paxos_twisted.cli.tables import VERDICT_STYLES, render_checks, render_cluster_status
+from paxos_twisted.cli.trace import fetch_recordings, print_trace, render_recording, trace_request
+from paxos_twisted.cli.ui_proxy import ui
+from paxos_twisted.cli.user_commands import audit, user_group
+from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter, stream_traces
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.types import NodeId
 
-POLL_S = 0.05
-MOVE_S = 10.0
-"""A handover takes a fraction of a second."""
+POLL_INTERVAL_S = 0.05
+LEADER_TRANSFER_TIMEOUT_S = 10.0
 
-EXIT_OF_VERDICT = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Verdict.UNKNOWN: EXIT_UNKNOWN}
+VERDICT_EXIT_CODES = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Verdict.UNKNOWN: EXIT_UNKNOWN}
 
 
 @click.group(
-    cls=Program,
+    cls=ProgramGroup,
     commands=[
-        *(config_group, certs, members, users, audit),
-        *(backup, archive, restore, export, rescue),
-        *(live, targets, check_history_command),
+        *(config_group, cert_group, member_group, upgrade_group, user_group, audit),
+        *(backup, archive, restore, export, force_new_cluster),
+        *(ui, prometheus_sd, check_history_command),
     ],
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog=EXIT_CODES,
+    epilog=EXIT_CODES_HELP,
 )
-@options
+@global_options
 @click.version_option(__version__, "-V", "--version", prog_name="paxosctl")
 @click.pass_context
-def cli(ctx: click.Context, /, **given: Any) -> None:
+def cli(ctx: click.Context, /, **kwargs: Any) -> None:
     """Inspect and control a running cluster."""
-    ctx.obj = Settings().take(**given)
+    ctx.obj = GlobalOptions().update(**kwargs)
 
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `paxosctl`."""
     cli.main(prog_name="paxosctl")
 
 
 @cli.command()
-@click.option("--watch", is_flag=True, help="Refresh until ctrl-C.")
-@click.option("--interval", type=DurationType(), default="500ms", show_default=True, help="Time between two refreshes.")
-@with_settings
-def status(settings: Settings, watch: bool, interval: float) -> None:
-    """Show the state of all nodes."""
-    config = settings.config()
-    apis = settings.apis(config)
+@click.option("--watch", is_flag=True, help="Refresh until interrupted.")
+@click.option("--interval", type=DurationType(), default="500ms", show_default=True, help="Refresh interval.")
+@pass_options
+def status(options: GlobalOptions, watch: bool, interval: float) -> None:
+    """Show the status of all nodes."""
+    config = options.config()
+    apis = options.apis(config)
     name = config.shared.cluster
     if watch:
-        if settings.is_json:
-            raise click.UsageError("--watch shows a table; for programs, call me again and again")
-        _watch(lambda: cluster_screen(name, all_statuses(apis)), interval)
+        if options.is_json:
+            raise click.UsageError("--watch cannot be combined with JSON output")
+        _refresh_until_interrupted(lambda: render_cluster_status(name, fetch_statuses(apis)), interval)
         return
-    statuses = all_statuses(apis)
-    if settings.is_json:
-        print_json({"cluster": name, "leader": who_leads(statuses.values()), "nodes": _by_id(statuses)})
+    statuses = fetch_statuses(apis)
+    if options.is_json:
+        print_json({"cluster": name, "leader": find_leader(statuses.values()), "nodes": _with_string_keys(statuses)})
     else:
-        Console(markup=False, highlight=False).print(cluster_screen(name, statuses))
-    is_well = is_served(statuses.values()) and not any(isinstance(seen, NodeError) for seen in statuses.values())
-    raise SystemExit(EXIT_OK if is_well else EXIT_UNKNOWN)
+        Console(markup=False, highlight=False).print(render_cluster_status(name, statuses))
+    is_healthy = is_available(statuses.values()) and not any(
+        isinstance(node_status, NodeError) for node_status in statuses.values()
+    )
+    raise SystemExit(EXIT_OK if is_healthy else EXIT_UNKNOWN)
 
 
-def _watch(look: Callable[[], RenderableType], interval: float) -> None:
-    """Show what `look` returns until ctrl-C: in its place on a terminal, else one below the other."""
+def _refresh_until_interrupted(render: Callable[[], RenderableType], interval: float) -> None:
+    """Display `render()` periodically, redrawing in place if the output is a terminal."""
     console = Console(markup=False, highlight=False)
     with contextlib.suppress(KeyboardInterrupt), Live(console=console, auto_refresh=False) as live:
         while True:
             if console.is_terminal:
-                live.update(look(), refresh=True)
+                live.update(render(), refresh=True)
             else:
-                console.print(look())
+                console.print(render())
             time.sleep(interval)
 
 
 @cli.command()
-@click.option("--move", is_flag=True, help="Let another node lead.")
-@with_settings
-def leader(settings: Settings, move: bool) -> None:
-    """Print the leader, or move leadership."""
-    config = settings.config()
-    if config.shared.engine in LEADERLESS:
-        fail(f"with engine {config.shared.engine} nobody leads: every node serves")
-    apis = settings.apis(config)
-    statuses = all_statuses(apis)
-    leading = who_leads(statuses.values())
-    if leading is None:
-        why = "; ".join(f"node {node}: {seen}" for node, seen in statuses.items() if isinstance(seen, NodeError))
-        fail("nobody leads" + (f" ({why})" if why else ""), EXIT_UNKNOWN)
-    before = None
+@pass_options
+def leader(options: GlobalOptions) -> None:
+    """Show the current leader."""
+    _report_leader(options, move=False)
+
+
+@cli.command("move-leader")
+@pass_options
+def move_leader(options: GlobalOptions) -> None:
+    """Transfer leadership to another node."""
+    _report_leader(options, move=True)
+
+
+def _report_leader(options: GlobalOptions, *, move: bool) -> None:
+    """Print the leader, after transferring leadership if `move` is true."""
+    config = options.config()
+    if config.shared.engine in LEADERLESS_ENGINES:
+        fail(f"engine {config.shared.engine} has no leader; every node serves clients")
+    apis = options.apis(config)
+    statuses = fetch_statuses(apis)
+    leader_id = find_leader(statuses.values())
+    if leader_id is None:
+        errors = "; ".join(
+            f"node {node}: {node_status}"
+            for node, node_status in statuses.items()
+            if isinstance(node_status, NodeError)
+        )
+        fail("no leader found" + (f" ({errors})" if errors else ""), EXIT_UNKNOWN)
+    previous = None
     if move:
-        before = leading
+        previous = leader_id
         try:
-            apis[leading].order("handover", {})
+            apis[leader_id].post("handover", {})
         except NodeError as error:
-            fail(f"node {leading}: {error}")
-        statuses, leading = _until_another_leads(apis, before)
-    seen = statuses[leading]
-    assert isinstance(seen, NodeStatus)
-    address = config.addresses[leading]
-    if settings.is_json:
-        print_json({"leader": leading, "address": address, "round": seen.round, "before": before})
+            fail(f"node {leader_id}: {error}")
+        statuses, leader_id = _wait_for_new_leader(apis, previous)
+    node_status = statuses[leader_id]
+    assert isinstance(node_status, NodeStatus)
+    address = config.addresses[leader_id]
+    if options.is_json:
+        print_json({"leader": leader_id, "address": address, "round": node_status.round, "before": previous})
     else:
-        was = f" (it was node {before})" if before is not None else ""
-        click.echo(f"node {leading} at {address} leads in round {seen.round}{was}")
+        suffix = f" (previously node {previous})" if previous is not None else ""
+        click.echo(f"node {leader_id} at {address} is the leader in round {node_status.round}{suffix}")
 
 
-def _until_another_leads(
-    apis: dict[NodeId, NodeApi], before: NodeId
+def _wait_for_new_leader(
+    apis: dict[NodeId, AdminClient], previous: NodeId
 ) -> tuple[dict[NodeId, NodeStatus | NodeError], NodeId]:
-    deadline = time.monotonic() + MOVE_S
+    deadline = time.monotonic() + LEADER_TRANSFER_TIMEOUT_S
     while time.monotonic() < deadline:
-        time.sleep(POLL_S)  # first: clients wait for the nodes now
-        statuses = all_statuses(apis)
-        leading = who_leads(statuses.values())
-        if leading is not None and leading != before:
-            return statuses, leading
-    return fail(f"node {before} was asked to hand over, but no other node leads after {MOVE_S:g} s", EXIT_UNKNOWN)
+        time.sleep(POLL_INTERVAL_S)  # Sleep first, so that polling does not delay the transfer.
+        statuses = fetch_statuses(apis)
+        leader_id = find_leader(statuses.values())
+        if leader_id is not None and leader_id != previous:
+            return statuses, leader_id
+    return fail(
+        f"leadership transfer from node {previous} timed out after {LEADER_TRANSFER_TIMEOUT_S:g} s", EXIT_UNKNOWN
+    )
 
 
 @cli.command()
-@with_settings
-def events(settings: Settings) -> None:
-    """Show changes of leader and lost connections.
+@pass_options
+def events(options: GlobalOptions) -> None:
+    """Show recent leader changes and connection events.
 
-    The times of all machines are converted to one clock.
+    Timestamps from all nodes are converted to this host's clock.
     """
-    config = settings.config()
-    collected = collect(settings.apis(config))
-    if settings.is_json:
+    config = options.config()
+    collected = collect_events(options.apis(config))
+    if options.is_json:
         print_json(collected)
     else:
-        Console(markup=False, highlight=False).print(table(merged(collected), collected))
+        Console(markup=False, highlight=False).print(render_events_table(merge_events(collected), collected))
         for node, error in collected.errors.items():
             click.echo(f"node {node}: {error}", err=True)
     raise SystemExit(EXIT_UNKNOWN if collected.errors else EXIT_OK)
 
 
 @cli.command()
-@wanted_options
-@with_settings
-def watch(settings: Settings, only: str, node: str, slot: str, client: str) -> None:
-    """Show the messages and decisions of all nodes, live.
+@filter_options
+@pass_options
+def watch(options: GlobalOptions, only: str, node: str, slot: str, client: str) -> None:
+    """Stream the messages and decisions of all nodes.
 
-    Heartbeats are left out. Kill the leader meanwhile, and see what follows. Ctrl-C ends it.
+    Heartbeats are omitted. Press Ctrl-C to stop.
     """
-    config = settings.config()
-    apis = settings.apis(config)
-    screen = Screen(config.members, wanted(only, node, slot, client), is_json=settings.is_json)
+    config = options.config()
+    apis = options.apis(config)
+    printer = TracePrinter(config.members, parse_filter(only, node, slot, client), is_json=options.is_json)
     try:
-        watch_all(apis, screen)
+        stream_traces(apis, printer)
     except NodeError as error:
         fail(str(error), EXIT_UNKNOWN)
 
 
 @cli.command()
 @click.argument("command", default="", metavar="[CLIENT/SEQ]")
-@click.option("--slowest", is_flag=True, help="Of all that the nodes remember, the one that took longest.")
-@with_settings
-def trace(settings: Settings, command: str, slowest: bool) -> None:
-    """Show the way of one command, from its client to the answer.
+@click.option("--slowest", is_flag=True, help="Trace the slowest recorded request.")
+@pass_options
+def trace(options: GlobalOptions, command: str, slowest: bool) -> None:
+    """Trace one client request from arrival to reply.
 
-    Without an argument: of the last one that was answered. Nodes remember some seconds when much is asked, else
-    minutes.
+    Defaults to the most recently completed request. Nodes retain a few seconds of requests under load, and minutes
+    otherwise.
     """
-    config = settings.config()
+    config = options.config()
     try:
-        way = trace_one(settings.apis(config), command, is_slowest=slowest)
+        request_trace = trace_request(options.apis(config), command, slowest=slowest)
     except NodeError as error:
         fail(str(error), EXIT_UNKNOWN)
-    if settings.is_json:
-        print_json(way)
+    if options.is_json:
+        print_json(request_trace)
     else:
-        show_way(way)
+        print_trace(request_trace)
 
 
-@cli.command()
+@cli.command("export-recording")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@with_settings
-def film(settings: Settings, file: Path) -> None:
-    """Write what has just happened as a page that plays it.
+@pass_options
+def export_recording(options: GlobalOptions, file: Path) -> None:
+    """Export the last minute of activity for playback.
 
-    FILE is one HTML page that needs no other. It has the last minute, so it also shows how a leader has died. Of
-    the steady stream of a busy cluster it has samples.
+    FILE is a self-contained HTML page that replays the flight recorders of all nodes, for example to examine a
+    failover. Steady traffic on a busy cluster is sampled.
     """
-    config = settings.config()
+    config = options.config()
     try:
-        page = film_of(config, tell(settings.apis(config)))
+        html = render_recording(config, fetch_recordings(options.apis(config)))
     except NodeError as error:
         fail(str(error), EXIT_UNKNOWN)
-    file.write_text(page, encoding="utf-8")
-    click.echo(f"{file}: the last minute. Open it in a browser.")
+    file.write_text(html, encoding="utf-8")
+    click.echo(f"Wrote a recording of the last minute to {file}. Open it in a browser.")
 
 
 @cli.command()
 @click.argument("node", default="all")
-@click.option("--wait", type=DurationType(), default="30s", show_default=True, help="Time limit.")
-@with_settings
-def snapshot(settings: Settings, node: str, wait: float) -> None:
+@click.option("--wait", type=DurationType(), default="30s", show_default=True, help="Maximum time to wait.")
+@pass_options
+def snapshot(options: GlobalOptions, node: str, wait: float) -> None:
     """Take a snapshot now.
 
-    NODE is an id, or all. Waits until the snapshot is on disk.
+    NODE is a node ID or "all". Waits until the snapshot is durable.
     """
-    config = settings.config()
-    apis = settings.apis(config)
+    config = options.config()
+    apis = options.apis(config)
 
-    def take(api: NodeApi) -> int:
-        asked = _number(api.order("snapshot", {}), "slot")
+    def take_snapshot(api: AdminClient) -> int:
+        target_slot = _get_int(api.post("snapshot", {}), "slot")
         deadline = time.monotonic() + wait
         while time.monotonic() < deadline:
-            newest = api.status().snapshot
-            if asked < 0 or (newest is not None and newest.slot >= asked):
-                return newest.slot if newest is not None else -1
-            time.sleep(POLL_S)
-        raise NodeError(f"no snapshot of slot {asked} after {wait:g} s")
+            latest = api.status().snapshot
+            if target_slot < 0 or (latest is not None and latest.slot >= target_slot):
+                return latest.slot if latest is not None else -1
+            time.sleep(POLL_INTERVAL_S)
+        raise NodeError(f"no snapshot of slot {target_slot} after {wait:g} s")
 
-    def said(slot: int) -> str:
-        return f"snapshot after slot {slot}" if slot >= 0 else "nothing was applied yet: nothing to take"
+    def format_result(slot: int) -> str:
+        return f"snapshot after slot {slot}" if slot >= 0 else "no snapshot taken: no commands have been applied"
 
-    per_node(ask_all([apis[one] for one in chosen(config, node)], take), said, is_json=settings.is_json)
+    exit_with_results(
+        query_all([apis[node_id] for node_id in select_nodes(config, node)], take_snapshot),
+        format_result,
+        is_json=options.is_json,
+    )
 
 
 @cli.command()
 @click.option(
-    "--wait", type=DurationType(), default="10s", show_default=True, help="Time limit until no commands are open."
+    "--wait", type=DurationType(), default="10s", show_default=True, help="Maximum time to wait for quiescence."
 )
-@with_settings
-def verify(settings: Settings, wait: float) -> None:
-    """Check that all nodes hold the same data.
+@pass_options
+def verify(options: GlobalOptions, wait: float) -> None:
+    """Verify that all replicas have the same state.
 
-    Waits until no commands are open. If clients never stop, the nodes cannot be compared (exit code 4).
+    Waits until no commands are in flight. Under continuous load, the result is inconclusive (exit code 4).
     """
-    config = settings.config()
-    statuses, quiet = wait_until_quiet(settings.apis(config), wait)
-    checks = judge(statuses)
-    verdict = verdict_of(checks)
-    if not quiet and verdict is Verdict.OK:
+    config = options.config()
+    statuses, quiescent = wait_until_quiescent(options.apis(config), wait)
+    checks = check_consistency(statuses)
+    verdict = overall_verdict(checks)
+    if not quiescent and verdict is Verdict.OK:
         verdict = Verdict.UNKNOWN
-    if settings.is_json:
-        print_json({"verdict": verdict.value, "quiet": quiet, "checks": checks, "nodes": _by_id(statuses)})
+    if options.is_json:
+        print_json(
+            {"verdict": verdict.value, "quiescent": quiescent, "checks": checks, "nodes": _with_string_keys(statuses)}
+        )
     else:
         console = Console(markup=False, highlight=False)
-        console.print(checks_table(checks))
-        mark, style = MARKS[verdict], STYLES[verdict]
-        words = {
+        console.print(render_checks(checks))
+        symbol, style = VERDICT_SYMBOLS[verdict], VERDICT_STYLES[verdict]
+        summaries = {
             Verdict.OK: "all nodes agree",
             Verdict.VIOLATION: "the nodes do NOT agree",
-            Verdict.UNKNOWN: "cannot be told: " + _why_unknown(statuses, wait),
+            Verdict.UNKNOWN: "inconclusive: " + _inconclusive_reason(statuses, wait),
         }
-        console.print(Text.assemble("\n", (f"{mark} {words[verdict]}", f"bold {style}")))
-    raise SystemExit(EXIT_OF_VERDICT[verdict])
+        console.print(Text.assemble("\n", (f"{symbol} {summaries[verdict]}", f"bold {style}")))
+    raise SystemExit(VERDICT_EXIT_CODES[verdict])
 
 
-def _why_unknown(statuses: Statuses, wait: float) -> str:
-    if any(isinstance(seen, NodeError) for seen in statuses.values()):
-        return "not all nodes answer"
-    return f"the cluster was not quiet within {wait:g} s"
+def _inconclusive_reason(statuses: Statuses, wait: float) -> str:
+    if any(isinstance(node_status, NodeError) for node_status in statuses.values()):
+        return "some nodes are unreachable"
+    return f"the cluster did not quiesce within {wait:g} s"
 
 
 @cli.command()
@@ -316,11 +336,11 @@ def _why_unknown(statuses: Statuses, wait: float) -> str:
 @click.argument("action", type=click.Choice(["show", "set", "clear"]))
 @click.argument("rules", nargs=-1, metavar="[RULE]…")
 @click.option("--seed", type=click.IntRange(0, 2**63 - 1), default=0, show_default=True, help="Seed for random faults.")
-@with_settings
-def fault(settings: Settings, node: str, action: str, rules: tuple[str, ...], seed: int) -> None:
-    """Lose, delay, double or reorder messages on purpose.
+@pass_options
+def fault(options: GlobalOptions, node: str, action: str, rules: tuple[str, ...], seed: int) -> None:
+    """Inject message loss, delay, duplication or reordering.
 
-    NODE is an id, or all.
+    NODE is a node ID or "all".
 
     \b
       paxosctl fault all set "*->* delay=20ms jitter=5ms"
@@ -328,59 +348,63 @@ def fault(settings: Settings, node: str, action: str, rules: tuple[str, ...], se
       paxosctl fault 1 set "1->2 loss=0.2" "1->3 kinds=Accept,Learn pause=2s"
       paxosctl fault all clear
 
-    A rule is SRC->DST or SRC<->DST (ids or *) and words: partition, loss=, delay=, jitter=, duplicate=, reorder=,
-    pause=, kinds=. A node applies the rules to the messages that it sends. A partition also drops what
-    it receives.
-    """
-    config = settings.config()
-    apis = settings.apis(config)
-    nodes = [apis[one] for one in chosen(config, node)]
+    A rule is `SRC->DST` or `SRC<->DST` (node IDs or `*`), followed by any of: partition, loss=, delay=, jitter=,
+    duplicate=, reorder=, pause=, kinds=. Rules apply to a node's outbound messages. A partition also drops inbound
+    messages.
+    """  # noqa: D301 - Click interprets \b
+    config = options.config()
+    apis = options.apis(config)
+    nodes = [apis[node_id] for node_id in select_nodes(config, node)]
     if (action == "set") != bool(rules):
-        raise click.UsageError("set needs at least one RULE, show and clear take none")
+        raise click.UsageError("set requires at least one RULE; show and clear take none")
     if action == "show":
-        per_node(ask_all(nodes, lambda api: api.status().faults or []), _rules, is_json=settings.is_json)
-    order = {"seed": seed, "rules": list(rules)}
-    per_node(ask_all(nodes, lambda api: api.order("fault", order)), _set_rules, is_json=settings.is_json)
+        exit_with_results(
+            query_all(nodes, lambda api: api.status().faults or []), _format_rules, is_json=options.is_json
+        )
+    request = {"seed": seed, "rules": list(rules)}
+    exit_with_results(
+        query_all(nodes, lambda api: api.post("fault", request)), _format_fault_response, is_json=options.is_json
+    )
 
 
 @cli.command()
 @click.argument("node")
-@click.option("--match", default="", help="Only lines that contain this text.")
-@with_settings
-def metrics(settings: Settings, node: str, match: str) -> None:
-    """Print the metrics of a node, in the format of Prometheus.
+@click.option("--match", default="", help="Print only lines that contain this text.")
+@pass_options
+def metrics(options: GlobalOptions, node: str, match: str) -> None:
+    """Print a node's metrics in the Prometheus text format.
 
-    NODE is its id.
+    NODE is a node ID.
     """
-    config = settings.config()
+    config = options.config()
     if node == "all":
-        raise click.UsageError("metrics are those of one node")
-    (one,) = chosen(config, node)
+        raise click.UsageError("metrics requires a single node ID")
+    (node_id,) = select_nodes(config, node)
     try:
-        text = settings.apis(config)[one].metrics()
+        text = options.apis(config)[node_id].metrics()
     except NodeError as error:
-        fail(f"node {one}: {error}", EXIT_UNKNOWN)
+        fail(f"node {node_id}: {error}", EXIT_UNKNOWN)
     lines = [line for line in text.splitlines() if match in line]
     if not lines:
-        fail(f"node {one} has no metric that holds {match!r}", EXIT_FAILED)
+        fail(f"node {node_id} has no metric matching {match!r}", EXIT_FAILED)
     click.echo("\n".join(lines))
 
 
-def _rules(rules: list[str]) -> str:
+def _format_rules(rules: list[str]) -> str:
     return "; ".join(rules) if rules else "no message faults"
 
 
-def _set_rules(answer: Any) -> str:
-    rules = answer.get("rules") if isinstance(answer, dict) else None
-    return f"{'; '.join(rules)} (seed {answer.get('seed')})" if rules else "no message faults"
+def _format_fault_response(response: Any) -> str:
+    rules = response.get("rules") if isinstance(response, dict) else None
+    return f"{'; '.join(rules)} (seed {response.get('seed')})" if rules else "no message faults"
 
 
-def _number(answer: Any, key: str) -> int:
-    value = answer.get(key) if isinstance(answer, dict) else None
+def _get_int(response: Any, key: str) -> int:
+    value = response.get(key) if isinstance(response, dict) else None
     if not isinstance(value, int):
-        raise NodeError(f"the node's answer has no {key}: {answer!r}")
+        raise NodeError(f"response is missing {key}: {response!r}")
     return value
 
 
-def _by_id(statuses: Any) -> dict[str, NodeStatus | NodeError]:
-    return {str(node): seen for node, seen in statuses.items()}
+def _with_string_keys(statuses: Any) -> dict[str, NodeStatus | NodeError]:
+    return {str(node): node_status for node, node_status in statuses.items()}

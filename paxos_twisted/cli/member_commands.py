@@ -1,4 +1,4 @@
-"""paxosctl members: who belongs to the cluster, and how that changes."""
+"""`paxosctl member` and `paxosctl upgrade`: membership changes and format upgrades."""
 
 import time
 from collections.abc import Collection
@@ -10,531 +10,701 @@ from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.admin.admin_client import (
-    NO_SOURCE,
+    NO_SOURCE_ERROR,
     TIMEOUT_S,
+    AdminClient,
     LearnerStatus,
     MemberStatus,
-    NobodyListens,
-    NodeApi,
     NodeError,
-    NodeRefused,
+    NodeNotListeningError,
+    NodeRejectedError,
     NodeStatus,
-    all_statuses,
-    ask_all,
+    fetch_statuses,
+    query_all,
 )
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.cli.command_line import (
-    EXIT_CODES,
+    EXIT_CODES_HELP,
     EXIT_OK,
     EXIT_UNKNOWN,
     DurationType,
-    Settings,
+    GlobalOptions,
     fail,
+    pass_options,
     print_json,
-    with_settings,
 )
-from paxos_twisted.cli.tables import duration
+from paxos_twisted.cli.tables import format_elapsed
 from paxos_twisted.common.address import connect, parse_address
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.node_metadata import first_majority, has_taken_over
+from paxos_twisted.consensus.node_metadata import has_quorum_joined, select_initial_quorum
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
 
-STARTING = NodeError("it reads its log")
-"""Stands for the status of a node that knows nothing yet."""
+STARTING_ERROR = NodeError("replaying its log")
+"""Placeholder for the status of a node that has not finished starting."""
 
-ASK_AGAIN_S = 2.0
-LOOK_S = 0.2
-SETTLE_S = 0.6
-"""So long after a change the members connect with each other. Questions would slow them down, and their clients."""
+RESUBMIT_INTERVAL_S = 2.0
+POLL_INTERVAL_S = 0.2
+SETTLE_DELAY_S = 0.6
+"""Pause after submitting a change. Polling while the members reconnect would prolong the outage."""
 
 
-@click.command(epilog=EXIT_CODES)
-@click.argument("action", type=click.Choice(["show", "set", "add", "remove", "replace", "upgrade"]), default="show")
-@click.argument("nodes", type=int, nargs=-1)
-@click.option("--wait", type=DurationType(), default="1m", show_default=True, help="For all of them to be up to date.")
-@with_settings
-def members(settings: Settings, action: str, nodes: tuple[int, ...], wait: float) -> None:
-    """Show who belongs to the cluster, or change it.
+wait_option = click.option(
+    "--wait", type=DurationType(), default="1m", show_default=True, help="Maximum time to wait for members to catch up."
+)
 
-    \b
-      paxosctl members              who belongs to it, since when, and how far everybody is
-      paxosctl members set          from now on these are the nodes of the configuration
-      paxosctl members add 4 5      these nodes of the configuration, too
-      paxosctl members remove 4 5   all but these
-      paxosctl members replace 2 6  node 6 of the configuration in place of node 2
-      paxosctl members upgrade      use what is new in the version that all of them run
 
-    To replace a node whose disk is lost, start it with an empty data directory (paxosnode --first-start), then `set`.
-    To add, remove or move nodes, change the configuration, start the new ones with it, then `set`. A new node first
-    catches up as a learner, without a vote. Clients wait for a moment only.
+@click.group("member", epilog=EXIT_CODES_HELP)
+def member_group() -> None:
+    """List or change the cluster's members.
 
-    After all nodes have got a new version, you can still go back to the old one, until you `upgrade`.
+    A new node first catches up as a non-voting learner. Clients see only a brief pause.
     """
-    config = settings.config()
-    if action in ("show", "set", "upgrade") and nodes:
-        raise click.UsageError(f"`members {action}` takes no nodes.")
-    if action != "show":
-        deadline = time.monotonic() + wait
-        named = {"set": config.members, "add": nodes, "replace": nodes[1:]}.get(action, ())
-        statuses = _look(settings, config, named, deadline - wait / 2)
-        if apart := _apart(statuses):
-            fail(f"{apart}. Nothing was changed")
-        if action == "upgrade":
-            _upgrade(settings, config, statuses, deadline)
-        else:
-            _set(settings, config, statuses, deadline, named, _wanted(action, nodes, config, _newest(statuses)))
-    _show(settings, config, _look(settings, config))
 
 
-def _look(settings: Settings, config: Config, named: Collection[int] = (), deadline: float = 0.0) -> Statuses:
-    """What the nodes of the configuration say, and the members. The file may be old: only those that are `named` are
-    where it says. Until the deadline, nodes may finish reading their logs."""
+@member_group.command("list")
+@pass_options
+def list_members(options: GlobalOptions) -> None:
+    """List members and learners with their progress."""
+    config = options.config()
+    _print_members(options, config, _discover_statuses(options, config))
 
-    def ask(apis: dict[NodeId, NodeApi]) -> Statuses:
+
+@member_group.command("apply")
+@wait_option
+@pass_options
+def apply_members(options: GlobalOptions, wait: float) -> None:
+    """Make the membership match the configuration file.
+
+    To add, remove or move nodes, first edit the file and start the new nodes with it. To replace a lost disk, first
+    start the node with an empty data directory (paxosnode --init).
+    """
+    _run_change(options, "apply", (), wait)
+
+
+@member_group.command("add")
+@click.argument("nodes", type=int, nargs=-1, metavar="NODE...")
+@wait_option
+@pass_options
+def add_members(options: GlobalOptions, nodes: tuple[int, ...], wait: float) -> None:
+    """Add running nodes that are listed in the configuration."""
+    _run_change(options, "add", nodes, wait)
+
+
+@member_group.command("remove")
+@click.argument("nodes", type=int, nargs=-1, metavar="NODE...")
+@wait_option
+@pass_options
+def remove_members(options: GlobalOptions, nodes: tuple[int, ...], wait: float) -> None:
+    """Remove members from the cluster."""
+    _run_change(options, "remove", nodes, wait)
+
+
+@member_group.command("replace")
+@click.argument("nodes", type=int, nargs=-1, metavar="OLD NEW")
+@wait_option
+@pass_options
+def replace_member(options: GlobalOptions, nodes: tuple[int, ...], wait: float) -> None:
+    """Replace member OLD with node NEW from the configuration."""
+    _run_change(options, "replace", nodes, wait)
+
+
+@click.group("upgrade", epilog=EXIT_CODES_HELP)
+def upgrade_group() -> None:
+    """Complete a rolling upgrade."""
+
+
+@upgrade_group.command()
+@wait_option
+@pass_options
+def finalize(options: GlobalOptions, wait: float) -> None:
+    """Enable the latest format that all members support.
+
+    Nodes can be rolled back to the previous release until the upgrade is finalized.
+    """
+    _run_change(options, "finalize", (), wait)
+
+
+def _run_change(options: GlobalOptions, action: str, nodes: tuple[int, ...], wait: float) -> NoReturn:
+    """Run a membership change or format upgrade, then print the members."""
+    config = options.config()
+    deadline = time.monotonic() + wait
+    from_config = {"apply": config.members, "add": nodes, "replace": nodes[1:]}.get(action, ())
+    statuses = _discover_statuses(options, config, from_config, deadline - wait / 2)
+    if conflict := _detect_split_cluster(statuses):
+        fail(f"{conflict}. Nothing was changed")
+    if action == "finalize":
+        _finalize_upgrade(options, config, statuses, deadline)
+    else:
+        _apply_membership(
+            options,
+            config,
+            statuses,
+            deadline,
+            from_config,
+            _target_member_ids(action, nodes, config, _latest_status(statuses)),
+        )
+    _print_members(options, config, _discover_statuses(options, config), _latest_status(statuses).epoch)
+
+
+def _discover_statuses(
+    options: GlobalOptions, config: Config, from_config: Collection[int] = (), deadline: float = 0.0
+) -> Statuses:
+    """Fetch the status of the configured nodes and of the members that they report.
+
+    The configuration may be stale, so the cluster's addresses take precedence except for the nodes in `from_config`.
+    Waits until `deadline` for nodes that are replaying their logs.
+    """
+
+    def poll(apis: dict[NodeId, AdminClient]) -> Statuses:
         while True:
-            statuses = all_statuses(apis)
-            is_early = any(isinstance(one, NodeStatus) and one.is_starting for one in statuses.values())
-            if not is_early or time.monotonic() >= deadline:
-                return {node: _usable(one, config) for node, one in statuses.items()}
-            time.sleep(LOOK_S)
+            statuses = fetch_statuses(apis)
+            any_starting = any(isinstance(status, NodeStatus) and status.is_starting for status in statuses.values())
+            if not any_starting or time.monotonic() >= deadline:
+                return {node: _validate_status(status, config) for node, status in statuses.items()}
+            time.sleep(POLL_INTERVAL_S)
 
-    statuses = ask(settings.apis(config))
-    asked = {(node.id, str(node.http)) for node in config.nodes}
-    while elsewhere := [  # these may know of yet newer members
-        one
-        for one in _newest(statuses).later_members or _newest(statuses).members
-        if one.http and (one.node, one.http) not in asked and not (one.node in named and one.node in config.members)
+    statuses = poll(options.apis(config))
+    queried = {(node.id, str(node.http)) for node in config.nodes}
+    while unqueried := [  # These members may know an even later membership.
+        member
+        for member in _latest_status(statuses).last_known_members or _latest_status(statuses).members
+        if member.http
+        and (member.node, member.http) not in queried
+        and not (member.node in from_config and member.node in config.members)
     ]:
-        asked |= {(NodeId(one.node), one.http) for one in elsewhere}
-        statuses = {**statuses, **ask({NodeId(one.node): settings.api(config, one) for one in elsewhere})}
+        queried |= {(NodeId(member.node), member.http) for member in unqueried}
+        statuses = {**statuses, **poll({NodeId(member.node): options.api(config, member) for member in unqueried})}
     return statuses
 
 
-def _usable(status: NodeStatus | NodeError, config: Config) -> NodeStatus | NodeError:
+def _validate_status(status: NodeStatus | NodeError, config: Config) -> NodeStatus | NodeError:
     if isinstance(status, NodeStatus) and status.cluster != config.shared.cluster:
         return NodeError(f"it belongs to cluster {status.cluster}")
-    return STARTING if isinstance(status, NodeStatus) and status.is_starting else status
+    return STARTING_ERROR if isinstance(status, NodeStatus) and status.is_starting else status
 
 
-def _newest(statuses: Statuses) -> NodeStatus:
-    """What the node says that knows the newest members."""
-    seen = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.members]
-    if not seen:
-        fail("no node answers: " + "; ".join(f"node {node}: {seen}" for node, seen in statuses.items()), EXIT_UNKNOWN)
-    return max(seen, key=lambda one: (one.epoch, one.ready, one.applied, any(seat.identity for seat in one.members)))
+def _latest_status(statuses: Statuses) -> NodeStatus:
+    """Return the status with the most recent membership, or exit if no node reports one."""
+    reachable = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.members]
+    if not reachable:
+        fail(
+            "no node is reachable: " + "; ".join(f"node {node}: {error}" for node, error in statuses.items()),
+            EXIT_UNKNOWN,
+        )
+    return max(
+        reachable,
+        key=lambda status: (
+            status.epoch,
+            status.ready,
+            status.applied,
+            any(member.storage_id for member in status.members),
+        ),
+    )
 
 
-def _apart(statuses: Statuses) -> str:
-    """A sentence if nodes were started with different files, and each group has begun a cluster; else empty."""
-    seen = [one for one in statuses.values() if isinstance(one, NodeStatus)]
-    seen = [one for one in seen if one.learner is None and one.role != "forgotten"]
-    for one, other in combinations(seen, 2):
-        ours, theirs = ({member.identity for member in status.members} - {""} for status in (one, other))
-        is_same_time = one.rescue == other.rescue and (one.epoch == other.epoch or (one.ready and other.ready))
-        if is_same_time and ours and theirs and not ours & theirs:
+def _detect_split_cluster(statuses: Statuses) -> str:
+    """Return an error message if disjoint groups of nodes bootstrapped separate clusters, or ""."""
+    reachable = [status for status in statuses.values() if isinstance(status, NodeStatus)]
+    reachable = [status for status in reachable if status.learner is None and status.role != "fenced"]
+    for first, other in combinations(reachable, 2):
+        storage_ids, other_storage_ids = (
+            {member.storage_id for member in status.members} - {""} for status in (first, other)
+        )
+        are_concurrent = first.recovery_id == other.recovery_id and (
+            first.epoch == other.epoch or (first.ready and other.ready)
+        )
+        if are_concurrent and storage_ids and other_storage_ids and not storage_ids & other_storage_ids:
             return (
-                f"node {one.node} and node {other.node} belong to two clusters of the same name. Stop the nodes of the "
-                "one that you give up, empty their data directories, and start them with this file"
+                f"node {first.node} and node {other.node} belong to two clusters with the same name. Stop "
+                "the nodes of the cluster to discard, empty their data directories, and restart them "
+                "with this configuration"
             )
     return ""
 
 
-def _show(settings: Settings, config: Config, statuses: Statuses) -> NoReturn:
-    newest = _newest(statuses)
+def _print_members(
+    options: GlobalOptions, config: Config, statuses: Statuses, previous_epoch: int | None = None
+) -> NoReturn:
+    """Print the members and exit. With `previous_epoch`, JSON output also reports whether the epoch changed."""
+    latest = _latest_status(statuses)
     learners = {
         node: status.learner for node, status in statuses.items() if isinstance(status, NodeStatus) and status.learner
     }
-    since_ms = {member.node: _since_ms(member, statuses) for member in newest.members}
-    if settings.is_json:
-        by_id = sorted(newest.members, key=lambda member: member.node)
-        print_json({"epoch": newest.epoch, "members": by_id, "since_ms": since_ms, "learners": learners})
+    since_ms = {member.node: _join_time_ms(member, statuses) for member in latest.members}
+    if options.is_json:
+        by_id = sorted(latest.members, key=lambda member: member.node)
+        change = {} if previous_epoch is None else {"changed": latest.epoch != previous_epoch}
+        print_json({"epoch": latest.epoch, "members": by_id, "since_ms": since_ms, "learners": learners, **change})
         raise SystemExit(EXIT_OK)
     table = Table(box=None, pad_edge=False, header_style="dim")
-    for name in ("node", "address", "part", "since", "slots", "up", ""):
+    for name in ("node", "address", "type", "since", "slots", "up", ""):
         table.add_column(name, justify="right" if name in ("node", "slots", "up") else "left", no_wrap=bool(name))
-    members, notes = {NodeId(member.node): member for member in newest.members}, []
+    members, notes = {NodeId(member.node): member for member in latest.members}, []
     for node in sorted({*members, *learners}):
         member, status = members.get(node), statuses.get(node, NodeError("not in this configuration"))
         address = str(config.node(node).address) if member is None else member.address
-        date_ms = since_ms.get(node)
-        since = "" if date_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(date_ms / 1000))
+        joined_ms = since_ms.get(node)
+        since = "" if joined_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(joined_ms / 1000))
         if isinstance(status, NodeError):
-            table.add_row(str(node), address, "vote", since, "", "", "")
+            table.add_row(str(node), address, "voter", since, "", "", "")
             notes.append(f"node {node}: {status}")
             continue
-        part, applied, note = "vote", status.applied, status.not_ready
-        if not any(one.identity for one in newest.members):  # the cluster has not begun: the node says why
-            part = "new"
+        member_type, applied, note = "voter", status.applied, status.not_ready
+        # The cluster has not bootstrapped; the note gives the reason.
+        if not any(member.storage_id for member in latest.members):
+            member_type = "new"
         elif status.learner is not None:
-            part, applied, note = "learner", status.learner.applied, _progress(status.learner)
-        elif member is None or status.identity != member.identity:
-            part, note = "none", "it is no member with its present data directory"
-        elif status.epoch != newest.epoch:
-            note = f"it is still in epoch {status.epoch}. If it stays there, restart it with the newest file"
+            member_type, applied, note = "learner", status.learner.applied, _describe_progress(status.learner)
+        elif member is None or status.storage_id != member.storage_id:
+            member_type, note = "none", "not a member with its current data directory"
+        elif status.epoch != latest.epoch:
+            note = f"still in epoch {status.epoch}; if this persists, restart it with the latest configuration"
         if note:
             notes.append(f"node {node}: {note}")
         table.add_row(
             str(node),
             address,
-            part,
-            since if part == "vote" else "",
+            member_type,
+            since if member_type == "voter" else "",
             f"{applied + 1:,}",
-            duration(status.uptime_s),
+            format_elapsed(status.uptime_s),
             "" if note else status.role,
         )
     console = Console(markup=False, highlight=False)
-    may_fail = (len(newest.members) - 1) // 2
-    size = len(newest.members)
-    console.print(f"epoch {newest.epoch}: {size} member{'s' * (size > 1)}, {may_fail} of them may fail\n")
+    failure_tolerance = (len(latest.members) - 1) // 2
+    size = len(latest.members)
+    console.print(f"epoch {latest.epoch}: {size} member{'s' * (size > 1)}, failure tolerance {failure_tolerance}\n")
     console.print(table)
     if notes:
         console.print("", *notes, sep="\n", soft_wrap=True)
-    if apart := _apart(statuses):
-        console.print(f"\nBut {apart}.")
-    said = [statuses.get(node) for node in members]
-    if newest.epoch and not any(isinstance(one, NodeStatus) or one is STARTING for one in said):
-        console.print("\nNone of these members answers. They may have changed since: try a newer configuration.")
-    known = _format_of_all(newest, statuses)
-    if known > newest.format:
-        console.print(f"\nAll of them know what is new in format {known}. To use it, type: paxosctl members upgrade")
+    if conflict := _detect_split_cluster(statuses):
+        console.print(f"\nWarning: {conflict}.")
+    member_statuses = [statuses.get(node) for node in members]
+    if latest.epoch and not any(
+        isinstance(status, NodeStatus) or status is STARTING_ERROR for status in member_statuses
+    ):
+        console.print(
+            "\nNone of these members is reachable. The membership may have changed; try a newer configuration."
+        )
+    common_format = _highest_common_format(latest, statuses)
+    if common_format > latest.format:
+        console.print(f"\nAll members support format {common_format}. To enable it, run: paxosctl upgrade finalize")
     raise SystemExit(EXIT_OK)
 
 
-def _since_ms(member: MemberStatus, statuses: Statuses) -> int | None:
-    """Its own word; if it is away, that of whoever has known it longest."""
-    told = {
+def _join_time_ms(member: MemberStatus, statuses: Statuses) -> int | None:
+    """Return the join time that the member reports, or else the earliest that another node reports."""
+    reported = {
         node: status.since_ms[str(member.node)]
         for node, status in statuses.items()
         if isinstance(status, NodeStatus) and member in status.members and str(member.node) in status.since_ms
     }
-    return told.get(NodeId(member.node), min(told.values(), default=None))
+    return reported.get(NodeId(member.node), min(reported.values(), default=None))
 
 
-def _format_of_all(newest: NodeStatus, statuses: Statuses) -> int:
-    """The newest format that all members know; 0: one of them does not answer."""
-    seen = [statuses.get(NodeId(member.node)) for member in newest.members]
-    return min(status.newest_format if isinstance(status, NodeStatus) else 0 for status in seen)
+def _highest_common_format(latest: NodeStatus, statuses: Statuses) -> int:
+    """Return the highest format version that all members support, or 0 if one is unreachable."""
+    member_statuses = [statuses.get(NodeId(member.node)) for member in latest.members]
+    return min(status.newest_format if isinstance(status, NodeStatus) else 0 for status in member_statuses)
 
 
-def _upgrade(settings: Settings, config: Config, statuses: Statuses, deadline: float) -> None:
-    newest = _newest(statuses)
-    known = _format_of_all(newest, statuses)
-    seen = [status for status in statuses.values() if isinstance(status, NodeStatus)]
-    if known > newest.format:
-        apis = {NodeId(member.node): settings.api(config, member) for member in newest.members}
-        _prepare(apis, newest, newest.members, deadline)
-        _change(config, settings, statuses, newest.members, newest.members, len(newest.members), deadline, known)
-    elif not known:
-        fail("not all members answer, so nobody can tell which version they run. Nothing was changed", EXIT_UNKNOWN)
-    elif max(status.newest_format for status in seen) > known:
-        old = ", ".join(f"node {one.node} runs {one.version}" for one in seen if one.newest_format == known)
-        fail(f"{old}, which does not know what is new: give it the new version first. Nothing was changed")
+def _finalize_upgrade(options: GlobalOptions, config: Config, statuses: Statuses, deadline: float) -> None:
+    latest = _latest_status(statuses)
+    common_format = _highest_common_format(latest, statuses)
+    reachable = [status for status in statuses.values() if isinstance(status, NodeStatus)]
+    if common_format > latest.format:
+        apis = {NodeId(member.node): options.api(config, member) for member in latest.members}
+        _prepare_snapshots(apis, latest, latest.members, deadline)
+        _reconfigure(
+            config, options, statuses, latest.members, latest.members, len(latest.members), deadline, common_format
+        )
+    elif not common_format:
+        fail("cannot determine the versions of unreachable members. Nothing was changed", EXIT_UNKNOWN)
+    elif max(status.newest_format for status in reachable) > common_format:
+        outdated = ", ".join(
+            f"node {status.node} runs {status.version}" for status in reachable if status.newest_format == common_format
+        )
+        fail(f"{outdated}, which does not support the new format; upgrade it first. Nothing was changed")
     else:
-        click.echo(f"nothing to do: the cluster uses format {known}, the newest one that its nodes know", err=True)
+        click.echo(
+            f"nothing to do: the cluster uses format {common_format}, the latest that its nodes support", err=True
+        )
 
 
-def _wanted(action: str, nodes: tuple[int, ...], config: Config, newest: NodeStatus) -> list[NodeId]:
-    """The ids of those that shall be members."""
-    now = {member.node for member in newest.members}
-    if action == "set":
+def _target_member_ids(action: str, nodes: tuple[int, ...], config: Config, latest: NodeStatus) -> list[NodeId]:
+    """Validate a membership change and return the resulting node IDs."""
+    current = {member.node for member in latest.members}
+    if action == "apply":
         return list(config.members)
     if not nodes or (action == "replace" and len(nodes) != 2):
-        raise click.UsageError(f"Which nodes? For example: paxosctl members {action} 4 5")
-    gone, new = {"add": ((), nodes), "remove": (nodes, ()), "replace": (nodes[:1], nodes[1:])}[action]
-    if strange := set(gone) - now:
-        if set(gone) & now or set(new) - now:
-            fail(f"node {min(strange)} is no member. Nothing was changed")
-        click.echo(f"node {min(strange)} is no member", err=True)  # any more, if the command is repeated
-    elif gone and (both := set(new) & now - set(gone)):
-        fail(f"node {min(both)} is a member already, so it cannot replace another one. Nothing was changed")
-    wanted = (now - set(gone)) | set(new)
-    if unknown := wanted - now - set(config.members):
-        fail(f"node {min(unknown)} is not in {config.path}: write there where it is. Nothing was changed")
-    if len(wanted) % 2 == 0 and config.shared.engine != "primary-backup":
-        fail(f"that would be {len(wanted)} members, and a cluster needs an odd number of them. Nothing was changed")
-    return [NodeId(node) for node in sorted(wanted)]
+        raise click.UsageError(f"Expected node IDs, for example: paxosctl member {action} 4 5")
+    removed, added = {"add": ((), nodes), "remove": (nodes, ()), "replace": (nodes[:1], nodes[1:])}[action]
+    if non_members := set(removed) - current:
+        if set(removed) & current or set(added) - current:
+            fail(f"node {min(non_members)} is not a member. Nothing was changed")
+        # Not an error, so that the command is idempotent.
+        click.echo(f"node {min(non_members)} is not a member", err=True)
+    elif removed and (already_members := set(added) & current - set(removed)):
+        fail(f"node {min(already_members)} is already a member and cannot replace another. Nothing was changed")
+    target = (current - set(removed)) | set(added)
+    if unknown := target - current - set(config.members):
+        fail(f"node {min(unknown)} is not in {config.path}; add it to the file first. Nothing was changed")
+    if len(target) % 2 == 0 and config.shared.engine != "primary-backup":
+        fail(f"the cluster requires an odd number of members, got {len(target)}. Nothing was changed")
+    return [NodeId(node) for node in sorted(target)]
 
 
-def _set(
-    settings: Settings, config: Config, statuses: Statuses, deadline: float, named: Collection[int], nodes: list[NodeId]
+def _apply_membership(
+    options: GlobalOptions,
+    config: Config,
+    statuses: Statuses,
+    deadline: float,
+    from_config: Collection[int],
+    nodes: list[NodeId],
 ) -> None:
-    """Those that are `named` get the address of the configuration, and count with the data directory that they have."""
-    newest = _newest(statuses)
+    """Change the membership to `nodes`, in several steps if necessary.
+
+    Nodes in `from_config` join with their configured addresses and current storage IDs. Other members are unchanged.
+    """
+    latest = _latest_status(statuses)
     serving = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.leader != NO_NODE]
-    if len({status.rescue for status in serving}) > 1:
-        rescued = ", ".join(str(status.node) for status in serving if status.rescue == newest.rescue)
+    if len({status.recovery_id for status in serving}) > 1:
+        recovered_ids = ", ".join(str(status.node) for status in serving if status.recovery_id == latest.recovery_id)
         fail(
-            f"two clusters run: node {rescued} since its rescue, and another one, which may have newer data. Stop the "
-            "nodes of the one that you give up. Nothing was changed"
+            f"two clusters are running: one created by forced recovery (node {recovered_ids}), and another that "
+            "may have newer data. Stop the nodes of the cluster to discard. Nothing was changed"
         )
-    members = {member.node: member for member in newest.members}
-    known = {node: member.identity for node, member in members.items()}
-    wanted = []
-    for one in nodes:
-        if one not in named or one not in config.members:
-            wanted.append(members[one])
+    members = {member.node: member for member in latest.members}
+    storage_ids = {node: member.storage_id for node, member in members.items()}
+    target = []
+    for node_id in nodes:
+        if node_id not in from_config or node_id not in config.members:
+            target.append(members[node_id])
             continue
-        node = config.node(one)
+        node = config.node(node_id)
         status = statuses[node.id]
         if isinstance(status, NodeStatus):
-            identity = status.identity
-            for own, address in ((status.address, node.address), (status.http, node.http)):
-                if own not in ("", str(address)):  # it does not say while it starts
+            storage_id = status.storage_id
+            for reported_address, address in ((status.address, node.address), (status.http, node.http)):
+                if reported_address not in ("", str(address)):  # A starting node reports no address.
                     fail(
-                        f"node {one} has the address {own} in its own file, and {address} in {config.path}: correct "
-                        "the one that is wrong. Nothing was changed"
+                        f"node {node_id} has the address {reported_address} in its own configuration, but {address} in "
+                        f"{config.path}; make them match. Nothing was changed"
                     )
-        elif node.id in known:
-            identity = known[node.id]  # it is away, and stays a member
-            if (str(node.address), str(node.http or "")) != (members[one].address, members[one].http):
+        elif node.id in storage_ids:
+            storage_id = storage_ids[node.id]  # An unreachable member keeps its storage ID.
+            if (str(node.address), str(node.http or "")) != (members[node_id].address, members[node_id].http):
                 fail(
-                    f"{config.path} would move node {one}, which does not answer there ({status}). The cluster knows "
-                    f"it at {members[one].address}. If the file is old, correct it; else start the node with it. "
-                    "Nothing was changed"
+                    f"{config.path} would move node {node_id}, which is unreachable at the new address "
+                    f"({status}). Its current address is {members[node_id].address}. Update the file if it is "
+                    "stale, or start the node with it. Nothing was changed"
                 )
         else:
-            fail(f"node {node.id} is to become a member, but does not answer ({status}): start it first", EXIT_UNKNOWN)
-        wanted.append(MemberStatus(node.id, str(node.address), str(node.http or ""), identity))
-    up = [NodeId(member.node) for member in wanted if _is_there(member, statuses)]
-    # Who has forgotten something gets the state anew in the next epoch, also if it keeps its data directory.
-    shut_out = {node for node in up if _is_shut_out(statuses.get(node), newest)}
-    if {*wanted} == {*newest.members} and not shut_out and not any(_is_astray(statuses[node], newest) for node in up):
-        _wait_for_majority(settings, config, newest, deadline)
-        click.echo("nothing to do: these are the members", err=True)
-        if not newest.epoch:
+            fail(f"cannot add node {node.id} because it is unreachable ({status}); start it first", EXIT_UNKNOWN)
+        target.append(MemberStatus(node.id, str(node.address), str(node.http or ""), storage_id))
+    live_nodes = [NodeId(member.node) for member in target if _is_intact(member, statuses)]
+    # A fenced node receives a fresh copy of the state in the next epoch, even if it keeps its data directory.
+    fenced = {node for node in live_nodes if _is_fenced(statuses.get(node), latest)}
+    if (
+        {*target} == {*latest.members}
+        and not fenced
+        and not any(_has_mismatched_addresses(statuses[node], latest) for node in live_nodes)
+    ):
+        _wait_for_majority(options, config, latest, deadline)
+        click.echo("nothing to do: the membership already matches", err=True)
+        if not latest.epoch:
             click.echo(
-                "They began this cluster themselves, and have taken over nothing from other nodes. To move a cluster, "
-                "keep its members in the file until the new nodes are members",
+                "These nodes bootstrapped this cluster and have not received state from any other nodes. "
+                "To migrate a cluster, keep its members in the file until the new nodes have joined",
                 err=True,
             )
         return
-    able = set(up) - shut_out
-    staying = [member.node for member in wanted if member.node in able and known.get(member.node) == member.identity]
-    with_data = [one.node for one in newest.members if _is_there(one, statuses)]
-    others = [node for node in up if known.get(node) and node not in with_data]
-    if len(others) > len(known) // 2 and not serving:
+    eligible = set(live_nodes) - fenced
+    staying = [
+        member.node
+        for member in target
+        if member.node in eligible and storage_ids.get(member.node) == member.storage_id
+    ]
+    with_data = [member.node for member in latest.members if _is_intact(member, statuses)]
+    reinitialized = [node for node in live_nodes if storage_ids.get(node) and node not in with_data]
+    if len(reinitialized) > len(storage_ids) // 2 and not serving:
         fail(
-            f"nodes {', '.join(map(str, others))} have other data directories than before, so no majority can let them "
-            "in. If their disks are lost for good, stop the node that has data, and type there: paxosctl rescue "
-            f"{with_data[0] if with_data else 'NODE'}. Nothing was changed"
+            f"nodes {', '.join(map(str, reinitialized))} have new data directories, so there is no quorum to "
+            "admit them. If their data is permanently lost, stop the node that has data and run on its "
+            f"host: paxosctl force-new-cluster {with_data[0] if with_data else 'NODE'}. Nothing was "
+            "changed"
         )
-    if not wanted:
+    if not target:
         fail("the last member cannot be removed. Nothing was changed")
-    if len(staying) < min(len(wanted) // 2 + 1, len(newest.members)):
+    if len(staying) < min(len(target) // 2 + 1, len(latest.members)):
         fail(
-            f"of the new members only {', '.join(map(str, staying))} run and have the data: if one of them fails, the "
-            "cluster stops. Change fewer members at once. Nothing was changed"
+            "too few of the new members are running and have the data (only "
+            f"{', '.join(map(str, staying))}); one failure would stop the cluster. Change fewer members "
+            "at once. Nothing was changed"
             if staying
-            else "none of the new members runs and has the data. Change fewer members at once. Nothing was changed"
+            else "none of the new members is running with the data. Change fewer members at once. Nothing was changed"
         )
-    if getattr(config.shared.settings, "mode", "") == NO_PARTITIONS and min(nodes) not in up:
+    if getattr(config.shared.settings, "mode", "") == NO_PARTITIONS and min(nodes) not in live_nodes:
         fail(
-            f"in mode {NO_PARTITIONS} the member with the lowest id begins, and node {min(nodes)} does not answer: "
-            "start it, or remove it, too. Nothing was changed"
+            f"in mode {NO_PARTITIONS} the member with the lowest ID is the first primary, but node "
+            f"{min(nodes)} is unreachable; start or remove it. Nothing was changed"
         )
-    apis = {NodeId(member.node): settings.api(config, member) for member in wanted}
-    _wait_for_learners({node: apis[node] for node in up if node not in staying}, newest, deadline)
-    _check_addresses([member for member in wanted if member.node in up], newest.members)
-    step = _next_step(wanted, staying, up)
-    there = {node: apis[node] for node in up if node in [member.node for member in step]}
-    if step != wanted:
-        names = ", ".join(map(str, there))
-        click.echo(f"first the members become {names}: so those with the data stay a majority", err=True)
+    apis = {NodeId(member.node): options.api(config, member) for member in target}
+    _wait_for_learners({node: apis[node] for node in live_nodes if node not in staying}, latest, deadline)
+    _check_addresses([member for member in target if member.node in live_nodes], latest.members)
+    step = _next_step(target, staying, live_nodes)
+    step_apis = {node: apis[node] for node in live_nodes if node in [member.node for member in step]}
+    if step != target:
+        names = ", ".join(map(str, step_apis))
+        click.echo(f"changing the membership to {names} first, so that a majority keeps the data", err=True)
     try:
-        leaving = {NodeId(node): settings.api(config, members[node]) for node in with_data if node not in there}
-        _prepare(leaving | there, newest, step, deadline)
-        _change(config, settings, statuses, step, wanted, len(there), deadline, newest.format)
-        if step != wanted:
-            _set(settings, config, _look(settings, config, named, deadline), deadline, named, nodes)
+        leaving = {NodeId(node): options.api(config, members[node]) for node in with_data if node not in step_apis}
+        _prepare_snapshots(leaving | step_apis, latest, step, deadline)
+        _reconfigure(config, options, statuses, step, target, len(step_apis), deadline, latest.format)
+        if step != target:
+            _apply_membership(
+                options,
+                config,
+                _discover_statuses(options, config, from_config, deadline),
+                deadline,
+                from_config,
+                nodes,
+            )
     except SystemExit:
-        if step != wanted:
-            click.echo(f"The step to {names} may be done, but not the whole change. To go on, type it again", err=True)
+        if step != target:
+            click.echo(
+                f"The change is incomplete, but the step to {names} may have succeeded. Rerun the command to resume",
+                err=True,
+            )
         raise
 
 
-def _next_step(wanted: list[MemberStatus], staying: Collection[int], up: Collection[int]) -> list[MemberStatus]:
-    """The wanted members, or as many of them that those who stay are a majority: 3, 5, 7. So clients wait for no new
-    node. Only a single member cannot be a majority of more."""
-    nodes, size = [*staying, *(node for node in up if node not in staying)], max(2 * len(staying) - 1, 3)
-    return [member for member in wanted if member.node in nodes[:size]] if size < len(wanted) else wanted
+def _next_step(target: list[MemberStatus], staying: Collection[int], live_nodes: Collection[int]) -> list[MemberStatus]:
+    """Return the largest step toward `target` in which the staying members remain a majority.
+
+    Growing as 3, 5, 7 means that clients never wait for a new node. The exception is a single member, which cannot be a
+    majority of a larger cluster and grows to 3.
+    """
+    nodes, size = [*staying, *(node for node in live_nodes if node not in staying)], max(2 * len(staying) - 1, 3)
+    return [member for member in target if member.node in nodes[:size]] if size < len(target) else target
 
 
-def _is_there(member: MemberStatus, statuses: Statuses) -> bool:
-    """Whether it answers, and has this data directory."""
+def _is_intact(member: MemberStatus, statuses: Statuses) -> bool:
+    """Return whether the member is reachable and has the expected storage ID."""
     status = statuses.get(NodeId(member.node))
-    return isinstance(status, NodeStatus) and status.identity == member.identity
+    return isinstance(status, NodeStatus) and status.storage_id == member.storage_id
 
 
-def _check_addresses(running: list[MemberStatus], before: list[MemberStatus]) -> None:
-    """So far we have only used HTTP; the members will dial another port. If a firewall keeps us from that port of all
-    nodes, we cannot tell."""
-    troubles = {}
-    for member in running if any(member not in before for member in running) else ():
+def _check_addresses(running: list[MemberStatus], old_members: list[MemberStatus]) -> None:
+    """Exit if the peer port of a new or moved member is unreachable.
+
+    Earlier checks used only the HTTP port. If no member's peer port is reachable, a firewall probably blocks this host,
+    and the check is skipped.
+    """
+    errors = {}
+    for member in running if any(member not in old_members for member in running) else ():
         try:
             connect(parse_address(member.address), TIMEOUT_S).close()
         except OSError as error:
-            troubles[member] = error.strerror or str(error)
-    for member, trouble in troubles.items():
-        if member not in before and len(troubles) < len(running):
+            errors[member] = error.strerror or str(error)
+    for member, reason in errors.items():
+        if member not in old_members and len(errors) < len(running):
             fail(
-                f"node {member.node} cannot be reached at {member.address} ({trouble}), where the other members will "
-                "look for it. Check the address, and firewalls. Nothing was changed",
+                f"node {member.node} cannot be reached at its peer address {member.address} ({reason}). "
+                "Check the address and any firewalls. Nothing was changed",
                 EXIT_UNKNOWN,
             )
 
 
-def _wait_for_majority(settings: Settings, config: Config, newest: NodeStatus, deadline: float) -> None:
-    """The command may be a repetition, and the change be known only to nodes that have left."""
-    apis = {NodeId(member.node): settings.api(config, member) for member in newest.members}
-    while newest.epoch:
-        seen = [status for status in all_statuses(apis).values() if isinstance(status, NodeStatus)]
-        arrived = [status.identity for status in seen if status.epoch >= newest.epoch]
-        if has_taken_over([member.identity for member in newest.members], arrived):
+def _wait_for_majority(options: GlobalOptions, config: Config, latest: NodeStatus, deadline: float) -> None:
+    """Wait until a majority of the members has entered the latest epoch.
+
+    If the command is a retry, the change may so far be known only to removed nodes.
+    """
+    apis = {NodeId(member.node): options.api(config, member) for member in latest.members}
+    while latest.epoch:
+        reachable = [status for status in fetch_statuses(apis).values() if isinstance(status, NodeStatus)]
+        transitioned = [status.storage_id for status in reachable if status.epoch >= latest.epoch]
+        if has_quorum_joined([member.storage_id for member in latest.members], transitioned):
             return
         if time.monotonic() >= deadline:
             fail(
-                "these are the members, but no majority of them says that it has the state: do not stop or erase "
-                "nodes that have left. Start the members, and type it again",
+                "the membership matches, but no majority has confirmed that it has the state. Do not "
+                "stop or erase removed nodes. Start the members and retry",
                 EXIT_UNKNOWN,
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
-def _is_shut_out(status: NodeStatus | NodeError | None, newest: NodeStatus) -> bool:
-    return isinstance(status, NodeStatus) and (status.role, status.epoch) == ("forgotten", newest.epoch)
+def _is_fenced(status: NodeStatus | NodeError | None, latest: NodeStatus) -> bool:
+    return isinstance(status, NodeStatus) and (status.role, status.epoch) == ("fenced", latest.epoch)
 
 
-def _is_astray(status: NodeStatus | NodeError, newest: NodeStatus) -> bool:
-    """Before the first seal a member may have other addresses than the majority, which then refuses it."""
-    if not isinstance(status, NodeStatus) or status.epoch != newest.epoch or status.learner is not None:
+def _has_mismatched_addresses(status: NodeStatus | NodeError, latest: NodeStatus) -> bool:
+    """Return whether a member disagrees with `latest` about addresses.
+
+    This can happen before the first reconfiguration, and causes the majority to reject the member.
+    """
+    if not isinstance(status, NodeStatus) or status.epoch != latest.epoch or status.learner is not None:
         return False
-    return {(one.node, one.address) for one in status.members} != {(one.node, one.address) for one in newest.members}
+    return {(member.node, member.address) for member in status.members} != {
+        (member.node, member.address) for member in latest.members
+    }
 
 
-def _wait_for_learners(apis: dict[NodeId, NodeApi], newest: NodeStatus, deadline: float) -> None:
-    """Until the new nodes have caught up, without a vote. One whose file is old is told who the members are."""
-    order = {"epoch": newest.epoch, "members": newest.members}
+def _wait_for_learners(apis: dict[NodeId, AdminClient], latest: NodeStatus, deadline: float) -> None:
+    """Wait for learners to catch up, sending the membership to those with a stale configuration."""
+    request = {"epoch": latest.epoch, "members": latest.members}
     while True:
-        lacks = {node: lack for node, status in all_statuses(apis).items() if (lack := _lack(status))}
-        if not lacks:
+        blockers = {
+            node: blocker for node, status in fetch_statuses(apis).items() if (blocker := _join_blocker(status))
+        }
+        if not blockers:
             return
-        ask_all([apis[node] for node in lacks if lacks[node] == NO_SOURCE], lambda api: api.order("prepare", order))
-        behind = [f"node {node}: {lack}" for node, lack in lacks.items()]
+        query_all(
+            [apis[node] for node in blockers if blockers[node] == NO_SOURCE_ERROR],
+            lambda api: api.post("prepare", request),
+        )
+        reasons = [f"node {node}: {blocker}" for node, blocker in blockers.items()]
         if time.monotonic() >= deadline:
-            fail(f"{'; '.join(behind)}. Nothing was changed; type it again, or with a longer --wait", EXIT_UNKNOWN)
-        time.sleep(LOOK_S)
+            fail(f"{'; '.join(reasons)}. Nothing was changed; retry, possibly with a longer --wait", EXIT_UNKNOWN)
+        time.sleep(POLL_INTERVAL_S)
 
 
-def _lack(status: NodeStatus | NodeError) -> str:
-    """Why a new node cannot be let in now."""
+def _join_blocker(status: NodeStatus | NodeError) -> str:
+    """Return the reason a new node cannot join yet, or "" if it can."""
     if isinstance(status, NodeError):
         return str(status)
     if status.is_starting:
-        return "it reads its log"
+        return "replaying its log"
     if status.learner is not None and len(status.members) == 1:
-        return "its file names no other node: start it with this one"
+        return "its configuration lists no other nodes; restart it with this file"
     if status.disk.state == "full":
         return "its disk is full"
-    return "" if status.learner is None or status.learner.is_caught_up else _progress(status.learner)
+    return "" if status.learner is None or status.learner.is_caught_up else _describe_progress(status.learner)
 
 
-def _progress(learner: LearnerStatus | None) -> str:
+def _describe_progress(learner: LearnerStatus | None) -> str:
     if learner is not None and learner.is_caught_up:
-        return "has caught up"
-    return (learner and learner.trouble) or "catches up"
+        return "caught up"
+    return (learner and learner.error) or "catching up"
 
 
-def _prepare(apis: dict[NodeId, NodeApi], newest: NodeStatus, wanted: list[MemberStatus], deadline: float) -> None:
-    """The nodes write snapshots now, so that clients need not wait for that. Those that clients would wait for get
-    nearly all of the time that is left. The others get half of it; those that leave get none."""
-    order, begun = {"epoch": newest.epoch, "members": wanted}, time.monotonic()
-    before = [(seat.node, seat.identity) for seat in newest.seats]
-    first = [node for node in first_majority(before, [one.seat for one in wanted]) if node in apis]
-    needed = len(first) if newest.engine == "primary-backup" else len(wanted) // 2 + 1  # they are the first view
+def _prepare_snapshots(
+    apis: dict[NodeId, AdminClient], latest: NodeStatus, target: list[MemberStatus], deadline: float
+) -> None:
+    """Have the nodes take snapshots before the change, to shorten the pause that clients see.
+
+    Nodes needed to resume service may use 90% of the remaining time, and other target members half. Nodes that are
+    being removed are not awaited.
+    """
+    request, started_s = {"epoch": latest.epoch, "members": target}, time.monotonic()
+    old_members = [(member.node, member.storage_id) for member in latest.member_infos]
+    first_quorum = [
+        node for node in select_initial_quorum(old_members, [member.member_info for member in target]) if node in apis
+    ]
+    # With primary-backup, all of these nodes form the first view.
+    needed = len(first_quorum) if latest.engine == "primary-backup" else len(target) // 2 + 1
     while True:
-        answers = ask_all(apis.values(), lambda api: api.order("prepare", order))
-        busy = [NodeId(one.node) for one in wanted if one.node in answers and _is_busy(answers[NodeId(one.node)])]
-        busy.sort(key=lambda node: node not in first)
-        can_do_without = len({*first} - {*busy}) >= needed and newest.leader not in busy
-        used_s, left_s = time.monotonic() - begun, deadline - time.monotonic()
-        if not busy or (can_do_without and used_s >= left_s):
+        responses = query_all(apis.values(), lambda api: api.post("prepare", request))
+        busy = [
+            NodeId(member.node)
+            for member in target
+            if member.node in responses and _is_busy(responses[NodeId(member.node)])
+        ]
+        busy.sort(key=lambda node: node not in first_quorum)
+        quorum_is_ready = len({*first_quorum} - {*busy}) >= needed and latest.leader not in busy
+        elapsed_s, remaining_s = time.monotonic() - started_s, deadline - time.monotonic()
+        if not busy or (quorum_is_ready and elapsed_s >= remaining_s):
             return
-        if used_s >= 9 * left_s:
-            why = answers[busy[0]] if isinstance(answers[busy[0]], NodeError) else "it has no recent snapshot yet"
+        if elapsed_s >= 9 * remaining_s:
+            reason = (
+                responses[busy[0]] if isinstance(responses[busy[0]], NodeError) else "it has no recent snapshot yet"
+            )
             fail(
-                f"node {busy[0]}: {why}. Nothing was changed; type it again with a longer --wait",
+                f"node {busy[0]}: {reason}. Nothing was changed; retry with a longer --wait",
                 EXIT_UNKNOWN,
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
-def _is_busy(answer: Any) -> bool:
-    """One that is silent may only have much to do."""
-    if isinstance(answer, NodeError):
-        return not isinstance(answer, NobodyListens | NodeRefused)
-    return not answer.get("is_ready")
+def _is_busy(response: Any) -> bool:
+    """Return whether a node is still preparing. A timeout counts as busy."""
+    if isinstance(response, NodeError):
+        return not isinstance(response, NodeNotListeningError | NodeRejectedError)
+    return not response.get("is_ready")
 
 
-def _change(
+def _reconfigure(
     config: Config,
-    settings: Settings,
+    options: GlobalOptions,
     statuses: Statuses,
-    wanted: list[MemberStatus],
-    goal: list[MemberStatus],
-    up: int,
+    target: list[MemberStatus],
+    final_target: list[MemberStatus],
+    live_count: int,
     deadline: float,
-    format_no: int,
+    format_version: int,
 ) -> None:
-    """Ask for the change, again when a leader has died with it, until the new members that were up are up to date.
-    Somebody else may go further meanwhile, towards the same `goal`."""
-    newest = _newest(statuses)
-    busiest = sorted(newest.members, key=lambda member: -_work_of(statuses.get(NodeId(member.node))))
-    before = [settings.api(config, member) for member in busiest]  # one that has to go may lead
-    after = {NodeId(member.node): settings.api(config, member) for member in wanted}
-    order = {"epoch": newest.epoch, "members": wanted, "format": format_no}
-    asked_s, refusals = float("-inf"), list[str]()
+    """Submit a reconfiguration and wait until `live_count` members are ready in the new epoch.
+
+    The request is resubmitted in case the leader fails. A concurrent change is tolerated if it moves further toward
+    `final_target`.
+    """
+    latest = _latest_status(statuses)
+    busiest = sorted(latest.members, key=lambda member: -_proposer_rank(statuses.get(NodeId(member.node))))
+    # The leader may be a node that is being removed.
+    old_apis = [options.api(config, member) for member in busiest]
+    new_apis = {NodeId(member.node): options.api(config, member) for member in target}
+    request = {"epoch": latest.epoch, "members": target, "format": format_version}
+    submitted_s, errors = float("-inf"), list[str]()
     while True:
-        looked_s = time.monotonic()
-        statuses = all_statuses(after)
-        ahead = [one for one in statuses.values() if isinstance(one, NodeStatus) and one.epoch > newest.epoch]
-        if not all({*wanted} <= {*one.members} <= {*goal} and one.format == format_no for one in ahead):
-            fail("somebody else has changed the members meanwhile: look at them and ask again")
-        is_decided = bool(ahead)
-        if is_decided and sum(status.ready for status in ahead) >= up:
+        polled_s = time.monotonic()
+        statuses = fetch_statuses(new_apis)
+        in_new_epoch = [
+            status for status in statuses.values() if isinstance(status, NodeStatus) and status.epoch > latest.epoch
+        ]
+        if not all(
+            {*target} <= {*status.members} <= {*final_target} and status.format == format_version
+            for status in in_new_epoch
+        ):
+            fail("the membership was changed concurrently; check `paxosctl member list` and retry")
+        is_decided = bool(in_new_epoch)
+        if is_decided and sum(status.ready for status in in_new_epoch) >= live_count:
             return
         now = time.monotonic()
-        there = [str(member.node) for member in wanted if _is_there(member, statuses)]
-        if len(there) <= len(wanted) // 2:  # they have gone since the first look
-            refusals = [f"of the new members only {', '.join(there) or 'none'} answer: they could not go on"]
-        elif not is_decided and now - asked_s >= ASK_AGAIN_S:
-            asked_s, refusals = now, _ask(before, order)
-            before.reverse()  # one that is cut off may take every order
+        reachable_ids = [str(member.node) for member in target if _is_intact(member, statuses)]
+        if len(reachable_ids) <= len(target) // 2:  # Nodes have failed since the initial check.
+            errors = [f"the new members would have no quorum (reachable: {', '.join(reachable_ids) or 'none'})"]
+        elif not is_decided and now - submitted_s >= RESUBMIT_INTERVAL_S:
+            submitted_s, errors = now, _submit_reconfiguration(old_apis, request)
+            old_apis.reverse()  # Otherwise a partitioned node could accept every attempt.
         if now >= deadline and is_decided:
             waiting = [
-                f"node {node}: {one if isinstance(one, NodeError) else one.not_ready or 'it is not there yet'}"
-                for node, one in statuses.items()
-                if not (one in ahead and isinstance(one, NodeStatus) and one.ready)
+                f"node {node}: "
+                f"{status if isinstance(status, NodeError) else status.not_ready or 'not in the new epoch yet'}"
+                for node, status in statuses.items()
+                if not (status in in_new_epoch and isinstance(status, NodeStatus) and status.ready)
             ]
-            fail(f"the members have changed, but {'; '.join(waiting)}", EXIT_UNKNOWN)
+            fail(f"the membership has changed, but {'; '.join(waiting)}", EXIT_UNKNOWN)
         if now >= deadline:
-            fail("; ".join(refusals), EXIT_UNKNOWN)
-        time.sleep(SETTLE_S if asked_s == now else max(LOOK_S, time.monotonic() - looked_s))
+            fail("; ".join(errors), EXIT_UNKNOWN)
+        time.sleep(SETTLE_DELAY_S if submitted_s == now else max(POLL_INTERVAL_S, time.monotonic() - polled_s))
 
 
-def _work_of(status: NodeStatus | NodeError | None) -> int:
-    """The seal had better go with the commands of clients: to the leader, or to whoever has proposed most."""
+def _proposer_rank(status: NodeStatus | NodeError | None) -> int:
+    """Rank a node by leadership and commits, so that the change takes the same path as client commands."""
     return (status.role == "leader") + sum(status.commits.values()) if isinstance(status, NodeStatus) else 0
 
 
-def _ask(apis: list[NodeApi], order: Any) -> list[str]:
-    """Whoever leads takes the order. Returns what to say if nothing comes of it."""
-    refusals = []
+def _submit_reconfiguration(apis: list[AdminClient], request: Any) -> list[str]:
+    """Try each node until one accepts the request. Return the errors to report if it is never decided."""
+    errors = []
     for api in apis:
         try:
-            api.order("members", order)
+            api.post("members", request)
         except NodeError as error:
-            refusals.append(f"node {api.node}: {error}")
+            errors.append(f"node {api.node}: {error}")
         else:
-            return [f"node {api.node} has taken the order, but it is not decided"]  # the others have no time now
-    return refusals
+            return [f"node {api.node} accepted the request, but it has not been decided"]
+    return errors

@@ -1,6 +1,6 @@
-"""The state that a backup or an archive holds: after all of it, or at an earlier moment or slot.
+"""Point-in-time recovery from backups and archives.
 
-An archive gives the newest backup before that, and then applies the commands behind it, as a node does.
+Recovery loads the latest base backup before the target and replays the archived commands after it.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.cli.command_line import fail
-from paxos_twisted.common.format_version import problem_of
+from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.registry import ENGINES
@@ -27,233 +27,266 @@ from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotError,
     UnsupportedCommandError,
-    digest_of,
-    pieces_of,
+    compute_snapshot_digest,
+    iter_snapshot_chunks,
     replay,
 )
-from paxos_twisted.storage.archive import BACKUP, Read, flaws_in, logs_in, passages
-from paxos_twisted.storage.backup import Backup, BackupError, Head
+from paxos_twisted.storage.archive import BACKUP_SUFFIX, ArchivedSegment, find_problems, list_logs, read_segments
+from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
 
 
-class Point(NamedTuple):
-    """A point in the life of a cluster: a slot, or a moment."""
+class RecoveryTarget(NamedTuple):
+    """The slot or time at which recovery stops."""
 
     slot: Slot | None
-    date_ms: int = 0
-    """Since 1970."""
+    time_ms: int = 0
+    """The target Unix time, used if `slot` is None."""
     epoch: int = 0
-    """The slot is in this epoch, or a later one. (Replicas of EPaxos do not count alike until an epoch ends: then the
-    numbers may jump.)"""
+    """The earliest epoch that contains the slot.
+
+    EPaxos replicas number slots independently within an epoch, so slot numbers can jump at an epoch boundary.
+    """
 
 
-class PointType(click.ParamType[Point]):
-    """A slot, or a moment in local time."""
+class RecoveryTargetType(click.ParamType[RecoveryTarget]):
+    """A Click parameter type for a slot number or an ISO 8601 time, local by default."""
 
-    name = "point"
+    name = "target"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Point:
-        """Read it."""
-        if isinstance(value, Point):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> RecoveryTarget:
+        """Parse a recovery target."""
+        if isinstance(value, RecoveryTarget):
             return value
         if value.isdecimal():
-            return Point(Slot(int(value)))
+            return RecoveryTarget(Slot(int(value)))
         try:
-            return Point(None, int(datetime.fromisoformat(value).timestamp() * 1000))
+            return RecoveryTarget(None, int(datetime.fromisoformat(value).timestamp() * 1000))
         except (ValueError, OverflowError):
-            self.fail(f'{value!r} is neither a slot nor a moment such as "2026-12-22 14:03:05"', param, ctx)
+            self.fail(f'{value!r} is neither a slot nor a time such as "2026-12-22 14:03:05"', param, ctx)
 
 
-class Found(NamedTuple):
-    """A state, as a backup would have it."""
+class RestoredState(NamedTuple):
+    """A recovered state in snapshot form."""
 
-    head: Head
+    header: BackupHeader
     slot: Slot
-    pieces: list[bytes]
+    chunks: list[bytes]
     digest: str
 
 
-def date(date_ms: int) -> str:
-    """For people."""
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(date_ms / 1000))
+def format_time(time_ms: int) -> str:
+    """Format a Unix timestamp in local time."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_ms / 1000))
 
 
 @contextlib.contextmanager
-def opened(file: Path) -> Iterator[Backup]:
-    """A backup, to be read to its end. If it cannot be read, the program ends."""
+def open_backup(file: Path) -> Iterator[BackupReader]:
+    """Yield a backup reader, which the caller must exhaust. Exit if the file is unreadable or corrupt."""
     try:
         with gzip.open(file) as source:
-            yield Backup(source)
+            yield BackupReader(source)
             with contextlib.suppress(EOFError, gzip.BadGzipFile, zlib.error):
-                if not source.read(1):  # only now gzip looks at its own checksum
+                if not source.read(1):  # gzip verifies its checksum only at EOF.
                     return
-            raise BackupError("its end is damaged")
+            raise BackupError("the end of the file is corrupt")
     except BackupError as error:
         fail(f"{file}: {error}")
     except OSError as error:
-        disk_failed(error, file)
+        exit_with_os_error(error, file)
 
 
-def disk_failed(error: OSError, file: Path) -> NoReturn:
-    """End the program."""
+def exit_with_os_error(error: OSError, file: Path) -> NoReturn:
+    """Report a failed file operation and exit."""
     fail(f"{error.filename or file}: {error.strerror}")
 
 
-def read_backup(file: Path) -> Found:
-    """All of a backup."""
-    with opened(file) as backup:
-        pieces = list(backup)
-    return Found(backup.head, backup.head.slot, pieces, backup.digest)
+def read_backup(file: Path) -> RestoredState:
+    """Load a backup into memory."""
+    with open_backup(file) as backup:
+        chunks = list(backup)
+    return RestoredState(backup.header, backup.header.slot, chunks, backup.digest)
 
 
-def _usable_logs(folder: Path) -> list[tuple[Path, Read]]:
-    """Each with its first passage. If there is none, the program ends."""
-    logs = [(path, first) for path in logs_in(folder) if (first := next(passages(path), None)) is not None]
+def _usable_logs(directory: Path) -> list[tuple[Path, ArchivedSegment]]:
+    """Return each readable log file with its first segment, or exit if there are none."""
+    logs = [
+        (path, first_entry)
+        for path in list_logs(directory)
+        if (first_entry := next(read_segments(path), None)) is not None
+    ]
     if not logs:
-        _check_files(folder)
-        fail(f"{folder} is no archive: `paxosctl archive` makes one")
+        _check_files(directory)
+        fail(f"{directory} is not an archive; create one with `paxosctl archive`")
     return logs
 
 
-def _check_files(folder: Path) -> None:
-    if flaws := "; ".join(flaws_in(folder)):
-        fail(f"{flaws}. Put a copy there, or move the files of that date away: a .backup can be restored by itself")
-
-
-def read_archive(folder: Path, until: Point | None) -> Found:
-    """What an archive has until then."""
-    logs = _usable_logs(folder)
-    begun = [path for path, first in logs if until is None or _is_before(first, until)]
-    if not begun:
-        fail(f"{folder} begins later: {date(logs[0][1].date_ms)}, after slot {logs[0][1].passage.slot}")
-    path = begun[-1]
-    if until is not None and (slot := until.slot) is not None:  # a later log may count from an earlier slot on
-        path = next((one for one in begun[::-1] if any(read.passage.end[1] >= slot for read in passages(one))), path)
-        for before in begun[: begun.index(path)][-1:]:
-            log, last = deque(passages(before), maxlen=1)[0].passage.end
-            if last >= slot > dict(logs)[path].passage.slot and log != dict(logs)[path].passage.log:
-                other = f"{before.name} has another slot {slot}, as after a rescue. To get that, give --until a date"
-                click.echo(f"slot {slot} is taken from {path.name}; {other}", err=True)
-    again = Replay(read_backup(path.with_suffix(BACKUP)))
-    is_there = again.go_on(path, until)
-    if until is None:  # else the point was reached, or that is told
-        for flaw in flaws_in(folder, path.stem):
-            click.echo(f"{flaw}: what came after slot {again.state.applied} is left out", err=True)
-    if not is_there and path == logs[-1][0]:
+def _check_files(directory: Path) -> None:
+    if problems := "; ".join(find_problems(directory)):
         fail(
-            f"{folder} ends at {date(again.date_ms)}, after slot {again.state.applied}. For the newest state, leave "
-            "out --until. (While clients ask nothing, a running archive notes the time once a minute.)"
+            f"{problems}. Replace the file with a good copy, or move away the files with that timestamp. A "
+            ".backup file can be restored by itself"
         )
-    if not is_there:
+
+
+def read_archive(directory: Path, until: RecoveryTarget | None) -> RestoredState:
+    """Recover the state at `until`, or the latest state if it is None."""
+    logs = _usable_logs(directory)
+    candidates = [path for path, first_entry in logs if until is None or _starts_before(first_entry, until)]
+    if not candidates:
         fail(
-            f"{folder} has nothing between {date(again.date_ms)}, after slot {again.state.applied}, and the next "
-            "backup; it can restore what is before or after that"
+            f"{directory} starts after the recovery target: {format_time(logs[0][1].wall_time_ms)}, "
+            f"after slot {logs[0][1].segment.slot}"
         )
-    return again.found()
+    path = candidates[-1]
+    # A later log may restart from a lower slot number.
+    if until is not None and (slot := until.slot) is not None:
+        path = next(
+            (
+                candidate
+                for candidate in candidates[::-1]
+                if any(entry.segment.end_position[1] >= slot for entry in read_segments(candidate))
+            ),
+            path,
+        )
+        for previous in candidates[: candidates.index(path)][-1:]:
+            log, last_slot = deque(read_segments(previous), maxlen=1)[0].segment.end_position
+            if last_slot >= slot > dict(logs)[path].segment.slot and log != dict(logs)[path].segment.log_id:
+                hint = (
+                    f"{previous.name} has a different slot {slot}, possibly from before a forced recovery. To "
+                    "select it, pass a time to --until"
+                )
+                click.echo(f"slot {slot} is taken from {path.name}; {hint}", err=True)
+    replayer = ArchiveReplayer(read_backup(path.with_suffix(BACKUP_SUFFIX)))
+    reached_target = replayer.replay_log(path, until)
+    if until is None:  # With a target, failure to reach it is reported below.
+        for problem in find_problems(directory, path.stem):
+            click.echo(f"{problem}; commands after slot {replayer.state.applied} were not restored", err=True)
+    if not reached_target and path == logs[-1][0]:
+        fail(
+            f"{directory} ends at {format_time(replayer.time_ms)}, after slot {replayer.state.applied}. "
+            f"Omit --until to "
+            "restore the latest state. (On an idle cluster, the archive's end time advances once a "
+            "minute.)"
+        )
+    if not reached_target:
+        fail(
+            f"{directory} has a gap between {format_time(replayer.time_ms)}, after slot "
+            f"{replayer.state.applied}, and the "
+            "next backup; choose a target before or after the gap"
+        )
+    return replayer.restored_state()
 
 
-def _is_before(first: Read, until: Point) -> bool:
-    return first.date_ms <= until.date_ms if until.slot is None else first.passage.slot <= until.slot
+def _starts_before(first_entry: ArchivedSegment, until: RecoveryTarget) -> bool:
+    return first_entry.wall_time_ms <= until.time_ms if until.slot is None else first_entry.segment.slot <= until.slot
 
 
-def _application(name: str) -> App:
-    """One of ours; or one's own, which the configuration of the running command brings."""
+def _load_application(name: str) -> App:
+    """Look up an application, loading the cluster configuration to register a custom one if needed."""
     if name not in APPLICATIONS:
-        with contextlib.suppress(click.UsageError):  # there is none
+        with contextlib.suppress(click.UsageError):  # No configuration was found.
             click.get_current_context().obj.config()
     if name not in APPLICATIONS:
-        fail(f"the application {name} is not known here: give --config FILE of a cluster that runs it")
+        fail(f"unknown application {name}; pass the --config file of a cluster that runs it")
     return APPLICATIONS[name]
 
 
-class Replay:
-    """A state to which archived commands are applied."""
+class ArchiveReplayer:
+    """Replayer of archived commands on top of a base backup."""
 
-    def __init__(self, backup: Found) -> None:
-        self.date_ms = backup.head.date_ms
-        """Until then it is known that there was nothing more."""
-        self._head = head = backup.head
-        application = _application(head.application).state_machine()
-        application.format = head.format
+    def __init__(self, backup: RestoredState) -> None:
+        self.time_ms = backup.header.wall_time_ms
+        """The Unix time up to which the state is known to be complete."""
+        self._header = header = backup.header
+        application = _load_application(header.application).state_machine()
+        application.format = header.format
         self.state = ReplicatedState(
-            application, head.session_expiry, is_ordered=ENGINES[head.engine].is_ordered, state_mib=head.state_mib
+            application,
+            header.session_ttl_slots,
+            is_ordered=ENGINES[header.engine].is_totally_ordered,
+            state_quota_mib=header.state_quota_mib,
         )
-        self.state.epoch = head.epoch
-        self.state.is_awaited = lambda client: False  # nobody: reads are not executed
+        self.state.epoch = header.epoch
+        self.state.is_awaited = lambda client: False  # No client awaits a reply, so reads are skipped.
         try:
-            self.state.install(backup.slot, backup.pieces, backup.digest)
+            self.state.install(backup.slot, backup.chunks, backup.digest)
         except SnapshotError as error:
             fail(str(error))
 
-    def go_on(self, path: Path, until: Point | None) -> bool:
-        """Apply the commands of a log, and say whether it goes so far."""
-        for read in passages(path):
-            for decided_ms, run in read.passage.runs:
-                date_ms = read.date_of(decided_ms)
-                if until is not None and (date_ms > until.date_ms if until.slot is None else self._has(until)):
+    def replay_log(self, path: Path, until: RecoveryTarget | None) -> bool:
+        """Apply the commands in a log file up to `until`, and return whether the target was reached."""
+        for entry in read_segments(path):
+            for decided_ms, run in entry.segment.runs:
+                time_ms = entry.to_wall_time_ms(decided_ms)
+                if until is not None and (time_ms > until.time_ms if until.slot is None else self._has_reached(until)):
                     return True
                 self._apply(run, until.slot if until is not None and self.state.epoch >= until.epoch else None)
-                self.date_ms = date_ms
-            if read.passage.is_all:
-                self.date_ms = read.date_ms
+                self.time_ms = time_ms
+            if entry.segment.is_complete:
+                self.time_ms = entry.wall_time_ms
         if until is None:
             return True
-        return self.date_ms >= until.date_ms if until.slot is None else self._has(until)
+        return self.time_ms >= until.time_ms if until.slot is None else self._has_reached(until)
 
-    def _has(self, until: Point) -> bool:
+    def _has_reached(self, until: RecoveryTarget) -> bool:
         return until.slot is not None and self.state.applied >= until.slot and self.state.epoch >= until.epoch
 
-    def _apply(self, run: DecidedRun, last: Slot | None) -> None:
+    def _apply(self, run: DecidedRun, last_slot: Slot | None) -> None:
         state = self.state
         try:
-            replay(state, run.slot, run.count, run.body, last)
+            replay(state, run.slot, run.count, run.body, last_slot)
         except UnsupportedCommandError as error:
             fail(str(error))
-        if state.seal is not None:  # as each node goes on when the members have changed
-            if problem := problem_of(state.seal.format):
+        if state.reconfiguration is not None:  # Switch epochs, as a node does after a reconfiguration.
+            if problem := describe_incompatibility(state.reconfiguration.format):
                 fail(f"from slot {state.applied} on the archive {problem}")
-            state.pass_seal(state.seal)
-            state.begin(state.epoch + 1)
-            self._head = replace(self._head, epoch=state.epoch, format=state.application.format)
+            state.finish_epoch(state.reconfiguration)
+            state.start_epoch(state.epoch + 1)
+            self._header = replace(self._header, epoch=state.epoch, format=state.application.format)
 
-    def found(self) -> Found:
-        """The state as it is now."""
-        pieces = list(pieces_of(self.state))
-        return Found(self._head, self.state.applied, pieces, digest_of(self.state.applied, pieces))
+    def restored_state(self) -> RestoredState:
+        """Serialize the current state."""
+        chunks = list(iter_snapshot_chunks(self.state))
+        return RestoredState(
+            self._header, self.state.applied, chunks, compute_snapshot_digest(self.state.applied, chunks)
+        )
 
 
-class Stretch(NamedTuple):
-    """A part of an archive, from a backup on: each slot and each moment in it can be restored."""
+class RecoveryWindow(NamedTuple):
+    """A range of slots and times that can be restored from one base backup."""
 
     backup: Path
-    first: Slot
-    last: Slot
-    begin_ms: int
+    first_slot: Slot
+    last_slot: Slot
+    start_ms: int
     end_ms: int
-    is_followed: bool
-    """By the next one, or it is the last: nothing is missing in between."""
+    is_contiguous: bool
+    """True if the next window follows without a gap, or if this is the last window."""
 
 
-def check_archive(folder: Path) -> Iterator[Stretch]:
-    """Apply everything in an archive, and compare each backup with the state to which the commands before it lead. The
-    program ends at the first state that is wrong; or, if a file is damaged or lost, when all that is left was told."""
-    logs = _usable_logs(folder)
-    backup = read_backup(logs[0][0].with_suffix(BACKUP))
-    for (path, begin), following in zip_longest(logs, [path for path, _ in logs[1:]]):
-        again, first, until, digest = Replay(backup), backup.slot, None, ""
-        if following is not None:
-            names = {backup.head.log, *(read.passage.end[0] for read in passages(path))}
-            backup = read_backup(following.with_suffix(BACKUP))
-            if backup.head.log in names:
-                until, digest = Point(backup.slot, epoch=backup.head.epoch), backup.digest
-        is_there = again.go_on(path, until)
-        if is_there and until is not None and again.found().digest != digest:
-            fail(f"the commands in {path} do not lead to the next backup")
-        yield Stretch(
-            path.with_suffix(BACKUP),
-            first,
-            again.state.applied,
-            begin.date_ms,
-            again.date_ms,
-            is_followed=following is None or (until is not None and is_there),
+def verify_archive(directory: Path) -> Iterator[RecoveryWindow]:
+    """Replay an archive, compare each backup with the replayed state, and yield the recovery windows.
+
+    Exits at the first mismatch. Corrupt or missing log files cause an exit after all windows have been yielded.
+    """
+    logs = _usable_logs(directory)
+    backup = read_backup(logs[0][0].with_suffix(BACKUP_SUFFIX))
+    for (path, first_entry), next_path in zip_longest(logs, [path for path, _ in logs[1:]]):
+        replayer, first_slot, until, digest = ArchiveReplayer(backup), backup.slot, None, ""
+        if next_path is not None:
+            log_ids = {backup.header.log_id, *(entry.segment.end_position[0] for entry in read_segments(path))}
+            backup = read_backup(next_path.with_suffix(BACKUP_SUFFIX))
+            if backup.header.log_id in log_ids:
+                until, digest = RecoveryTarget(backup.slot, epoch=backup.header.epoch), backup.digest
+        reached_target = replayer.replay_log(path, until)
+        if reached_target and until is not None and replayer.restored_state().digest != digest:
+            fail(f"replaying {path} does not produce the state in the next backup")
+        yield RecoveryWindow(
+            path.with_suffix(BACKUP_SUFFIX),
+            first_slot,
+            replayer.state.applied,
+            first_entry.wall_time_ms,
+            replayer.time_ms,
+            is_contiguous=next_path is None or (until is not None and reached_target),
         )
-    _check_files(folder)
+    _check_files(directory)

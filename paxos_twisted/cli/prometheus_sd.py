@@ -1,7 +1,7 @@
-"""paxosctl targets: tells Prometheus where the members are.
+"""`paxosctl prometheus-sd`: file-based service discovery for Prometheus.
 
-Prometheus could ask the nodes itself (`http_sd_configs`). But it keeps the last answer of a node that is gone for ever,
-and asks only those that stand in its configuration.
+HTTP discovery (`http_sd_configs`) is unsuitable because Prometheus queries only statically configured nodes and keeps
+the last response of a removed node forever.
 """
 
 import time
@@ -13,81 +13,87 @@ import click
 import yaml
 
 from paxos_twisted.admin.admin_client import MemberStatus, NodeError
-from paxos_twisted.cli.command_line import Settings, fail, with_settings
+from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
 from paxos_twisted.config.config import Config
 
-LOOK_S: Final = 2.0
+POLL_INTERVAL_S: Final = 2.0
 
-Pages = Mapping[int, str]
-"""host:port for HTTP, by node."""
+ScrapeTargets = Mapping[int, str]
+"""HTTP addresses as host:port, by node ID."""
 
 
-def pages_of(config: Config) -> Pages:
-    """Those of a configuration."""
+def configured_targets(config: Config) -> ScrapeTargets:
+    """Return the HTTP addresses listed in a configuration."""
     return {node.id: str(node.http) for node in config.nodes if node.http is not None}
 
 
-def targets_text(cluster: str, pages: Pages) -> str:
-    """A file for `file_sd_configs`. Rules and dashboards rely on its labels."""
-    entries = [{"targets": [pages[node]], "labels": {"cluster": cluster, "node": str(node)}} for node in sorted(pages)]
+def render_targets(cluster: str, targets: ScrapeTargets) -> str:
+    """Render a `file_sd_configs` file with the labels that the rules and dashboards expect."""
+    entries = [
+        {"targets": [targets[node]], "labels": {"cluster": cluster, "node": str(node)}} for node in sorted(targets)
+    ]
     return f"# Nodes of cluster {cluster}.\n" + yaml.safe_dump(entries, sort_keys=False)
 
 
-@click.command()
+@click.command("prometheus-sd")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@with_settings
-def targets(settings: Settings, file: Path) -> None:
-    """Keep the targets of Prometheus in FILE, until ctrl-C.
+@pass_options
+def prometheus_sd(options: GlobalOptions, file: Path) -> None:
+    """Keep a Prometheus target file up to date.
 
-    They follow every change of members. It asks the nodes of FILE and of the configuration, so one of them is enough.
-    While no node serves, FILE stays as it is.
+    Runs until interrupted and rewrites FILE after each membership change. Any one serving node listed in FILE or in the
+    configuration is sufficient. FILE is left unchanged while the cluster is unavailable.
     """
-    config = settings.config()
-    trouble = ""
+    config = options.config()
+    last_error = ""
     while True:
-        before, trouble, written = trouble, "", _read(file)
+        previous_error, last_error, current = last_error, "", _read_targets(file)
         try:
-            pages = _ask(settings, config, written)
+            targets = _discover_targets(options, config, current)
         except NodeError as error:
-            pages, trouble = written or pages_of(config), str(error)
-        if trouble and not before:
-            click.echo(f"waits: {trouble}", err=True)
-        if pages != written:
-            unfinished = file.with_suffix(".new")
+            targets, last_error = current or configured_targets(config), str(error)
+        if last_error and not previous_error:
+            click.echo(f"waiting: {last_error}", err=True)
+        if targets != current:
+            temp_path = file.with_suffix(".new")
             try:
-                unfinished.write_text(targets_text(config.shared.cluster, pages), encoding="utf-8")
-                unfinished.replace(file)
+                temp_path.write_text(render_targets(config.shared.cluster, targets), encoding="utf-8")
+                temp_path.replace(file)
             except OSError as error:
                 fail(f"{file}: {error.strerror}")
-            click.echo(f"{file}: nodes {', '.join(map(str, sorted(pages)))}", err=True)
-        time.sleep(LOOK_S)
+            click.echo(f"{file}: nodes {', '.join(map(str, sorted(targets)))}", err=True)
+        time.sleep(POLL_INTERVAL_S)
 
 
-def _read(file: Path) -> Pages:
-    """The targets in a file that may be missing or empty. If it holds something else, the program ends."""
+def _read_targets(file: Path) -> ScrapeTargets:
+    """Read a target file, treating a missing file as empty. Exit if it is malformed."""
     try:
         entries = yaml.safe_load(file.read_bytes()) or []
-        return {int(one["labels"]["node"]): str(one["targets"][0]) for one in entries}
+        return {int(entry["labels"]["node"]): str(entry["targets"][0]) for entry in entries}
     except FileNotFoundError:
         return {}
     except OSError as error:
         fail(f"{file}: {error.strerror}")
     except (yaml.YAMLError, LookupError, TypeError, ValueError):
-        fail(f"{file} is no file of targets. Nothing was changed")
+        fail(f"{file} is not a Prometheus target file. Nothing was changed")
 
 
-def _ask(settings: Settings, config: Config, written: Pages) -> Pages:
-    """The first node that serves knows the members.
+def _discover_targets(options: GlobalOptions, config: Config, current: ScrapeTargets) -> ScrapeTargets:
+    """Fetch the members' HTTP addresses from the first node that is serving.
 
     Raises:
-        NodeError: none does.
+        NodeError: No node is serving.
     """
-    troubles = []
-    for node, http in dict.fromkeys([*written.items(), *pages_of(config).items()]):
+    errors = []
+    for node, http in dict.fromkeys([*current.items(), *configured_targets(config).items()]):
         try:
-            members = settings.api(config, MemberStatus(node, "", http)).members()
+            members = options.api(config, MemberStatus(node, "", http)).members()
         except (NodeError, ValueError) as error:
-            troubles.append(f"node {node}: {error}")
+            errors.append(f"node {node}: {error}")
         else:
-            return {one.node: one.http for one in members if one.http} if members else pages_of(config)
-    raise NodeError("; ".join(troubles))
+            return (
+                {member.node: member.http for member in members if member.http}
+                if members
+                else configured_targets(config)
+            )
+    raise NodeError("; ".join(errors))

@@ -1,4 +1,4 @@
-"""The way of one command: from the moment when its client asks, over the messages about its slot, to the answer."""
+"""Request traces and recordings built from the nodes' flight recorders."""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
@@ -8,126 +8,148 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from paxos_twisted.admin.admin_client import NodeApi, NodeError, ask_all
-from paxos_twisted.admin.cluster_events import compare_clocks
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, query_all
+from paxos_twisted.admin.cluster_events import measure_clock_offset
+from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.message_metadata import told_by_numbers
-from paxos_twisted.observability.recording import Film
-from paxos_twisted.observability.recording_segment import Reel, Reels
+from paxos_twisted.observability.message_metadata import format_recorded_message
+from paxos_twisted.observability.recording import Recording
+from paxos_twisted.observability.recording_segment import RecordingSegment, RecordingUpdate
 
 
-class Step(msgspec.Struct, frozen=True, order=True):
-    """Something on the way."""
+class TraceStep(msgspec.Struct, frozen=True, order=True):
+    """One event in a request trace."""
 
     time_us: int
-    """Since 1970, by our clock."""
-    who: str
-    """The node, and to whom it speaks."""
+    """Unix time on the local clock."""
+    route: str
+    """The node ID, followed by the recipients if the step sends a message."""
     text: str
 
 
-class Way(msgspec.Struct, frozen=True):
-    """A command that was answered."""
+class RequestTrace(msgspec.Struct, frozen=True):
+    """The timeline of one completed client request."""
 
     client: str
     seq: int
     slot: int
-    took_us: int
-    steps: list[Step]
+    latency_us: int
+    steps: list[TraceStep]
 
 
-def tell(
-    apis: Mapping[NodeId, NodeApi], what: Callable[[NodeApi], Reels] = NodeApi.minute
-) -> dict[NodeId, tuple[int, Reels]]:
-    """What all nodes that answer have noted, and how many microseconds the clock of each is ahead of ours.
+def fetch_recordings(
+    apis: Mapping[NodeId, AdminClient],
+    fetch: Callable[[AdminClient], RecordingUpdate] = AdminClient.last_minute_segments,
+) -> dict[NodeId, tuple[int, RecordingUpdate]]:
+    """Return each reachable node's clock offset in microseconds and its recorded segments.
 
     Raises:
-        NodeError: none answers.
+        NodeError: No node is reachable.
     """
-    ahead_ns = date_ns(0)
+    wall_offset_ns = to_wall_time_ns(0)
 
-    def ask(api: NodeApi) -> tuple[int, Reels]:
-        clock = compare_clocks(api, ahead_ns)
-        is_ours = abs(clock.offset_ns) <= clock.uncertainty_ns
-        return 0 if is_ours else clock.offset_ns // 1000, what(api)
+    def fetch_with_offset(api: AdminClient) -> tuple[int, RecordingUpdate]:
+        clock = measure_clock_offset(api, wall_offset_ns)
+        is_synchronized = abs(clock.offset_ns) <= clock.uncertainty_ns
+        return 0 if is_synchronized else clock.offset_ns // 1000, fetch(api)
 
-    answers = ask_all(apis.values(), ask)
-    told = {node: answer for node, answer in answers.items() if not isinstance(answer, NodeError)}
-    if not told:
-        raise NodeError("; ".join(f"node {node}: {error}" for node, error in answers.items()))
-    return told
-
-
-Told = Mapping[NodeId, tuple[int, Reels]]
-"""What `tell` returns."""
+    results = query_all(apis.values(), fetch_with_offset)
+    recordings = {node: result for node, result in results.items() if not isinstance(result, NodeError)}
+    if not recordings:
+        raise NodeError("; ".join(f"node {node}: {error}" for node, error in results.items()))
+    return recordings
 
 
-def film(config: Config, told: Told, before: Told | None = None) -> str:
-    """The page that plays what the nodes remember. `before`: what those have told that have died since."""
+NodeRecordings = Mapping[NodeId, tuple[int, RecordingUpdate]]
+"""The clock offset in microseconds and the recorded segments of each node."""
+
+
+def render_recording(config: Config, recordings: NodeRecordings, earlier: NodeRecordings | None = None) -> str:
+    """Render an HTML playback page. `earlier` supplies the recordings of nodes that have since failed."""
     shared = config.shared
-    gone = {node: reels for node, reels in (before or {}).items() if node not in told}
-    empty = Film(shared.cluster, shared.engine, shared.application, config.members, 0)
-    return empty.recorded_page({**gone, **told}, gone)
+    failed = {node: segments for node, segments in (earlier or {}).items() if node not in recordings}
+    recording = Recording(shared.cluster, shared.engine, shared.application, config.members, 0)
+    return recording.render_captured_html({**failed, **recordings}, failed)
 
 
-def trace(apis: Mapping[NodeId, NodeApi], wanted: str, *, is_slowest: bool) -> Way:
-    """The way of the command `wanted`, as client/seq; of the last one when that is empty, or the slowest.
+def trace_request(apis: Mapping[NodeId, AdminClient], request_id: str, *, slowest: bool) -> RequestTrace:
+    """Trace the request "client/seq", or the latest or slowest request if `request_id` is empty.
 
     Raises:
-        NodeError: no node answers, or none remembers such a command.
+        NodeError: No node is reachable, or no matching request was recorded.
     """
-    reels = [(reel.start - ahead, reel) for ahead, told in tell(apis, NodeApi.reels).values() for reel in told.reels]
-    asked: dict[tuple[str, int], list[tuple[int, int]]] = {}
-    answered: dict[tuple[str, int], tuple[int, int, int]] = {}
-    for start, reel in reels:
-        for at, client, seq, slot in reel.calls:
+    segments = [
+        (segment.start - offset_us, segment)
+        for offset_us, recording in fetch_recordings(apis, AdminClient.recent_segments).values()
+        for segment in recording.segments
+    ]
+    arrivals: dict[tuple[str, int], list[tuple[int, int]]] = {}
+    replies: dict[tuple[str, int], tuple[int, int, int]] = {}
+    for start, segment in segments:
+        for time_us, client, seq, slot in segment.calls:
             if slot is None:
-                asked.setdefault((client, seq), []).append((start + at, reel.node))
+                arrivals.setdefault((client, seq), []).append((start + time_us, segment.node))
             else:
-                answered[client, seq] = start + at, reel.node, slot
-    took = {call: end - min(asked[call])[0] for call, (end, _, _) in answered.items() if call in asked}
-    if wanted:
-        chosen = [call for call in took if wanted == f"{call[0]}/{call[1]}"]
-    else:  # one of whose messages no node has forgotten any
-        first = {reel.node: start + int(str(reel.messages[0][0])) for start, reel in reversed(reels) if reel.messages}
-        begin = max(first.values(), default=0)
-        chosen = [call for call in took if min(asked[call])[0] >= begin]
-    if not chosen:
-        what = f"no command {wanted}" if wanted else "no command of a client"
-        raise NodeError(f"the nodes remember {what}; they forget soon, and with many clients note only some")
-    call = max(chosen, key=lambda one: took[one] if is_slowest else answered[one][0])
-    end, node, slot = answered[call]
-    steps = [Step(at, str(one), f"client {call[0]} asks") for at, one in asked[call]]
-    steps += [Step(end, str(node), "answers")]
+                replies[client, seq] = start + time_us, segment.node, slot
+    latencies = {
+        request: end - min(arrivals[request])[0] for request, (end, _, _) in replies.items() if request in arrivals
+    }
+    if request_id:
+        candidates = [request for request in latencies if request_id == f"{request[0]}/{request[1]}"]
+    else:  # Consider only requests whose messages every node still retains.
+        first_message_us = {
+            segment.node: start + int(str(segment.messages[0][0]))
+            for start, segment in reversed(segments)
+            if segment.messages
+        }
+        start_us = max(first_message_us.values(), default=0)
+        candidates = [request for request in latencies if min(arrivals[request])[0] >= start_us]
+    if not candidates:
+        description = f"request {request_id}" if request_id else "client requests"
+        raise NodeError(f"no record of {description}; nodes retain only recent requests, and sample them under load")
+    request = max(candidates, key=lambda candidate: latencies[candidate] if slowest else replies[candidate][0])
+    end, node, slot = replies[request]
+    steps = [
+        TraceStep(time_us, str(receiver), f"receives request from client {request[0]}")
+        for time_us, receiver in arrivals[request]
+    ]
+    steps += [TraceStep(end, str(node), "sends reply")]
     if slot != NO_SLOT:
-        begin = min(steps).time_us
-        steps += (step for start, reel in reels for step in _about(slot, start, reel) if begin <= step.time_us <= end)
-    return Way(*call, slot, took[call], sorted(steps))
+        start_us = min(steps).time_us
+        steps += (
+            step
+            for start, segment in segments
+            for step in _steps_for_slot(slot, start, segment)
+            if start_us <= step.time_us <= end
+        )
+    return RequestTrace(*request, slot, latencies[request], sorted(steps))
 
 
-def _about(slot: int, start: int, reel: Reel) -> Iterator[Step]:
-    """The messages that a node has sent or received about a slot."""
-    for at, others, which, *values in reel.messages:
-        kind = reel.kinds[int(str(which))]
-        numbers: dict[str, Any] = dict(zip(kind.numbers, values, strict=True))
-        if "count" in numbers and numbers["slot"] <= slot < numbers["slot"] + numbers["count"]:
-            if isinstance(others, tuple):
-                receivers = " ".join(map(str, others))
-                text = f"{kind.name}: {told_by_numbers(kind, numbers)}"
-                yield Step(start + int(str(at)), f"{reel.node} → {receivers}", text)
+def _steps_for_slot(slot: int, start: int, segment: RecordingSegment) -> Iterator[TraceStep]:
+    """Yield a step for each message about `slot` that a node sent or received."""
+    for time_us, peers, kind_index, *values in segment.messages:
+        kind = segment.kinds[int(str(kind_index))]
+        fields: dict[str, Any] = dict(zip(kind.fields, values, strict=True))
+        if "count" in fields and fields["slot"] <= slot < fields["slot"] + fields["count"]:
+            if isinstance(peers, tuple):
+                receivers = " ".join(map(str, peers))
+                text = f"{kind.name}: {format_recorded_message(kind, fields)}"
+                yield TraceStep(start + int(str(time_us)), f"{segment.node} → {receivers}", text)
             else:
-                yield Step(start + int(str(at)), str(reel.node), f"gets the {kind.name} of node {others}")
+                yield TraceStep(start + int(str(time_us)), str(segment.node), f"receives {kind.name} from node {peers}")
 
 
-def show(way: Way) -> None:
-    """Print it, with the time since the client has asked."""
-    begin = way.steps[0].time_us
-    where = f"slot {way.slot}" if way.slot != NO_SLOT else "it took no slot"
-    click.echo(f"client {way.client}, call {way.seq}: {way.took_us / 1000:.1f} ms, {where}")
+def print_trace(request_trace: RequestTrace) -> None:
+    """Print a trace, with times relative to the request's arrival."""
+    start_us = request_trace.steps[0].time_us
+    slot_text = f"slot {request_trace.slot}" if request_trace.slot != NO_SLOT else "no slot used"
+    click.echo(
+        f"client {request_trace.client}, request {request_trace.seq}: "
+        f"{request_trace.latency_us / 1000:.1f} ms, {slot_text}"
+    )
     table = Table(box=None, show_header=False, padding=(0, 2, 0, 0))
     table.add_column(justify="right", style="dim")
-    for step in way.steps:
-        table.add_row(f"{(step.time_us - begin) / 1000:.1f} ms", step.who, step.text)
+    for step in request_trace.steps:
+        table.add_row(f"{(step.time_us - start_us) / 1000:.1f} ms", step.route, step.text)
     Console(markup=False, highlight=False).print(table)

@@ -1,8 +1,10 @@
-"""paxosctl live: brings the live page to a browser, which has no certificate of ours and does not trust our authority.
+"""`paxosctl ui`: a local proxy that serves the live web UI.
 
-    browser ── clear text, on this machine only ──> paxosctl ── TLS, as whoever has started it ──> each node
+A browser has no client certificate and does not trust the cluster's CA, so the proxy connects on its behalf::
 
-Every path begins with a random key, so that other accounts of this machine and other pages in the browser get nothing.
+    browser ── plaintext, loopback only ──> paxosctl ── TLS, with the user's credentials ──> each node
+
+Every path starts with a random key, which keeps out other local users and other websites.
 """
 
 import hmac
@@ -15,93 +17,95 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.admin.admin_client import NobodyListens, NodeApi, NodeError, ask_all
-from paxos_twisted.admin.ui_actions import MEND, RESIGN, RULES, rules_for
-from paxos_twisted.cli.command_line import EXIT_FAILED, Settings, fail, with_settings
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeNotListeningError, query_all
+from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, RESIGN, rules_for_action
+from paxos_twisted.cli.command_line import EXIT_FAILED, GlobalOptions, fail, pass_options
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.recording import LIVE_POLICY, Film
+from paxos_twisted.observability.recording import LIVE_UI_CSP, Recording
 
-TEXT: Final = "text/plain; charset=utf-8"
+TEXT_PLAIN: Final = "text/plain; charset=utf-8"
 
 
 @click.command()
-@click.option("--port", type=click.IntRange(0, 65535), default=0, help="On this machine. Default: any free one.")
-@with_settings
-def live(settings: Settings, port: int) -> None:
-    """Serve the live page, with buttons.
+@click.option(
+    "--port", type=click.IntRange(0, 65535), default=0, help="Local port to listen on. Default: any free port."
+)
+@pass_options
+def ui(options: GlobalOptions, port: int) -> None:
+    """Serve the live web UI.
 
-    With them you cut nodes off, slow them down, mend them, and let another one lead. The address works on this machine
-    only, and with your rights, until you press ctrl-C.
+    The UI can partition, delay and heal nodes, and transfer leadership. It uses your permissions and is reachable only
+    from this host. Press Ctrl-C to stop.
     """
-    config = settings.config()
-    apis = settings.apis(config)
-    answers = ask_all(apis.values(), NodeApi.clock_ns)
-    if all(isinstance(answer, NodeError) for answer in answers.values()):
-        fail("; ".join(f"node {node}: {error}" for node, error in answers.items()), EXIT_FAILED)
+    config = options.config()
+    apis = options.apis(config)
+    results = query_all(apis.values(), AdminClient.clock_ns)
+    if all(isinstance(result, NodeError) for result in results.values()):
+        fail("; ".join(f"node {node}: {error}" for node, error in results.items()), EXIT_FAILED)
     try:
-        relay = _Relay(port, config, apis)
+        proxy = _ProxyServer(port, config, apis)
     except OSError as error:
         fail(f"cannot listen on port {port}: {error.strerror}", EXIT_FAILED)
-    with relay, suppress(KeyboardInterrupt):
-        click.echo(f"http://127.0.0.1:{relay.server_port}/{relay.key}/   (ctrl-C stops it)")
-        relay.serve_forever()
+    with proxy, suppress(KeyboardInterrupt):
+        click.echo(f"http://127.0.0.1:{proxy.server_port}/{proxy.key}/   (press Ctrl-C to stop)")
+        proxy.serve_forever()
 
 
-class _Relay(ThreadingHTTPServer):
+class _ProxyServer(ThreadingHTTPServer):
     request_queue_size = 64
 
-    def __init__(self, port: int, config: Config, apis: Mapping[NodeId, NodeApi]) -> None:
-        super().__init__(("127.0.0.1", port), _Visit)
+    def __init__(self, port: int, config: Config, apis: Mapping[NodeId, AdminClient]) -> None:
+        super().__init__(("127.0.0.1", port), _ProxyRequestHandler)
         self.key = secrets.token_hex(16)
         self._apis = {str(node): api for node, api in apis.items() if api.address is not None}
-        film = Film(config.shared.cluster, config.shared.engine, config.shared.application, config.members, 0)
-        places = {node: f"/{self.key}/{node}" if api.address else "" for node, api in apis.items()}
-        self._page = film.live_page(places, has_buttons=True).encode()
+        recording = Recording(config.shared.cluster, config.shared.engine, config.shared.application, config.members, 0)
+        node_urls = {node: f"/{self.key}/{node}" if api.address else "" for node, api in apis.items()}
+        self._html = recording.render_live_html(node_urls, has_buttons=True).encode()
 
-    def answer(self, method: str, path: str) -> tuple[int, str, bytes]:
-        """Code, type and body for /KEY/, /KEY/NODE/reels?after=… and /KEY/NODE/BUTTON.
+    def route(self, method: str, path: str) -> tuple[int, str, bytes]:
+        """Return the status, content type and body for the UI itself, a node's recording or an action.
 
         Raises:
-            NodeError: the node does not answer, or refuses.
+            NodeError: The node is unreachable or rejected the request.
         """
         key, *rest = path[1:].split("/")
         if not hmac.compare_digest(key.encode(), self.key.encode()):
-            return 403, TEXT, b"open the address that paxosctl live has printed\n"
+            return 403, TEXT_PLAIN, b"invalid key; open the URL printed by paxosctl ui\n"
         match method, *rest:
             case "GET", "":
-                return 200, "text/html; charset=utf-8", self._page
-            case "GET", node, page if node in self._apis and re.fullmatch(r"reels\?after=[0-9]+", page):
-                return 200, "application/json", self._apis[node].page(f"/{page}")
-            case "POST", node, button if node in self._apis and button in (RESIGN, MEND, *RULES):
+                return 200, "text/html; charset=utf-8", self._html
+            case "GET", node, endpoint if node in self._apis and re.fullmatch(r"segments\?after=[0-9]+", endpoint):
+                return 200, "application/json", self._apis[node].get(f"/{endpoint}")
+            case "POST", node, action if node in self._apis and action in (RESIGN, HEAL, *FAULT_RULES):
                 api = self._apis[node]
-                if button == RESIGN:
-                    api.order("handover", {})
+                if action == RESIGN:
+                    api.post("handover", {})
                 else:
-                    api.order("fault", {"seed": 0, "rules": rules_for(button, api.node)})
-                return 200, TEXT, b"done\n"
-        return 404, TEXT, b"there is no such page\n"
+                    api.post("fault", {"seed": 0, "rules": rules_for_action(action, api.node)})
+                return 200, TEXT_PLAIN, b"done\n"
+        return 404, TEXT_PLAIN, b"not found\n"
 
 
-class _Visit(BaseHTTPRequestHandler):
-    server: _Relay
+class _ProxyRequestHandler(BaseHTTPRequestHandler):
+    server: _ProxyServer
     timeout = 10
 
     def handle(self) -> None:
-        with suppress(ConnectionError):  # the page was closed
+        with suppress(ConnectionError):  # The browser closed the connection.
             super().handle()
 
     def do_GET(self) -> None:
         try:
-            code, kind, body = self.server.answer(self.command, self.path)
-        except NobodyListens:
-            return  # no answer at all: so the page tells a dead node from a silent one
+            code, content_type, body = self.server.route(self.command, self.path)
+        except NodeNotListeningError:
+            return  # Send no response, so that the UI can distinguish a dead node from an unresponsive one.
         except NodeError as error:
-            code, kind, body = 502, TEXT, str(error).encode()
+            code, content_type, body = 502, TEXT_PLAIN, str(error).encode()
         self.send_response(code)
-        self.send_header("Content-Type", kind)
+        self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(body)))
-        self.send_header("Content-Security-Policy", LIVE_POLICY)
+        self.send_header("Content-Security-Policy", LIVE_UI_CSP)
         self.send_header("Cache-Control", "no-store")
         self.end_headers()
         self.wfile.write(body)
@@ -110,4 +114,4 @@ class _Visit(BaseHTTPRequestHandler):
         self.do_GET()
 
     def log_message(self, *_: Any, **__: Any) -> None:
-        """Nothing: the page asks ten times a second."""
+        """Suppress the access log, because the UI polls ten times per second."""

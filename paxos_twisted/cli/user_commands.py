@@ -1,4 +1,4 @@
-"""paxosctl users and audit: who may do what, and who has done what."""
+"""`paxosctl user` and `paxosctl audit`: user management and the audit log."""
 
 import re
 import secrets
@@ -12,161 +12,205 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from paxos_twisted.admin.admin_client import NodeApi, NodeError, NodeRefused, ask_all, who_asks
-from paxos_twisted.cli.command_line import EXIT_CODES, EXIT_UNKNOWN, Settings, fail, print_json, with_settings
-from paxos_twisted.common.limits import DATES_MAX, PASSWORD_CHARACTERS_MIN, STATE_MIB_MAX
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeRejectedError, load_caller_identity, query_all
+from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_UNKNOWN, GlobalOptions, fail, pass_options, print_json
+from paxos_twisted.common.limits import PASSWORD_CHARACTERS_MIN, REVOKED_ISSUE_TIMES_MAX, STATE_QUOTA_MIB_MAX
 from paxos_twisted.common.principal import NODE
 from paxos_twisted.config.config import Config
-from paxos_twisted.security.identity import DAY_S, REVOKED, Identity, dates_of
-from paxos_twisted.security.password import token_of
-from paxos_twisted.statemachine.users import digest_of
+from paxos_twisted.security.identity import DAY_S, REVOCATION_FILE, Identity, read_issue_times
+from paxos_twisted.security.password import derive_token
+from paxos_twisted.statemachine.users import hash_token
 
-WAIT_S: Final = 10.0
-"""For a node that takes orders: an election is much shorter."""
+RETRY_TIMEOUT_S: Final = 10.0
+"""Time to keep retrying a request. It is much longer than a leader election."""
 
-PAUSE_S: Final = 0.1
+RETRY_DELAY_S: Final = 0.1
 
 
-class Days(click.ParamType[int]):
-    """Days, as in 90d."""
+class DaysType(click.ParamType[int]):
+    """A Click parameter type for a number of days, such as 90d."""
 
     name = "days"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """How many."""
-        if not (found := re.fullmatch(r"([1-9]\d{0,4})d", value)):
-            self.fail(f"{value!r} is no number of days; write 90d", param, ctx)
-        return int(found[1])
+        """Return the number of days."""
+        if not (match := re.fullmatch(r"([1-9]\d{0,4})d", value)):
+            self.fail(f"expected a number of days such as 90d, got {value!r}", param, ctx)
+        return int(match[1])
 
 
-def _new_password(config: Config, name: str) -> str:
-    """Ask for it, and make a token of it."""
-    who = who_asks(config)
-    if not isinstance(who, Identity):
-        fail(str(who or "connections are in clear text (security: clear): nobody needs a password"))
-    password = click.prompt(f"New password of {name}", hide_input=True, confirmation_prompt=True, err=True)
+def _prompt_password_token(config: Config, name: str) -> str:
+    """Prompt for a new password and return the token derived from it."""
+    identity = load_caller_identity(config)
+    if not isinstance(identity, Identity):
+        fail(str(identity or "passwords are not used when TLS is disabled (security: plaintext)"))
+    password = click.prompt(f"New password for {name}", hide_input=True, confirmation_prompt=True, err=True)
     if len(password) < PASSWORD_CHARACTERS_MIN:
-        fail(f"a password has {PASSWORD_CHARACTERS_MIN} characters at least")
-    return token_of(who.papers.who.cluster, name, password)
+        fail(f"the password must have at least {PASSWORD_CHARACTERS_MIN} characters")
+    return derive_token(identity.credentials.principal.cluster, name, password)
 
 
-@click.command(epilog=EXIT_CODES)
-@click.argument(
-    "action", type=click.Choice(["show", "add", "password", "token", "limit", "log-out", "remove"]), default="show"
-)
-@click.argument("name", required=False)
-@click.option("--may", multiple=True, metavar="RIGHT", help="What the user may do, beside what all may. Repeat it.")
-@click.option("--for", "days", type=Days(), default="90d", show_default=True, help="How long a token counts.")
-@click.option("--mib", type=click.IntRange(1, STATE_MIB_MAX), help="What a user may have in the application's state.")
-@with_settings
-def users(settings: Settings, action: str, name: str | None, may: tuple[str, ...], days: int, mib: int | None) -> None:
-    """Show who may do what, or change it.
+@click.group("user", epilog=EXIT_CODES_HELP)
+def user_group() -> None:
+    """Manage users, permissions and credentials.
 
-    \b
-      paxosctl users                   who there is, with all rights
-      paxosctl users add ann           let ann in; or give her other rights than before
-      paxosctl users password ann      give her a password, for bankclient --user ann
-      paxosctl users token ann         print a token for her programs
-      paxosctl users limit ann --mib 64
-                                       what she may have in the application's state. Default: half of it
-      paxosctl users log-out ann       end her connections, and all that lets her in
-      paxosctl users remove ann        … and never let her in again
-      paxosctl users log-out node-4    take back the certificate of a node that is no member any more
-
-    Each user needs a certificate (paxosctl certs make ann), a password or a token. The operator, who has made the
-    cluster, may do everything.
+    A user authenticates with a certificate (paxosctl cert issue NAME), a password or a token. The built-in operator
+    has all permissions.
     """
-    if (name is None) is not (action == "show"):
-        raise click.UsageError("Whom? Say the name." if name is None else f"What about {name}?")
-    if may and action != "add":
-        raise click.UsageError("--may belongs to: add")
-    if "" in may:
-        raise click.UsageError("--may: the right is empty. An example: --may 'account 17'")
-    config = settings.config()
-    apis = settings.apis(config)
-    if name is not None:
-        order: dict[str, Any] = {"kind": "set" if action == "add" else action, "name": name, "rights": may}
-        token = ""
-        if action == "password":
-            token = _new_password(config, name)
-        elif action == "token":
-            token = f"{name}:{secrets.token_urlsafe(32)}"
-            order["ends_ms"] = int(time.time() + days * DAY_S) * 1000
-        elif action == "limit":
-            order["bytes_max"] = (mib or 0) * 2**20
-        elif action in ("log-out", "remove"):
-            order["issued_ms"] = dates_of(config.certs, name)[-DATES_MAX:]
-            order["caller_ms"] = int(time.time() * 1000)
-        others = [api for api in apis.values() if name != f"{NODE}-{api.node}"]  # a thief would say that it is done
-        _order(others or list(apis.values()), order | ({"key": digest_of(token)} if token else {}))
-        if action == "token":
-            click.echo(token)
-        elif action == "log-out" and name.startswith(f"{NODE}-") and config.certs.is_dir():
-            _tell_clients(config.certs / REVOKED, name)
+
+
+@user_group.command("list")
+@pass_options
+def list_users(options: GlobalOptions) -> None:
+    """List users with their permissions and quota usage."""
+    accounts = _send_user_request(list(options.apis(options.config()).values()), {})["users"]
+    if options.is_json:
+        print_json(accounts)
         return
-    found = _order(list(apis.values()), {})["users"]
-    if settings.is_json:
-        print_json(found)
-        return
-    table = Table("user", "may", "has written", box=box.SIMPLE_HEAD, pad_edge=False)
+    table = Table("user", "permissions", "quota usage", box=box.SIMPLE_HEAD, pad_edge=False)
     table.add_row("operator", "all")
-    for one in found:
-        room = f"{one['bytes'] / 2**20:.0f} of {one['bytes_max'] / 2**20:.0f} MiB"
-        table.add_row(one["name"], ", ".join(one["rights"]), room)
+    for account in accounts:
+        usage = f"{account['bytes'] / 2**20:.0f} of {account['quota_bytes'] / 2**20:.0f} MiB"
+        table.add_row(account["name"], ", ".join(account["permissions"]), usage)
     Console(markup=False, highlight=False).print(table)
 
 
-@click.command(epilog=EXIT_CODES)
-@with_settings
-def audit(settings: Settings) -> None:
-    """Show who has given which orders to the nodes.
+@user_group.command("add")
+@click.argument("name")
+@click.option(
+    "--permission", "permissions", multiple=True, metavar="PERMISSION", help="Permission to grant. May be repeated."
+)
+@pass_options
+def add_user(options: GlobalOptions, name: str, permissions: tuple[str, ...]) -> None:
+    """Create a user, or replace a user's permissions."""
+    if "" in permissions:
+        raise click.UsageError("--permission must not be empty. Example: --permission 'account 17'")
+    _change_user(options, options.config(), "set", name, {"permissions": permissions})
 
-    Each node keeps the last 1000 that it has carried out, and until it stops those that it has refused.
+
+@user_group.command("passwd")
+@click.argument("name")
+@pass_options
+def set_password(options: GlobalOptions, name: str) -> None:
+    """Set a user's password, for use with a client's --user option."""
+    config = options.config()
+    _change_user(options, config, "password", name, {"token_hash": hash_token(_prompt_password_token(config, name))})
+
+
+@user_group.command("token")
+@click.argument("name")
+@click.option("--ttl", "days", type=DaysType(), default="90d", show_default=True, help="Token lifetime, such as 90d.")
+@pass_options
+def create_token(options: GlobalOptions, name: str, days: int) -> None:
+    """Create and print an access token for a user."""
+    token = f"{name}:{secrets.token_urlsafe(32)}"
+    expiry_ms = int(time.time() + days * DAY_S) * 1000
+    _change_user(options, options.config(), "token", name, {"expires_ms": expiry_ms, "token_hash": hash_token(token)})
+    click.echo(token)
+
+
+@user_group.command("set-quota")
+@click.argument("name")
+@click.option(
+    "--mib", type=click.IntRange(1, STATE_QUOTA_MIB_MAX), help="Quota in MiB. Default: half of state_quota_mib."
+)
+@pass_options
+def set_quota(options: GlobalOptions, name: str, mib: int | None) -> None:
+    """Limit a user's share of the application state."""
+    _change_user(options, options.config(), "quota", name, {"quota_bytes": (mib or 0) * 2**20})
+
+
+@user_group.command("revoke-credentials")
+@click.argument("name")
+@pass_options
+def revoke_credentials(options: GlobalOptions, name: str) -> None:
+    """Revoke a user's credentials and close their connections.
+
+    NAME may also be a removed node, such as node-4, to revoke its certificate.
     """
-    answers = ask_all(settings.apis(settings.config()).values(), lambda api: api.order("audit", {}))
-    failed = {node: answer for node, answer in answers.items() if isinstance(answer, NodeError)}
-    orders = [
-        {"node": node, **order}
-        for node, answer in answers.items()
-        if not isinstance(answer, NodeError)
-        for order in answer["orders"]
+    config = options.config()
+    _change_user(options, config, "revoke", name, _revocation_fields(config, name))
+    if name.startswith(f"{NODE}-") and config.cert_dir.is_dir():
+        _append_revocation(config.cert_dir / REVOCATION_FILE, name)
+
+
+@user_group.command("delete")
+@click.argument("name")
+@pass_options
+def delete_user(options: GlobalOptions, name: str) -> None:
+    """Delete a user and revoke their credentials."""
+    config = options.config()
+    _change_user(options, config, "delete", name, _revocation_fields(config, name))
+
+
+def _revocation_fields(config: Config, name: str) -> dict[str, Any]:
+    return {
+        "issued_ms": read_issue_times(config.cert_dir, name)[-REVOKED_ISSUE_TIMES_MAX:],
+        "caller_ms": int(time.time() * 1000),
+    }
+
+
+def _change_user(options: GlobalOptions, config: Config, kind: str, name: str, fields: dict[str, Any]) -> None:
+    apis = options.apis(config)
+    # A compromised node could falsely acknowledge its own revocation.
+    others = [api for api in apis.values() if name != f"{NODE}-{api.node}"]
+    _send_user_request(others or list(apis.values()), {"kind": kind, "name": name, "permissions": (), **fields})
+
+
+@click.command(epilog=EXIT_CODES_HELP)
+@pass_options
+def audit(options: GlobalOptions) -> None:
+    """Show the audit log of admin requests.
+
+    Each node stores the last 1000 requests that it executed. Rejected requests are kept only until the node stops.
+    """
+    responses = query_all(options.apis(options.config()).values(), lambda api: api.post("audit", {}))
+    failed = {node: response for node, response in responses.items() if isinstance(response, NodeError)}
+    entries = [
+        {"node": node, **entry}
+        for node, response in responses.items()
+        if not isinstance(response, NodeError)
+        for entry in response["entries"]
     ]
-    orders.sort(key=itemgetter("time_ms"))
-    if settings.is_json:
-        print_json(orders)
+    entries.sort(key=itemgetter("time_ms"))
+    if options.is_json:
+        print_json(entries)
     else:
-        table = Table("date (UTC)", "node", "user", "from", "order", "outcome", box=box.SIMPLE_HEAD, pad_edge=False)
-        for one in orders:
-            date = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(one["time_ms"] / 1000))
-            table.add_row(date, *(str(one[name]) for name in ("node", "user", "address", "order", "outcome")))
+        table = Table("date (UTC)", "node", "user", "from", "request", "outcome", box=box.SIMPLE_HEAD, pad_edge=False)
+        for entry in entries:
+            timestamp = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(entry["time_ms"] / 1000))
+            table.add_row(timestamp, *(str(entry[name]) for name in ("node", "user", "address", "request", "outcome")))
         Console(markup=False, highlight=False).print(table)
     if failed:
         fail("; ".join(f"node {node}: {error}" for node, error in failed.items()), EXIT_UNKNOWN)
 
 
-def _tell_clients(file: Path, node: str) -> None:
-    """Clients that run hear it from the nodes. Those that start later must know it before they dial."""
+def _append_revocation(file: Path, node: str) -> None:
+    """Add a node to the revocation file.
+
+    Running clients learn of the revocation from the nodes, but new clients must know it before they connect.
+    """
     try:
-        with file.open("a", encoding="ascii") as lines:
-            lines.write(f"{node}\n")
+        with file.open("a", encoding="ascii") as revocations:
+            revocations.write(f"{node}\n")
         file.chmod(0o644)
     except OSError as error:
-        fail(f"the nodes refuse {node} now, but {file} cannot be written: {error.strerror}")
-    click.echo(f"Give {file} to all who have a copy of ca.crt. Then they do not believe {node} either.", err=True)
+        fail(f"the cluster now rejects {node}, but {file} cannot be written: {error.strerror}")
+    click.echo(f"Distribute {file} to every host that has ca.crt, so that clients also reject {node}.", err=True)
 
 
-def _order(apis: list[NodeApi], order: dict[str, Any]) -> Any:
-    """Whoever leads takes the order. (A change that was decided, and is ordered again, changes nothing.)"""
-    deadline = time.monotonic() + WAIT_S
+def _send_user_request(apis: list[AdminClient], request: dict[str, Any]) -> Any:
+    """Try each node until one accepts the request. Retries are safe because user changes are idempotent."""
+    deadline = time.monotonic() + RETRY_TIMEOUT_S
     while True:
-        refusals = []
+        errors = []
         for api in apis:
             try:
-                return api.order("users", order)
+                return api.post("users", request)
             except NodeError as error:
-                if isinstance(error, NodeRefused) and error.code < 409:  # it will say the same again
+                if isinstance(error, NodeRejectedError) and error.code < 409:  # The error is permanent.
                     fail(str(error))
-                refusals.append(f"node {api.node}: {error}")
+                errors.append(f"node {api.node}: {error}")
         if time.monotonic() >= deadline:
-            fail("; ".join(refusals), EXIT_UNKNOWN)
-        time.sleep(PAUSE_S)
+            fail("; ".join(errors), EXIT_UNKNOWN)
+        time.sleep(RETRY_DELAY_S)

@@ -1,4 +1,4 @@
-"""Watching: the stories of all nodes as one, in the order of time, a colour for each node."""
+"""Merge, filter and print the live message traces of all nodes."""
 
 import re
 import time
@@ -10,203 +10,233 @@ import msgspec
 from rich.console import Console
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import NodeApi, NodeError, ask_all
-from paxos_twisted.admin.cluster_events import compare_clocks
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, query_all
+from paxos_twisted.admin.cluster_events import measure_clock_offset
+from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.trace_types import DECIDED, FAULT, Line, Story
+from paxos_twisted.observability.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
-LOOK_S: Final = 0.2
-"""Between two questions to each node."""
+POLL_INTERVAL_S: Final = 0.2
 
 LOST: Final = "lost"
-"""A node keeps as many lines as anybody can read."""
+"""The kind of line that reports an overflow of a node's trace buffer."""
 
-SILENT_S: Final = 1.0
-"""After which a node that did not answer is asked again."""
+RETRY_DELAY_S: Final = 1.0
+"""Delay before polling an unreachable node again."""
 
-WHO_WIDTH: Final = len("3 → all")
+ROUTE_WIDTH: Final = len("3 → all")
 TEXT_WIDTH_MIN: Final = 30
 
-SLOTS_KEPT: Final = 10_000
-"""Slots that are known to be of the client who is watched. The oldest are forgotten."""
+TRACKED_SLOTS_MAX: Final = 10_000
+"""Maximum number of slots tracked for the client filter. The oldest are evicted first."""
 
-COLOURS: Final = ("cyan", "yellow", "magenta", "green", "blue", "red", "bright_cyan", "bright_yellow", "bright_magenta")
+NODE_COLORS: Final = (
+    "cyan",
+    "yellow",
+    "magenta",
+    "green",
+    "blue",
+    "red",
+    "bright_cyan",
+    "bright_yellow",
+    "bright_magenta",
+)
 
 
-class Stories:
-    """Asks all nodes again and again, and puts what they tell in order, by our clock."""
+class TraceMerger:
+    """Poller that merges the traces of all nodes in chronological order on the local clock."""
 
-    def __init__(self, apis: Mapping[NodeId, NodeApi]) -> None:
+    def __init__(self, apis: Mapping[NodeId, AdminClient]) -> None:
         self._apis = apis
-        self._told: dict[NodeId, Story] = {}
-        """The last answer of each node that answers."""
-        self._ahead_ns: dict[NodeId, int] = {}
-        """What its clock shows more than ours."""
-        self._silent: dict[NodeId, float] = {}
-        """Nodes that do not answer, and when to ask them again."""
-        self._waiting: list[Line] = []
-        self._has_begun = False
+        self._last_batches: dict[NodeId, TraceBatch] = {}
+        """The last response from each reachable node."""
+        self._clock_offsets_ns: dict[NodeId, int] = {}
+        """Each node's time minus local time."""
+        self._retry_at: dict[NodeId, float] = {}
+        """The monotonic time at which to retry each unreachable node."""
+        self._pending: list[TraceLine] = []
+        self._has_connected = False
 
-    def look(self) -> list[Line]:
-        """What is new. A line waits until all nodes have told what was before it.
+    def poll(self) -> list[TraceLine]:
+        """Return new lines, holding each back until all reachable nodes have reported up to its timestamp.
 
         Raises:
-            NodeError: no node answers, and none ever did.
+            NodeError: No node has ever responded.
         """
         now = time.monotonic()
-        asked = [api for node, api in self._apis.items() if self._silent.get(node, 0) <= now]
-        for node, story in ask_all(asked, self._ask).items():
-            if isinstance(story, NodeError):
-                self._silent[node] = time.monotonic() + SILENT_S
-                self._told.pop(node, None)
-                error = story
+        due = [api for node, api in self._apis.items() if self._retry_at.get(node, 0) <= now]
+        for node, batch in query_all(due, self._fetch_batch).items():
+            if isinstance(batch, NodeError):
+                self._retry_at[node] = time.monotonic() + RETRY_DELAY_S
+                self._last_batches.pop(node, None)
+                error = batch
             else:
-                before = self._told.get(node, story)
-                self._silent.pop(node, None)
-                self._told[node] = story
-                self._has_begun = True
-                ahead_ns = self._ahead_ns[node]
-                lost = story.told - before.told - len(story.lines) if story.watch == before.watch else 0
-                if lost > 0:
-                    first_ns = story.lines[0].time_ns - ahead_ns
-                    self._waiting.append(
-                        Line(first_ns, node, LOST, f"has said {lost:,} more things, too fast to be shown")
+                previous = self._last_batches.get(node, batch)
+                self._retry_at.pop(node, None)
+                self._last_batches[node] = batch
+                self._has_connected = True
+                offset_ns = self._clock_offsets_ns[node]
+                dropped = (
+                    batch.total_lines - previous.total_lines - len(batch.lines)
+                    if batch.stream_id == previous.stream_id
+                    else 0
+                )
+                if dropped > 0:
+                    first_ns = batch.lines[0].time_ns - offset_ns
+                    self._pending.append(
+                        TraceLine(first_ns, node, LOST, f"dropped {dropped:,} trace lines (buffer overflow)")
                     )
-                self._waiting += [msgspec.structs.replace(one, time_ns=one.time_ns - ahead_ns) for one in story.lines]
-        if not self._has_begun:
+                self._pending += [
+                    msgspec.structs.replace(line, time_ns=line.time_ns - offset_ns) for line in batch.lines
+                ]
+        if not self._has_connected:
             raise error
-        until_ns = min((story.now_ns - self._ahead_ns[node] for node, story in self._told.items()), default=0)
-        self._waiting.sort(key=lambda line: line.time_ns)
-        ready = [line for line in self._waiting if line.time_ns <= until_ns]
-        del self._waiting[: len(ready)]
+        watermark_ns = min(
+            (batch.now_ns - self._clock_offsets_ns[node] for node, batch in self._last_batches.items()), default=0
+        )
+        self._pending.sort(key=lambda line: line.time_ns)
+        ready = [line for line in self._pending if line.time_ns <= watermark_ns]
+        del self._pending[: len(ready)]
         return ready
 
-    def _ask(self, api: NodeApi) -> Story:
+    def _fetch_batch(self, api: AdminClient) -> TraceBatch:
         node = api.node
-        if node not in self._told:  # it may be another machine now
-            clock = compare_clocks(api, date_ns(0))
-            is_ours = abs(clock.offset_ns) <= clock.uncertainty_ns
-            self._ahead_ns[node] = 0 if is_ours else clock.offset_ns
-        return api.story(self._told.get(node, Story()))
+        if node not in self._last_batches:  # Measure again after an outage, because the node may have changed hosts.
+            clock = measure_clock_offset(api, to_wall_time_ns(0))
+            is_synchronized = abs(clock.offset_ns) <= clock.uncertainty_ns
+            self._clock_offsets_ns[node] = 0 if is_synchronized else clock.offset_ns
+        return api.poll_trace(self._last_batches.get(node, TraceBatch()))
 
 
-class Wanted(NamedTuple):
-    """Which lines somebody wants to see. Empty: all."""
+class TraceFilter(NamedTuple):
+    """Criteria for the trace lines to display. An empty field matches every line."""
 
     kinds: Collection[str] = ()
-    """In lower case."""
+    """Lowercase message and event names."""
     nodes: frozenset[int] = frozenset()
     slot: str = ""
-    """A number, or replica.number with EPaxos."""
+    """A slot number, or "replica.number" for an EPaxos instance."""
     client: str = ""
-    """How its id begins."""
+    """A client ID prefix."""
 
 
-ALL: Final = Wanted()
+NO_FILTER: Final = TraceFilter()
 
 
-def wanted_options(function: Function) -> Function:
-    """Add the options that `wanted` reads to a command."""
+def filter_options(function: Function) -> Function:
+    """Add the options that `parse_filter` consumes to a command."""
     for option in (
-        click.option("--client", default="", help="Only commands of this client: the first digits of its id."),
-        click.option("--slot", default="", help="Only this slot. With EPaxos: an instance, such as 0.4."),
-        click.option("--node", default="", metavar="ID,…", help="Only messages and events of these nodes."),
+        click.option("--client", default="", help="Filter by client ID prefix."),
+        click.option("--slot", default="", help="Filter by slot, or by EPaxos instance, such as 0.4."),
+        click.option("--node", default="", metavar="ID,…", help="Filter by sending or receiving node."),
         click.option(
-            "--only", default="", metavar="KIND,…", help="Only these messages and events: Prepare,Promise,leader."
+            "--only",
+            default="",
+            metavar="KIND,…",
+            help="Filter by message or event type, such as Prepare,Promise,leader.",
         ),
     ):
         function = option(function)
     return function
 
 
-def wanted(only: str, node: str, slot: str, client: str) -> Wanted:
-    """What somebody has asked for.
+def parse_filter(only: str, node: str, slot: str, client: str) -> TraceFilter:
+    """Build a trace filter from command-line option values.
 
     Raises:
-        click.UsageError: nothing is called that.
+        click.UsageError: A value is invalid.
     """
     kinds = frozenset(only.lower().replace(",", " ").split())
     if kinds:
-        from paxos_twisted.observability.trace_templates import EVENTS, SAID_ANYWAY, SENTENCES  # noqa: PLC0415 - loads all engines
+        from paxos_twisted.observability.trace_templates import EVENT_TEMPLATES, MESSAGE_TEMPLATES, REDUNDANT_EVENTS  # noqa: PLC0415 - loads all engines
 
-        known = {DECIDED, FAULT, "leader", *EVENTS, *(kind.__name__ for kind in SENTENCES)} - SAID_ANYWAY
-        if unknown := kinds - {kind.lower() for kind in known}:
-            raise click.UsageError(f"--only: nothing is called {min(unknown)!r}; there are {', '.join(sorted(known))}")
+        valid_kinds = {
+            DECIDED,
+            FAULT,
+            "leader",
+            *EVENT_TEMPLATES,
+            *(kind.__name__ for kind in MESSAGE_TEMPLATES),
+        } - REDUNDANT_EVENTS
+        if unknown := kinds - {kind.lower() for kind in valid_kinds}:
+            raise click.UsageError(
+                f"--only: unknown type {min(unknown)!r}; expected one of {', '.join(sorted(valid_kinds))}"
+            )
     try:
         nodes = frozenset(map(int, node.replace(",", " ").split()))
     except ValueError as error:
-        raise click.UsageError(f"--node: {node!r} is no list of ids") from error
+        raise click.UsageError(f"--node: expected a list of node IDs, got {node!r}") from error
     if slot and not re.fullmatch(r"\d+(\.\d+)?", slot):
-        raise click.UsageError(f"--slot: {slot!r} is no slot; these are numbers")
-    return Wanted(kinds, nodes, slot, client.lower())
+        raise click.UsageError(f"--slot: expected a slot number, got {slot!r}")
+    return TraceFilter(kinds, nodes, slot, client.lower())
 
 
-class Screen:
-    """Prints lines: each decision once, with colours where there are any, as wide as the terminal. Or as JSON."""
+class TracePrinter:
+    """Printer of filtered trace lines, as JSON or as wrapped text colored by node."""
 
     def __init__(
         self,
         members: Collection[int] = (),
-        wanted: Wanted = ALL,
+        trace_filter: TraceFilter = NO_FILTER,
         *,
         is_json: bool = False,
         console: Console | None = None,
     ) -> None:
-        if members and (unknown := wanted.nodes.difference(members)):
-            raise click.UsageError(f"--node: there is no node {min(unknown)}")
+        if members and (unknown := trace_filter.nodes.difference(members)):
+            raise click.UsageError(f"--node: unknown node {min(unknown)}")
         self._console = console or Console(markup=False, highlight=False)
         self._is_json = is_json
         self._members = set(members)
-        self._wanted = wanted
-        self._decided = -1
-        self._slots: dict[tuple[int, int], None] = {}
-        """(replica, slot) of the commands of the client who is watched."""
+        self._filter = trace_filter
+        self._last_decided = -1
+        self._client_slots: dict[tuple[int, int], None] = {}
+        """The (replica, slot) pairs that hold commands of the filtered client, in insertion order."""
 
-    def show(self, lines: Iterable[Line]) -> None:
-        """Print those that are wanted."""
-        for line in self.chosen(lines):
+    def show(self, lines: Iterable[TraceLine]) -> None:
+        """Print the lines that match the filter."""
+        for line in self.filter_lines(lines):
             if self._is_json:
                 self._console.file.write(msgspec.json.encode(line).decode() + "\n")
             else:
-                self._draw(line)
+                self._print_line(line)
         self._console.file.flush()
 
-    def chosen(self, lines: Iterable[Line]) -> Iterator[Line]:
-        """Those that are wanted."""
+    def filter_lines(self, lines: Iterable[TraceLine]) -> Iterator[TraceLine]:
+        """Yield the lines that match the filter, omitting duplicate decisions."""
         for line in lines:
-            if line.kind == DECIDED:  # every node tells it; the first one counts
+            if line.kind == DECIDED:  # Every node reports each decision; keep only the first report.
                 last = line.slot + line.count - 1
-                if last <= self._decided:
+                if last <= self._last_decided:
                     continue
-                self._decided = last
-            if self._is_wanted(line):
+                self._last_decided = last
+            if self._matches(line):
                 yield line
 
-    def _is_wanted(self, line: Line) -> bool:
-        kinds, nodes, slot, client = self._wanted
+    def _matches(self, line: TraceLine) -> bool:
+        kinds, nodes, slot, client = self._filter
         if client:
             run = [(line.replica, number) for number in range(line.slot, line.slot + line.count)]
-            if any(one.startswith(client) for one in line.clients):
-                self._slots.update(dict.fromkeys(run))
-                for place in list(self._slots)[: max(len(self._slots) - SLOTS_KEPT, 0)]:
-                    del self._slots[place]
-            elif line.is_open or self._slots.keys().isdisjoint(run):
+            if any(client_id.startswith(client) for client_id in line.clients):
+                self._client_slots.update(dict.fromkeys(run))
+                for key in list(self._client_slots)[: max(len(self._client_slots) - TRACKED_SLOTS_MAX, 0)]:
+                    del self._client_slots[key]
+            elif line.is_open_ended or self._client_slots.keys().isdisjoint(run):
                 return False
         return (
             (not kinds or line.kind.lower() in kinds)
             and (not nodes or not nodes.isdisjoint({line.node, *line.to}))
-            and (not slot or line.is_about(slot))
+            and (not slot or line.covers_slot(slot))
         )
 
-    def _draw(self, line: Line) -> None:
-        style = COLOURS[(line.node - 1) % len(COLOURS)]
-        seconds, rest_ns = divmod(line.time_ns, 1_000_000_000)
-        moment = f"{seconds // 60 % 60:02}:{seconds % 60:02}.{rest_ns // 1_000_000:03}"
-        whom = "all" if len(line.to) > 1 and {line.node, *line.to} == self._members else " ".join(map(str, line.to))
-        who = f"{line.node} → {whom}" if line.to else str(line.node)
+    def _print_line(self, line: TraceLine) -> None:
+        style = NODE_COLORS[(line.node - 1) % len(NODE_COLORS)]
+        seconds, fraction_ns = divmod(line.time_ns, 1_000_000_000)
+        timestamp = f"{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction_ns // 1_000_000:03}"
+        recipients = (
+            "all" if len(line.to) > 1 and {line.node, *line.to} == self._members else " ".join(map(str, line.to))
+        )
+        route = f"{line.node} → {recipients}" if line.to else str(line.node)
         if line.to:
             text = Text.assemble((line.kind, style), f": {line.text}")
         elif line.kind == DECIDED:
@@ -215,22 +245,22 @@ class Screen:
             text = Text(line.text, f"bold {style}")
         if line.clients and line.kind in (DECIDED, "PreAccept"):
             text.append(f"  client {' '.join(line.clients[:3])}", "not bold dim")
-        head = Text.assemble((moment, "dim"), "  ", (who.ljust(WHO_WIDTH), f"bold {style}"), "  ")
-        for piece in text.wrap(self._console, max(self._console.width - len(head), TEXT_WIDTH_MIN)):
-            piece.rstrip()
-            self._console.print(head + piece, soft_wrap=True)
-            head = Text(" " * len(head))
+        prefix = Text.assemble((timestamp, "dim"), "  ", (route.ljust(ROUTE_WIDTH), f"bold {style}"), "  ")
+        for wrapped_line in text.wrap(self._console, max(self._console.width - len(prefix), TEXT_WIDTH_MIN)):
+            wrapped_line.rstrip()
+            self._console.print(prefix + wrapped_line, soft_wrap=True)
+            prefix = Text(" " * len(prefix))
 
 
-def watch(apis: Mapping[NodeId, NodeApi], screen: Screen) -> None:
-    """Show what happens, until ctrl-C.
+def stream_traces(apis: Mapping[NodeId, AdminClient], printer: TracePrinter) -> None:
+    """Print the merged trace until interrupted.
 
     Raises:
-        NodeError: no node can be watched.
+        NodeError: No node is reachable at the start.
     """
-    stories = Stories(apis)
-    screen.show(stories.look())
-    click.echo("Watching. Heartbeats and reads are left out. Ctrl-C ends this.", err=True)
+    merger = TraceMerger(apis)
+    printer.show(merger.poll())
+    click.echo("Watching. Heartbeats and reads are omitted. Press Ctrl-C to stop.", err=True)
     while True:
-        screen.show(stories.look())
-        time.sleep(LOOK_S)
+        printer.show(merger.poll())
+        time.sleep(POLL_INTERVAL_S)

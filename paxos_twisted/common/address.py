@@ -1,4 +1,4 @@
-"""Where somebody listens: one type, one way to read it and one way to find it, for nodes, clients and tools."""
+"""Parsing and resolution of the network addresses used by nodes, clients and tools."""
 
 import ipaddress
 import re
@@ -9,16 +9,16 @@ from threading import Lock, Thread
 from time import monotonic
 from typing import Final, NamedTuple
 
-from paxos_twisted.common.sanitize import shown
+from paxos_twisted.common.sanitize import quote_value
 
-_LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
+_DNS_LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
 
 
 class Address(NamedTuple):
-    """Where a port listens."""
+    """A TCP endpoint."""
 
     host: str
-    """A name or an IP address (IPv6 without brackets)."""
+    """Host name or IP address. IPv6 addresses have no brackets."""
     port: int
 
     def __str__(self) -> str:
@@ -26,55 +26,55 @@ class Address(NamedTuple):
 
     @property
     def is_numeric(self) -> bool:
-        """Whether it needs no name server."""
+        """Whether the host is an IP address and so needs no DNS lookup."""
         return _is_ip(self.host, 4) or _is_ip(self.host, 6)
 
     @property
     def is_wildcard(self) -> bool:
-        """Whether it means "every address of this machine": good to listen on, no place to connect to."""
-        return self.place[0] in ("0.0.0.0", "::")
+        """Whether this is a wildcard address, which is valid for listening but not for connecting."""
+        return self.normalized[0] in ("0.0.0.0", "::")
 
     @property
-    def place(self) -> tuple[str, int]:
-        """Equal for two spellings of one place."""
+    def normalized(self) -> tuple[str, int]:
+        """The `(host, port)` pair in a form that compares equal across spellings."""
         host = "127.0.0.1" if self.host.lower() == "localhost" else self.host.lower()
         return (ipaddress.ip_address(host).compressed if self.is_numeric else host, self.port)
 
 
 def parse_address(value: object) -> Address:
-    """Read host:port; an IPv6 address stands in brackets.
+    """Parse `host:port` or `[ipv6-address]:port`.
 
     Raises:
-        ValueError: with the sentence for people.
+        ValueError: The value is malformed. The message is suitable for end users.
     """
     if not isinstance(value, str):
-        raise ValueError(f"{shown(value)} is not an address; write host:port")
+        raise ValueError(f"{quote_value(value)} is not an address; expected host:port")
     if value.startswith("["):
         host, bracket, port = value[1:].rpartition("]")
         if not bracket or not _is_ip(host, 6):
-            raise ValueError(f"{shown(value)} is not an IPv6 address in brackets; write [address]:port")
+            raise ValueError(f"{quote_value(value)} is not an IPv6 address in brackets; expected [address]:port")
         port = port.removeprefix(":") if port.startswith(":") else ""
     else:
         host, _, port = value.rpartition(":") if ":" in value else (value, "", "")
         if ":" in host:
-            raise ValueError(f"{shown(value)} has several colons; write host:port, or [address]:port for IPv6")
+            raise ValueError(f"{quote_value(value)} has several colons; expected host:port, or [address]:port for IPv6")
     if not port:
-        raise ValueError(f"{shown(value)} has no port; write host:port")
+        raise ValueError(f"{quote_value(value)} has no port; expected host:port")
     if not host:
-        raise ValueError(f"{shown(value)} has no host; write host:port")
+        raise ValueError(f"{quote_value(value)} has no host; expected host:port")
     if not _is_host(host) and not _is_ip(host, 6):
-        raise ValueError(f"{shown(value)}: {shown(host)} is neither a host name nor an IP address")
+        raise ValueError(f"{quote_value(value)}: {quote_value(host)} is neither a host name nor an IP address")
     if not re.fullmatch("[0-9]{1,9}", port):
-        raise ValueError(f"{shown(value)}: {shown(port)} is not a port number")
+        raise ValueError(f"{quote_value(value)}: {quote_value(port)} is not a port number")
     if not 1 <= int(port) <= 65_535:
-        raise ValueError(f"{shown(value)}: port {int(port)} is not in 1..65535")
+        raise ValueError(f"{quote_value(value)}: port {int(port)} is not in 1..65535")
     return Address(host, int(port))
 
 
 def _is_host(host: str) -> bool:
-    if re.fullmatch(r"[0-9.]+", host):  # digits and dots are an IPv4 address or nothing
+    if re.fullmatch(r"[0-9.]+", host):  # Only an IPv4 address may consist of digits and dots.
         return _is_ip(host, 4)
-    return len(host) <= 253 and all(_LABEL.fullmatch(label) for label in host.split("."))
+    return len(host) <= 253 and all(_DNS_LABEL.fullmatch(label) for label in host.split("."))
 
 
 def _is_ip(host: str, version: int) -> bool:
@@ -85,104 +85,105 @@ def _is_ip(host: str, version: int) -> bool:
     return True
 
 
-REFUSED: Final = "connection refused"
-"""What is said of a machine on which nobody listens at a port."""
+CONNECTION_REFUSED: Final = "connection refused"
+"""Error text for a port that has no listener."""
 
 
-class Unresolved(OSError):
-    """Nobody knows, or says in time, which machine a name means. The text is for people."""
+class NameResolutionError(OSError):
+    """A host name could not be resolved, or the lookup timed out."""
 
 
-Found = list[str] | Unresolved
-"""The IP addresses of a name, of both families, the best one first; or why there are none."""
+LookupResult = list[str] | NameResolutionError
+"""IPv4 and IPv6 addresses in order of preference, or the error that ended the lookup."""
 
-KNOWN_S: Final = 5.0
-"""So long an answer counts: a name server that is slower than somebody's patience is asked once, and not for ever."""
+DNS_CACHE_TTL_S: Final = 5.0
+"""Lifetime of a cached lookup. Caching lets a retry succeed when DNS is slower than the caller's timeout."""
 
-KNOWN_MAX: Final = 1000
-"""Names that are remembered. Then all are forgotten."""
+DNS_CACHE_ENTRIES_MAX: Final = 1000
+"""Maximum number of cached names. The cache is cleared when it is full."""
 
-_known: Final[dict[str, tuple[float, list[str]]]] = {}
-"""When it was told, and what."""
-_waiting: Final[dict[str, list[Callable[[Found], object]]]] = {}
+_cache: Final[dict[str, tuple[float, list[str]]]] = {}
+"""Mapping of host name to `(monotonic time of the lookup, IP addresses)`."""
+_pending_callbacks: Final[dict[str, list[Callable[[LookupResult], object]]]] = {}
 _lock: Final = Lock()
 
 
-def look_up(host: str, tell: Callable[[Found], object]) -> None:
-    """Find out what a name means, and tell it in a thread: a name server may take half a minute to say nothing.
+def resolve_async(host: str, callback: Callable[[LookupResult], object]) -> None:
+    """Resolve `host` without blocking and pass the result to `callback`.
 
-    Whoever asks for the same name meanwhile waits for the same answer; whoever asks soon after gets it at once.
+    Concurrent lookups of the same name share one query. The callback runs immediately on a cache hit, and otherwise in
+    a background thread.
     """
     with _lock:
-        told_at, known = _known.get(host, (0.0, []))
-        is_known = bool(known) and monotonic() - told_at <= KNOWN_S
-        if not is_known:
-            _waiting.setdefault(host, []).append(tell)
-        is_asked = len(_waiting.get(host, ())) > 1
-    if is_known:
-        tell(known)
-    elif not is_asked:
+        resolved_at, cached = _cache.get(host, (0.0, []))
+        is_cached = bool(cached) and monotonic() - resolved_at <= DNS_CACHE_TTL_S
+        if not is_cached:
+            _pending_callbacks.setdefault(host, []).append(callback)
+        is_in_flight = len(_pending_callbacks.get(host, ())) > 1
+    if is_cached:
+        callback(cached)
+    elif not is_in_flight:
         try:
-            # A daemon: a process that ends does not wait for a name server.
-            Thread(target=_look_up, args=(host,), name=f"look up {host}", daemon=True).start()
-        except RuntimeError as error:  # this process may have no more threads
-            _tell(host, Unresolved(f"{host} cannot be resolved: {error}"))
+            # Use a daemon thread so that a slow lookup cannot delay process exit.
+            Thread(target=_run_lookup, args=(host,), name=f"resolve {host}", daemon=True).start()
+        except RuntimeError as error:  # The process has reached its thread limit.
+            _complete_lookup(host, NameResolutionError(f"{host} cannot be resolved: {error}"))
 
 
-def _look_up(host: str) -> None:
-    found: Found
+def _run_lookup(host: str) -> None:
+    result: LookupResult
     try:
-        places = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        found = list(dict.fromkeys(str(place[4][0]) for place in places))
+        infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        result = list(dict.fromkeys(str(info[4][0]) for info in infos))
     except (OSError, UnicodeError) as error:
-        found = Unresolved(f"{host} cannot be resolved: {getattr(error, 'strerror', None) or error}")
-    _tell(host, found)
+        result = NameResolutionError(f"{host} cannot be resolved: {getattr(error, 'strerror', None) or error}")
+    _complete_lookup(host, result)
 
 
-def _tell(host: str, found: Found) -> None:
+def _complete_lookup(host: str, result: LookupResult) -> None:
     with _lock:
-        waiting = _waiting.pop(host)
-        if isinstance(found, list):
-            if len(_known) >= KNOWN_MAX:
-                _known.clear()
-            _known[host] = monotonic(), found
-    for tell in waiting:
-        tell(found)
+        callbacks = _pending_callbacks.pop(host)
+        if isinstance(result, list):
+            if len(_cache) >= DNS_CACHE_ENTRIES_MAX:
+                _cache.clear()
+            _cache[host] = monotonic(), result
+    for callback in callbacks:
+        callback(result)
 
 
 def resolve(host: str, timeout_s: float) -> list[str]:
-    """The IP addresses of a name. For programs that may wait.
+    """Return the IP addresses of `host`, blocking for at most `timeout_s`.
 
     Raises:
-        Unresolved: there are none, or nobody has told them in time.
+        NameResolutionError: The lookup failed or timed out.
     """
-    answer: SimpleQueue[Found] = SimpleQueue()
-    look_up(host, answer.put)
+    results: SimpleQueue[LookupResult] = SimpleQueue()
+    resolve_async(host, results.put)
     try:
-        found = answer.get(timeout=max(timeout_s, 0))
+        result = results.get(timeout=max(timeout_s, 0))
     except Empty:
-        found = Unresolved(f"{host} cannot be resolved: no name server has answered for {timeout_s:g} s")
-    if isinstance(found, Unresolved):
-        raise found
-    return found
+        result = NameResolutionError(f"{host} cannot be resolved: DNS lookup timed out after {timeout_s:g} s")
+    if isinstance(result, NameResolutionError):
+        raise result
+    return result
 
 
 def connect(address: Address, timeout_s: float) -> socket.socket:
-    """Connect to one of a name's addresses, trying them in turn. For programs that may wait.
+    """Open a blocking connection, trying each IP address of the host in turn.
 
     Raises:
-        OSError: none of them took the connection in time.
+        OSError: No address accepted the connection within `timeout_s`.
     """
-    until = monotonic() + timeout_s
+    deadline = monotonic() + timeout_s
     hosts = resolve(address.host, timeout_s)
     error: OSError = TimeoutError("timed out")
     for index, host in enumerate(hosts):
-        share_s = (until - monotonic()) / (len(hosts) - index)
-        if share_s > 0:
+        attempt_timeout_s = (deadline - monotonic()) / (len(hosts) - index)
+        if attempt_timeout_s > 0:
             try:
-                connection = socket.create_connection((host, address.port), share_s)
-            except OSError as failed:
-                error = failed
+                connection = socket.create_connection((host, address.port), attempt_timeout_s)
+            except OSError as attempt_error:
+                error = attempt_error
             else:
                 connection.settimeout(timeout_s)
                 return connection

@@ -1,8 +1,8 @@
-"""Time in our programs: durations are measured on the monotonic clock, which nobody can set.
+"""Monotonic time for timers and durations.
 
-The wall clock says what date it is, for people and for comparing machines, and nothing else. When it is set back by an
-hour, whoever waits by it waits an hour too long. Twisted's reactors do, so every program takes its reactor from
-`monotonic_reactor`. `tests/common/test_clock.py` reads all our code for other uses.
+The wall clock is only for display and for comparing timestamps between hosts: setting it back by an hour would delay
+every timer by an hour. Twisted's reactors use it by default, so all programs get their reactor from
+`monotonic_reactor`. `tests/common/test_clock.py` scans the source for other uses of the wall clock.
 """
 
 import time
@@ -11,25 +11,27 @@ from typing import Any
 
 
 def monotonic_reactor(install: Callable[[], object] | None = None) -> Any:
-    """The reactor of this process, with timers that follow the monotonic clock.
+    """Return the global reactor, with its timers switched to the monotonic clock.
 
     Args:
-        install: makes the reactor of the process, where the usual one will not do.
+        install: Installs a reactor other than the platform default.
     """
     if install is not None:
         install()
-    from twisted.internet import reactor as global_reactor  # noqa: PLC0415 - importing it installs one
+    # the import installs the default reactor
+    from twisted.internet import reactor as global_reactor  # noqa: PLC0415
 
     reactor: Any = global_reactor
     if reactor.seconds is not time.monotonic:
-        assert not reactor.getDelayedCalls(), "timers have been set by the wall clock already"
+        assert not reactor.getDelayedCalls(), "the reactor already has timers based on the wall clock"
         reactor.seconds = time.monotonic
     return reactor
 
 
-def date_ns(monotonic_ns: int) -> int:
-    """The date (nanoseconds since 1970) of a moment of the monotonic clock, as the wall clock has it now.
+def to_wall_time_ns(monotonic_ns: int) -> int:
+    """Convert a monotonic timestamp to Unix nanoseconds.
 
-    So two moments are as far apart as they were, whatever was done to the wall clock between them.
+    The current offset between the clocks is used, so intervals are preserved even if the wall clock was adjusted during
+    them.
     """
     return monotonic_ns + time.time_ns() - time.monotonic_ns()

@@ -1,39 +1,41 @@
-"""The format of a cluster: of its logs, snapshots and messages, and of what `apply` does.
+"""The cluster format version, which covers logs, snapshots, peer messages and the behavior of `apply`.
 
-A new version of the program may bring a new format. It goes on in the one that it finds, so one can still go back to
-the version before. `paxosctl members upgrade` lets the cluster go on in the new one, as soon as all members know it.
-That begins a new epoch [docs/engines.md, "How members change"], so within a log the format never changes.
+A release that introduces a format keeps using the cluster's current one, so it can still be rolled back. Once all
+members support the new format, `paxosctl upgrade finalize` switches to it. This starts a new epoch, so the format never
+changes within a log.
 
-To change something: raise NEWEST, ask for the format wherever old and new differ (`Application.format`,
-`storage.seal.Seal.about`, `net.greeting.LocalNode`), and keep the old way for as long as OLDEST says.
-Of a data directory only the records of the log may be sealed in a new way: its other rows outlast the upgrade, and so
-does the last snapshot, until the next one is taken. The state stays in memory: `derive` must not ask for the format.
-`paxos_twisted_lab.next_version` pretends to be such a version.
+To introduce a format, increment `LATEST_FORMAT`, branch on the version wherever behavior differs (it is available from
+`Application.format`, the `StoreHeader` and `LocalNode`), and keep the old behavior until `OLDEST_FORMAT` has passed it.
+Two restrictions apply:
+
+- In a data directory, only log records may change their encoding. The other rows survive the upgrade, as does the
+  latest snapshot until it is replaced.
+- The state stays in memory across the upgrade, so `rebuild_indexes` must not depend on the format.
+
+`paxos_twisted_lab.next_version` simulates such a release for tests.
 """
 
 from typing import Final
 
 from paxos_twisted import __version__
 
-OLDEST: Final = 3
-"""The oldest one that is still read."""
+OLDEST_FORMAT: Final = 5
+"""Oldest format that this release can read."""
 
-USERS: Final = 4
-"""Brought users and their rights, see `paxos_twisted.statemachine.users`. That of 0.2.0, the first release."""
-
-NEWEST: Final = 4
+LATEST_FORMAT: Final = 5
+"""Format of newly created clusters."""
 
 
-def problem_of(number: int) -> str:
-    """Why this program cannot use what has format `number`, as the end of a sentence; empty: it can."""
-    if number > NEWEST:
+def describe_incompatibility(format_version: int) -> str:
+    """Return the end of an error message if a format is unsupported, or "" if it is supported."""
+    if format_version > LATEST_FORMAT:
         return (
-            f"has format {number}, which version {__version__} does not know: use the newer version that has written "
-            "it, or a later one"
+            f"has format {format_version}, which is too new for version {__version__}; use the version that wrote "
+            "it or a later one"
         )
-    if number < OLDEST:
+    if format_version < OLDEST_FORMAT:
         return (
-            f"has format {number}, which version {__version__} does not know any more: start the version that has "
-            "written it, and upgrade one version after the other"
+            f"has format {format_version}, which version {__version__} no longer supports; run the version that "
+            "wrote it and see the upgrade notes in CHANGELOG.md"
         )
     return ""

@@ -1,6 +1,6 @@
-"""Every bound of the system in one place, where the number comes from, and what happens at it.
+"""Resource limits, with the rationale for each and the behavior when it is reached.
 
-Relations between bounds are asserted at import, so that a change that breaks one cannot start.
+Relations between limits are asserted at import time, so an inconsistent change fails at startup.
 """
 
 from typing import Final
@@ -8,372 +8,424 @@ from typing import Final
 import msgspec
 
 ALPHA_MAX: Final = 65_536
-"""Slots that may be open above `adu`."""
+"""Maximum number of in-flight slots above `adu`."""
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """What one node holds, sends and does at a time. Simulated nodes get smaller limits, so that runs of a few hundred
-    commands reach the code that real nodes reach after millions."""
+    """Per-node limits on memory, message sizes and work per reactor turn.
+
+    The simulator uses smaller values, so that a few hundred commands exercise code that a production node reaches only
+    after millions.
+    """
 
     frame_bytes: int = 16 * 1024 * 1024
-    """A longer frame closes its connection: the sender is broken or hostile."""
+    """Maximum size of a peer frame. A larger frame closes the connection."""
     run_bytes: int = 1024 * 1024
-    """A run of commands in one Accept; more commands go into the next run."""
+    """Maximum size of the run of commands in one Accept. Further commands go into the next run."""
     window_bytes: int = 8 * 1024 * 1024
-    """Bytes of commands that may be open (proposed, not decided) at a leader; bounds promises too."""
-    ahead_bytes: int = 12 * 1024 * 1024
-    """Bytes of commands that a node keeps above what it can apply: it lags, or has missed something. With more it votes
-    for nothing new until it has caught up; the others go on without it. All its votes fit one promise."""
+    """Maximum total size of a leader's proposed but undecided commands. This also bounds a Promise."""
+    unapplied_bytes: int = 12 * 1024 * 1024
+    """Maximum total size of the commands that a lagging node keeps but cannot apply yet.
+
+    Above it, the node casts no new votes until it has caught up. This ensures that all its votes fit in one Promise.
+    """
     catch_up_bytes: int = 1024 * 1024
-    """One catch-up answer."""
-    slots_behind: int = 10_000
-    """An acceptor promises nothing to a candidate this far behind: it must catch up first, so promises stay small."""
+    """Maximum size of a catch-up reply."""
+    candidate_lag_slots: int = 10_000
+    """Lag at which an acceptor requires a candidate to catch up first, which keeps promises small."""
     decisions_buffered: int = 2 * ALPHA_MAX
-    """Slots decided above a hole that a learner keeps. More are dropped and fetched again by catch-up."""
+    """Maximum number of decided slots buffered after a gap. The rest are dropped and refetched by catch-up."""
     proposals: int = 100_000
-    """Commands that wait or are open at a node. Clients are not read beyond half of it, and refused beyond all of
-    it."""
-    price_open: int = 1024
-    """What the commands of a node's clients may cost that wait, are open, or are decided and not applied: who comes
-    next waits for so much at most. The unit is the work of an ordinary command, about 10 µs (see `Application.price`):
-    10 ms."""
-    price_slowed: int = 8
-    """What little requests may cost in a tick while clients wait for a node that catches up. That is less than half of
-    what `slowest_bytes` asks of that node."""
-    price_at_once: int = 512
-    """What is applied in one turn: 5 ms. Heartbeats, peers and other clients come in between."""
+    """Maximum number of queued and in-flight commands.
+
+    At half this number the node stops reading from clients. Above it, requests are rejected.
+    """
+    inflight_cost: int = 1024
+    """Admission budget: the maximum total cost of commands that were admitted but not yet applied.
+
+    This bounds the queuing delay to about 10 ms. The unit is one typical command (about 10 µs); see `Application.cost`.
+    """
+    throttled_cost_per_tick: int = 8
+    """Budget per tick for cheap requests while clients are throttled for a node that is catching up.
+
+    The resulting write rate is less than half the rate that `min_transfer_bytes` requires of that node.
+    """
+    apply_cost_per_turn: int = 512
+    """Maximum cost applied per reactor turn (about 5 ms), so that heartbeats and other I/O are not starved."""
     writes_queued_bytes: int = 128 * 1024 * 1024
-    """Records that SQLite does not have yet. Beyond it the node stops voting and proposing until the disk has caught
-    up."""
-    log_kept_bytes: int = 64 * 1024 * 1024
-    """Decided commands kept in memory and on disk behind the last snapshot, for followers that lag a little."""
-    slots_kept: int = 10_000
-    """The same in slots."""
+    """Maximum size of the disk write queue. The node stops voting and proposing before it is reached."""
+    log_retention_bytes: int = 64 * 1024 * 1024
+    """Size of the log retained before the latest snapshot, in memory and on disk, for lagging followers."""
+    log_retention_slots: int = 10_000
+    """Number of slots retained before the latest snapshot for lagging followers."""
     truncate_rows: int = 256
-    """Old log rows that one commit deletes. More would make that commit take visibly longer."""
-    slowest_bytes: int = 2 * 1024 * 1024
-    """Nobody waits for a follower that takes less of a snapshot than this in a few seconds."""
-    snapshot_pause_ms: int = 1000
-    """Time between two snapshots of one node, for each node of the cluster."""
-    piece_bytes: int = 64 * 1024
-    """One piece of a snapshot, roughly: some thousand rows, which take a few milliseconds."""
-    part_rows: int = 1024
-    """Rows in one part of an application's table. Whoever writes to a part that a picture shows makes a copy of it."""
-    state_mib: float = 512
-    """What an application's state may count for, unless the configuration says otherwise. Python needs two to five
-    times as much memory for small rows, and a snapshot is written beside the last one: a machine with 4 GB carries
-    it."""
+    """Maximum number of compacted log rows deleted per commit, which bounds commit latency."""
+    min_transfer_bytes: int = 2 * 1024 * 1024
+    """Bytes that a catching-up peer must fetch every few seconds for clients to be throttled on its behalf."""
+    snapshot_backoff_ms: int = 1000
+    """Base delay before retrying an aborted snapshot. It is scaled by the node ID to stagger retries."""
+    chunk_bytes: int = 64 * 1024
+    """Target size of a snapshot chunk: a few thousand rows, which take a few milliseconds to encode."""
+    shard_rows: int = 1024
+    """Rows per shard of an application table. A shard is the unit of copy-on-write during a snapshot."""
+    state_quota_mib: float = 512
+    """Default quota for the application state.
+
+    Small rows take two to five times their accounted size in memory, and two snapshots coexist on disk. The default
+    suits a host with 4 GB.
+    """
     session_window: int = 1024
-    """Requests of one client that may be unanswered, and whose outcomes are kept until the client acknowledges them. It
-    bounds the row of a session in a snapshot, which cannot be cut: about 100 KB with the bank's longest answers."""
+    """Maximum number of unacknowledged requests per session, and thus of results cached for deduplication.
+
+    This bounds a session's snapshot row, which cannot be split: about 100 KB with the bank's largest results.
+    """
     sessions_per_shard: int = 128
-    """With 1024 shards: about 130 000 sessions. Of the younger half the one that is silent for longest goes first; its
-    client is refused."""
+    """Maximum number of sessions per shard, or about 130,000 in total.
+
+    Above it, the least recently active session in the newer half is evicted, and its later requests are rejected.
+    """
     session_bytes: int = 256 * 1024
-    """Answers that the sessions of a shard keep: 256 MiB in all, and what 131 072 slots add. Beyond it those go first
-    that hold much and are silent for longest."""
+    """Maximum size of the cached results per shard.
+
+    The total is 256 MiB, plus whatever 131,072 slots add between sweeps. Above the limit, large idle sessions are
+    evicted first.
+    """
     shards: int = 1024
-    """Parts of the session table: each has an eviction of its own."""
-    shards_at_once: int = 8
-    """Parts of the session table that are looked at together for sessions that have to go, after each `shards` slots:
-    so each part after 131 072. That bounds what answers can grow by in between."""
-    sessions_visited: int = 8192
-    """With EPaxos a barrier looks at about so many sessions, which takes 10 ms; the next one goes on from there."""
+    """Number of session table shards. Each shard evicts independently."""
+    shards_per_sweep: int = 8
+    """Number of session shards swept every `shards` slots.
+
+    By default each shard is swept every 131,072 slots, which bounds the growth of cached results between sweeps.
+    """
+    sessions_per_barrier: int = 8192
+    """Approximate number of sessions swept per EPaxos barrier (10 ms). The next barrier resumes the sweep."""
 
 
 LIMITS: Final = Limits()
-"""Those of real nodes."""
+"""Production limits."""
 
 NODE_ID_MAX: Final = 999
-"""Node ids are 1..999; see ROUND_STRIDE."""
+"""Highest node ID. It must be less than `ROUND_STRIDE`."""
 
 ROUND_STRIDE: Final = 1000
-"""round = counter * ROUND_STRIDE + node id. Fixed for ever, unlike "grow by N", whose residue classes collide when N
-changes; and readable: round 3002 is the third round of node 2."""
+"""Multiplier in `round = counter * ROUND_STRIDE + node_id`.
+
+Using the cluster size instead would let rounds collide after a membership change. A fixed stride is also readable:
+round 3002 is the third round of node 2.
+"""
 
 NODES_MAX: Final = 9
-"""Larger clusters lose more by waiting than they win by surviving."""
+"""Maximum cluster size. Beyond it, added latency outweighs added fault tolerance."""
 
 CLIENT_FRAME_BYTES_MAX: Final = 1024 * 1024
-"""The same towards clients, whose requests are small."""
+"""Maximum size of a frame from a client."""
 
 COMMAND_BYTES_MAX: Final = 512 * 1024
-"""One command, encoded. Larger ones are refused by name."""
+"""Maximum size of an encoded command. Larger commands are rejected."""
 
 PROPOSED_BYTES_MAX: Final = 32 * 1024 * 1024
-"""The same in bytes, roughly: clients are not read beyond it."""
+"""Approximate limit on the total size of pending proposals. Above it, the node stops reading from clients."""
 
-PRICE_OF_LITTLE: Final = 32
-"""A request that costs no more need not wait until what others have asked for is done …"""
+CHEAP_REQUEST_COST_MAX: Final = 32
+"""Highest cost of a cheap request, which can be admitted even when the regular budget is exhausted."""
 
-PRICE_FOR_LITTLE: Final = 512
-"""… as long as such requests cost no more than this together, beyond `Limits.price_open`."""
+CHEAP_RESERVE_COST: Final = 512
+"""Admission budget reserved for cheap requests, in addition to `Limits.inflight_cost`."""
 
-BYTES_FOR_LITTLE: Final = 4 * 1024 * 1024
-"""The same while clients wait for a snapshot that they outrun: requests that cost little may add so much to the log."""
+CHEAP_RESERVE_BYTES: Final = 4 * 1024 * 1024
+"""Log bytes that cheap requests may add while clients are throttled for a snapshot."""
 
-BYTES_PER_PRICE: Final = 1024
-"""So many bytes of requests cost as much as a command: they are copied, sent and written."""
+BYTES_PER_COST_UNIT: Final = 1024
+"""Request bytes that count as one unit of cost, for copying, sending and writing them."""
 
-SERIES_PER_PRICE: Final = 4
-"""Operations of a series that cost as much as a command: in the worst case each opens an account."""
+BATCH_OPS_PER_COST_UNIT: Final = 4
+"""Operations of an `OpBatch` that count as one unit of cost, assuming that each creates a row."""
 
 BUSY_COMMANDS: Final = 2048
-"""With so many commands that wait or are open, or `Limits.run_bytes` of them, it is no wonder that clients wait."""
+"""Number of pending commands at which a node reports that it is busy."""
 
-SNAPSHOT_PIECE_BYTES_MAX: Final = 1024 * 1024
-"""One piece of a snapshot, as stored and as sent."""
+SNAPSHOT_CHUNK_BYTES_MAX: Final = 1024 * 1024
+"""Maximum size of a snapshot chunk, on disk and on the wire."""
 
 TAIL_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Decided commands that a node keeps for whoever archives them: some seconds of full load. The log has most of them in
-memory anyway."""
+"""Size of the log tail retained for archivers and learners: a few seconds of full load.
 
-TAIL_ANSWER_BYTES: Final = 1024 * 1024
-"""One answer to an archive has so many, and the run that goes beyond."""
+Most of this memory is shared with the engine's log.
+"""
 
-SERIES_MAX: Final = 8190
-"""Operations that one request may carry: two such requests fit the default window (`alpha`) together."""
+TAIL_REPLY_BYTES: Final = 1024 * 1024
+"""Target size of a log tail reply. The last run may exceed it."""
 
-BUNDLE_MAX: Final = 4096
-"""Commands in one frame of a client: what a node takes in at once without keeping others waiting."""
+OP_BATCH_MAX: Final = 8190
+"""Maximum number of operations in an `OpBatch`. Two full batches fit in the default window (`alpha`)."""
+
+REQUEST_BATCH_MAX: Final = 4096
+"""Maximum number of commands in one client frame, so that decoding it does not delay other clients."""
 
 REPLY_FRAME_BYTES_MAX: Final = 2 * 1024 * 1024
-"""A frame to a client. The longest is the answer to a series: SERIES_MAX results of at most SERIES_RESULT_BYTES_MAX."""
+"""Maximum size of a frame sent to a client. It must hold the reply to a full `OpBatch`."""
 
-SERIES_RESULT_BYTES_MAX: Final = 24
-"""One result of an application that takes series: the bank's longest has 20 bytes."""
+COMPACT_RESULT_BYTES_MAX: Final = 24
+"""Maximum size of one compact result in the reply to an `OpBatch`. The bank's largest is 20 bytes."""
 
-DATES_MAX: Final = 32
-"""Certificates of one user that can be taken back by their dates, as a clock was ahead. The latest dates count."""
+REVOKED_ISSUE_TIMES_MAX: Final = 32
+"""Maximum number of postdated certificates revoked individually per user. The latest are kept."""
 
-WRONG_CLOCK_MS: Final = 5000
-"""A clock that is so far from another one does not say which certificates are taken back. A nearer one does, because
-other nodes are heard a little late, and a certificate may be only a moment old."""
+CLOCK_SKEW_TOLERANCE_MS: Final = 5000
+"""Clock skew beyond which a clock is not trusted to decide which certificates are revoked.
 
-CALLER_BEHIND_MS: Final = 60_000
-"""Whoever takes certificates back may have a date so far behind that of the nodes: his order may have waited."""
+Some tolerance is needed because peers' clock readings arrive late and a certificate may have just been issued.
+"""
+
+REVOCATION_AGE_MS_MAX: Final = 60_000
+"""Maximum age of a revocation request's timestamp by the cluster clock, allowing for queuing delay."""
 
 USERS_MAX: Final = 10_000
-"""Rows of the table of users, which holds those that were removed, too. Further ones are refused."""
+"""Maximum number of rows in the user table, including deleted users. Further users are rejected."""
 
 PASSWORD_CHARACTERS_MIN: Final = 10
-"""Shorter ones can be guessed."""
+"""Minimum password length."""
 
-GUESSES_MAX: Final = 10
-"""Wrong passwords of a user that a node listens to in a minute."""
+FAILED_LOGINS_MAX: Final = 10
+"""Maximum number of failed password attempts per user, node and minute."""
 
-RIGHTS_MAX: Final = 64
-"""Rights of one user …"""
+PERMISSIONS_MAX: Final = 64
+"""Maximum number of permissions per user."""
 
-RIGHT_CHARACTERS_MAX: Final = 256
-"""… and their length."""
+PERMISSION_CHARACTERS_MAX: Final = 256
+"""Maximum length of a permission."""
 
 PEER_BUFFER_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Bytes that wait for a peer that does not read. Beyond it messages to that peer are dropped, as if lost."""
+"""Maximum size of a peer's send buffer. Further messages to that peer are dropped."""
 
 CLIENT_BUFFER_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Answers that wait for a client that does not read. Beyond it the connection is closed."""
+"""Maximum size of a client's send buffer. Above it, the connection is closed."""
 
-CLIENT_ANSWERS_BYTES_MAX: Final = CLIENT_BUFFER_BYTES_MAX // 2
-"""With more of them, answers to reads are not added: those reads are refused as "overloaded" and come again. So a
-client may ask for much at once (256 values of 64 KiB), and is not taken for one that does not read."""
+CLIENT_READ_REPLY_BYTES_MAX: Final = CLIENT_BUFFER_BYTES_MAX // 2
+"""Send buffer size above which a client's reads are rejected as "overloaded", to be retried.
 
-STRANGERS_BYTES_MAX: Final = 128 * 1024 * 1024
-"""All that a node holds for whoever connects to it: unfinished frames, requests that wait, answers and events that are
-not read. Beyond it connections are closed, those first that hold much and say nothing
-(`paxos_twisted.server.connection_limits`)."""
+This lets a client pipeline large reads (256 values of 64 KiB) without being disconnected as a slow consumer.
+"""
+
+CLIENT_MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
+"""Maximum memory for all inbound connections: partial frames, queued requests, unsent replies and events.
+
+Above it, connections are evicted, starting with idle ones that use the most memory. See
+`paxos_twisted.server.connection_limits`.
+"""
 
 CLIENT_CONNECTIONS_MAX: Final = 4096
-"""Clients that are connected; fewer, where a process may not open so many files. One more takes the place of the one
-that was silent for longest."""
+"""Maximum number of client connections, if the file descriptor limit allows.
+
+At the limit, a new connection evicts the least recently active one.
+"""
 
 OPERATOR_CONNECTIONS_MAX: Final = 64
-"""The operator's clients, and nobody else, find so many places. More of them take those above."""
+"""Connections reserved for the operator. Further ones count toward `CLIENT_CONNECTIONS_MAX`."""
 
 DESCRIPTORS_RESERVED: Final = 288
 """File descriptors reserved for peers (up to 32), HTTP (64), storage, logging and Python, with headroom."""
 
 HANDSHAKE_TIMEOUT_S: Final = 5.0
-"""A connection that has not said who it is by then is closed."""
+"""Time after which a connection that has not completed its handshake is closed."""
 
 HANDSHAKE_BYTES_MAX: Final = 4096
-"""The first frame of a connection. Nobody may make us keep more before we know who it is."""
+"""Maximum size of a connection's first frame, which bounds memory use before authentication."""
 
 HANDSHAKES_MAX: Final = 512
-"""Connections that have not said who they are. One more takes the place of the one that came first."""
+"""Maximum number of connections that are still in the handshake. A new one evicts the oldest."""
 
 LINGER_S: Final = 1.0
-"""A connection that was told why it is closed gets this long to read it."""
+"""Time that the remote end has to read a final error message before the connection is aborted."""
 
 SESSIONS_PER_CONNECTION_MAX: Final = 4096
-"""Client sessions that share one connection. A request of a further one is a protocol error."""
+"""Maximum number of sessions multiplexed on one connection. Exceeding it is a protocol error."""
 
 REDIAL_MIN_S: Final = 0.02
-"""The first redial after a loss is immediate; then the wait grows from this (with jitter) …"""
+"""Initial reconnect backoff, before jitter. The first attempt after a disconnect is immediate."""
 
 REDIAL_MAX_S: Final = 1.0
-"""… to this. A peer that comes back is reached within a second."""
+"""Maximum reconnect backoff, so that a restarted peer is reached within a second."""
 
 DIAL_TIMEOUT_S: Final = 2.0
-"""A connection attempt without an answer by then is given up and repeated."""
+"""Timeout for one connection attempt."""
 
-PEER_SILENCE_S: Final = 3
-"""Bytes to a peer that its kernel has not acknowledged for so long end the stream, so that a healed network is used by
-a new one at once instead of after TCP's own back-off (up to two minutes)."""
+PEER_TCP_USER_TIMEOUT_S: Final = 3
+"""TCP user timeout for peer connections.
 
-CLIENT_SILENCE_S: Final = 60
-"""The same towards clients: their machines may go away without a word, and must not occupy connections for hours."""
+After a partition heals, reconnecting is faster than waiting for TCP's retransmission backoff of up to two minutes.
+"""
+
+CLIENT_TCP_USER_TIMEOUT_S: Final = 60
+"""TCP user timeout for client connections, so that a vanished host does not occupy one for hours."""
 
 FAULT_RULES_MAX: Final = 100
-"""Rules of the message-fault layer."""
+"""Maximum number of message fault injection rules."""
 
-FAULT_MESSAGES_HELD_MAX: Final = 100_000
-"""Messages that the fault layer delays at one time. Beyond it they are dropped, as if lost."""
+FAULT_DELAYED_MESSAGES_MAX: Final = 100_000
+"""Maximum number of messages delayed by fault injection. Further messages are dropped."""
 
 COMMIT_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Writes that gather beyond this go into the next commit, so that the write-ahead file keeps its size."""
+"""Target limit on the size of a group commit, which bounds SQLite's write-ahead log."""
 
 DISK_RESERVE_BYTES: Final = 64 * 1024 * 1024
-"""Kept back for whatever makes room, beside what the next snapshots need: with less space, operations that may add to
-the state are refused. It takes what is on its way to the disk (`Limits.writes_queued_bytes` // 4), and then the
-reads and deletes between two snapshots, see SHORT_LOG_BYTES."""
+"""Free space below which operations that may grow the state are rejected.
 
-SNAPSHOT_ROOM_BYTES: Final = 24 * 1024 * 1024
-"""With less space a snapshot in the making is given up, and its pieces go: nodes that share a disk, or others who fill
-it, may have taken what was there when it was begun."""
+It is required in addition to the space for upcoming snapshots. It covers queued writes (`Limits.writes_queued_bytes //
+4`) and the reads and deletes logged between two snapshots; see `LOW_SPACE_LOG_BYTES`.
+"""
+
+SNAPSHOT_FREE_BYTES_MIN: Final = 24 * 1024 * 1024
+"""Free space below which a snapshot in progress is aborted and its chunks are deleted.
+
+Other processes may have used the space that was available when it started.
+"""
 
 DISK_FULL_BYTES: Final = 8 * 1024 * 1024
-"""With less space nothing is written any more: SQLite's own files must still be able to grow a little."""
+"""Free space below which all writes stop. SQLite's own files must still be able to grow slightly."""
 
-ORDERS_ROOM_BYTES: Final = DISK_FULL_BYTES + 4 * 1024 * 1024
-"""With less space a node of a full cluster takes no command of a client: the rest is for orders and elections."""
+ADMIN_RESERVE_BYTES: Final = DISK_FULL_BYTES + 4 * 1024 * 1024
+"""Free space reserved for admin requests and elections when the cluster is low on disk space."""
 
-SHORT_LOG_BYTES: Final = 2 * 1024 * 1024
-"""On nearly full disks a snapshot is due after so many bytes of commands. At twice as many, clients are refused until
-it is there: else they could use up the space that it needs, and the log would never get shorter."""
+LOW_SPACE_LOG_BYTES: Final = 2 * 1024 * 1024
+"""Log growth that triggers a snapshot when disk space is low.
 
-SHORT_COMMAND_BYTES: Final = 4096
-"""On nearly full disks a longer command is refused, whatever it does."""
+At twice this size, client commands are rejected until the snapshot completes. Otherwise they could use the space it
+needs, and the log could never be compacted.
+"""
+
+LOW_SPACE_COMMAND_BYTES_MAX: Final = 4096
+"""Maximum size of any command when disk space is low."""
 
 BALLAST_BYTES: Final = 32 * 1024 * 1024
-"""A node holds this much of its disk in an empty file. When another program takes all the rest, the log goes on in
-this space: tens of thousands of deletes and orders that come one by one."""
+"""Size of the ballast file, which is released to the log if another process fills the disk.
+
+It is enough for tens of thousands of unbatched deletes and admin requests.
+"""
 
 BALLAST_STEP_BYTES: Final = 64 * 1024
-"""The ballast goes in these steps, each when the log needs it: the other program takes what is left of a step."""
+"""Amount of ballast released at a time. It is small because other processes can take the unused part."""
 
 TRUNCATE_BYTES: Final = 1024 * 1024
-"""The same in bytes; a row is at most `Limits.run_bytes`, so a portion is less than twice this."""
+"""Target size of the log rows deleted per commit. The last row may add up to `Limits.run_bytes`."""
 
-PIECE_READS_MAX: Final = 64
-"""Reads of snapshot pieces that wait for the disk. Further ones are answered "gone"; the peer asks again."""
+CHUNK_READS_MAX: Final = 64
+"""Maximum number of queued snapshot chunk reads. Further reads fail, and the peer retries."""
 
-STATE_EXCESS_MIB: Final = 65
-"""How far the state may grow beyond that, as it is looked at every `Limits.shards` slots only."""
+STATE_QUOTA_OVERSHOOT_MIB: Final = 65
+"""Maximum overshoot of the state quota, which is checked only every `Limits.shards` slots."""
 
-STATE_MIB_MAX: Final = 65_536
-"""The most that the configuration may say."""
+STATE_QUOTA_MIB_MAX: Final = 65_536
+"""Largest configurable state quota."""
 
-ROW_BYTES: Final = 100
-"""What a row counts for, beside its texts."""
+ROW_OVERHEAD_BYTES: Final = 100
+"""Fixed per-row overhead in quota accounting."""
 
 DUE_OPERATIONS_MAX: Final = 256
-"""Operations whose time has come that a node proposes at once; the others follow 100 ms later."""
+"""Maximum number of due operations proposed at once. The rest follow 100 ms later."""
 
-FEED_TOPIC_CHARACTERS_MAX: Final = 64
-"""The name of a topic that clients follow: a room, an auction."""
+TOPIC_CHARACTERS_MAX: Final = 64
+"""Maximum length of a subscription topic, such as a chat room or an auction."""
 
-FEEDS_PER_CONNECTION_MAX: Final = 64
-"""Topics that one connection follows. One more is a protocol error."""
+SUBSCRIPTIONS_PER_CONNECTION_MAX: Final = 64
+"""Maximum number of subscriptions per connection. Exceeding it is a protocol error."""
 
-FEED_EVENTS_PER_FRAME_MAX: Final = 100
-"""Events in one frame. A follower that is further behind gets the next frame when its connection takes more."""
+EVENTS_PER_FRAME_MAX: Final = 100
+"""Maximum number of events per frame. A lagging subscriber gets more as its send buffer drains."""
 
-FEED_BUFFER_BYTES: Final = 256 * 1024
-"""With so much waiting for a client, it gets no more events until it has read: they are kept in the state anyway."""
+SUBSCRIPTION_BUFFER_BYTES: Final = 256 * 1024
+"""Send buffer size at which event delivery to a client pauses. The events remain in the state."""
 
-ANSWERS_DELAYED_MAX: Final = 100_000
-"""Answers that a node holds back for the configured delay (auctions). Beyond it they leave at once."""
+DELAYED_REPLIES_MAX: Final = 100_000
+"""Maximum number of replies waiting out the configured reply delay. Further replies are sent immediately."""
 
-SNAPSHOT_EVERY_MIN: Final = 100
-"""Slots between two snapshots, at least: more often, and the node would do little else."""
+SNAPSHOT_INTERVAL_SLOTS_MIN: Final = 100
+"""Minimum snapshot interval in slots. Below it, snapshots would dominate the node's work."""
 
-SNAPSHOT_EVERY_MAX: Final = 10_000_000
-"""Slots between two snapshots, at most: a restart applies them again, which must stay a matter of seconds."""
+SNAPSHOT_INTERVAL_SLOTS_MAX: Final = 10_000_000
+"""Maximum snapshot interval in slots, which limits log replay after a restart to seconds."""
 
-SESSION_EXPIRY_MAX: Final = 10**15
-"""Slots of silence after which a session goes. Larger numbers mean "never"."""
+SESSION_TTL_SLOTS_MAX: Final = 10**15
+"""Largest configurable session TTL in slots. In practice it disables expiry."""
 
 CONFIG_BYTES_MAX: Final = 256 * 1024
-"""A cluster configuration has a few hundred bytes a node."""
+"""Maximum size of a cluster configuration file. A typical one has a few hundred bytes per node."""
 
 HTTP_BODY_BYTES_MAX: Final = 64 * 1024
-"""An admin call's JSON. A longer body is answered with 413 and its connection is closed."""
+"""Maximum size of an HTTP request body. A larger one gets status 413 and the connection is closed."""
 
 HTTP_CONNECTIONS_MAX: Final = 64
-"""A Prometheus, a few people, a health check. One more takes the place of the first that has asked nothing yet."""
+"""Maximum number of HTTP connections. A new one evicts the oldest that has not sent a request."""
 
-HTTP_REQUEST_S: Final = 10.0
-"""A request, head and body, that is not complete so long after its connection was made ends it."""
+HTTP_REQUEST_TIMEOUT_S: Final = 10.0
+"""Time after connecting within which an HTTP client must send its complete request."""
 
-HTTP_ANSWER_S: Final = 10.0
-"""So does an answer that is not read by then."""
+HTTP_RESPONSE_TIMEOUT_S: Final = 10.0
+"""Time within which an HTTP client must read the response."""
 
-EPAXOS_OPEN_MAX: Final = 1024
-"""Instances that a replica of EPaxos may have begun and not executed. What comes meanwhile waits, in larger batches."""
+EPAXOS_INFLIGHT_MAX: Final = 1024
+"""Maximum number of unexecuted instances led by one EPaxos replica. Further commands are queued and batched."""
 
-EPAXOS_OPEN_PER_KEY: Final = 8
-"""The same of instances that write one key: it bounds how long chains of dependencies and components grow. Enough for a
-new one every few milliseconds in a network with round trips of tens of them."""
+EPAXOS_INFLIGHT_PER_KEY_MAX: Final = 8
+"""Maximum number of a replica's unexecuted instances that write the same key.
+
+This bounds dependency chains and strongly connected components. It still allows a new instance every few milliseconds
+when round trips take tens of milliseconds.
+"""
 
 EPAXOS_KEYS_MAX: Final = 500_000
-"""Keys in the conflict index, some 300 bytes each. More can only come together while a replica is away for long. Then
-those that are executed here are forgotten, and recoveries that ask about them are left to others."""
+"""Maximum number of keys in the conflict index, at about 300 bytes each.
 
-EPAXOS_LOOK_AT_MAX: Final = 512
-"""Uncommitted instances of a column that are looked at each time for being overdue: the oldest count."""
+It is reached only when a replica is down for a long time. Locally executed entries are then evicted, and recoveries
+that need them are left to other replicas.
+"""
 
-EPAXOS_ASK_RANGES_MAX: Final = 256
-"""Ranges of slots in one Ask."""
+EPAXOS_OVERDUE_SCAN_MAX: Final = 512
+"""Maximum number of uncommitted instances per instance log checked for timeouts at once, oldest first."""
 
-HAPPENINGS_KEPT: Final = 256
-"""Leadership events that a node remembers for /events: a failover has about ten. The oldest are forgotten."""
+EPAXOS_FETCH_RANGES_MAX: Final = 256
+"""Maximum number of slot ranges in one `FetchCommits` message."""
+
+EVENT_LOG_ENTRIES_MAX: Final = 256
+"""Number of recent leadership events retained for /events. A failover produces about ten."""
 
 LOG_TEXT_CHARACTERS_MAX: Final = 16_384
-"""One log message, tracebacks included. The rest is cut off."""
+"""Maximum length of a log message, including tracebacks. Longer messages are truncated."""
 
 LOG_KEYS_MAX: Final = 1024
-"""Different messages whose repetitions are counted. The one that is silent for longest is forgotten first."""
+"""Maximum number of distinct log messages tracked for rate limiting, with LRU eviction."""
 
 OUTPUT_BYTES_MAX: Final = 1024 * 1024
-"""Lines that wait for a reader who stands still: an hour of an eventful life. Later ones are dropped …"""
+"""Maximum log output buffered for a stalled reader: about an hour on a busy node. Later lines are dropped."""
 
-OUTPUT_LAST_LINES: Final = 100
-"""… but for the last ones, which may say why the node died."""
+OUTPUT_TAIL_LINES: Final = 100
+"""Number of most recent lines kept when the output buffer overflows, since they may explain a crash."""
 
 APPLIED_LOG_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The same for the file of applied commands: seconds of full load."""
+"""Maximum output buffered for the applied-commands log: a few seconds of full load."""
 
 assert COMMAND_BYTES_MAX < CLIENT_FRAME_BYTES_MAX
 assert (
-    SERIES_MAX * SERIES_RESULT_BYTES_MAX + HANDSHAKE_BYTES_MAX < REPLY_FRAME_BYTES_MAX <= 2 * SNAPSHOT_PIECE_BYTES_MAX
+    OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX + HANDSHAKE_BYTES_MAX
+    < REPLY_FRAME_BYTES_MAX
+    <= 2 * SNAPSHOT_CHUNK_BYTES_MAX
 )
-assert LIMITS.session_bytes > SERIES_MAX * SERIES_RESULT_BYTES_MAX
-assert 2 * SERIES_MAX < ALPHA_MAX
-assert LIMITS.proposals > SERIES_MAX * 8
-assert LIMITS.price_at_once < LIMITS.price_open
+assert LIMITS.session_bytes > OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX
+assert 2 * OP_BATCH_MAX < ALPHA_MAX
+assert LIMITS.proposals > OP_BATCH_MAX * 8
+assert LIMITS.apply_cost_per_turn < LIMITS.inflight_cost
 assert LIMITS.run_bytes >= COMMAND_BYTES_MAX
 assert LIMITS.run_bytes < LIMITS.window_bytes < PROPOSED_BYTES_MAX
-assert LIMITS.window_bytes + LIMITS.run_bytes < LIMITS.ahead_bytes
-assert LIMITS.ahead_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMITS.frame_bytes
+assert LIMITS.window_bytes + LIMITS.run_bytes < LIMITS.unapplied_bytes
+assert LIMITS.unapplied_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMITS.frame_bytes
 assert LIMITS.window_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMITS.frame_bytes
 assert NODE_ID_MAX < ROUND_STRIDE
 assert LIMITS.writes_queued_bytes > COMMIT_BYTES_MAX
 assert COMMIT_BYTES_MAX < DISK_FULL_BYTES
-assert ORDERS_ROOM_BYTES < SNAPSHOT_ROOM_BYTES < BALLAST_BYTES < DISK_RESERVE_BYTES
+assert ADMIN_RESERVE_BYTES < SNAPSHOT_FREE_BYTES_MIN < BALLAST_BYTES < DISK_RESERVE_BYTES
 assert LIMITS.writes_queued_bytes // 4 + DISK_FULL_BYTES < DISK_RESERVE_BYTES
 assert HANDSHAKE_BYTES_MAX < CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
 assert LIMITS.frame_bytes < PEER_BUFFER_BYTES_MAX
 assert REDIAL_MIN_S < REDIAL_MAX_S
-assert FEED_BUFFER_BYTES + CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
-assert SNAPSHOT_EVERY_MIN < SNAPSHOT_EVERY_MAX
+assert SUBSCRIPTION_BUFFER_BYTES + CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
+assert SNAPSHOT_INTERVAL_SLOTS_MIN < SNAPSHOT_INTERVAL_SLOTS_MAX

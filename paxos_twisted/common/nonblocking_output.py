@@ -1,7 +1,8 @@
-"""Lines on their way to somebody who may not read them: a terminal after ctrl-S, a full pipe, a disk that hangs.
+"""Non-blocking line output for destinations that can stall, such as a paused terminal or a full pipe.
 
-Whoever writes a line hands it over and goes on; a thread of its own waits for the reader. What waits is bounded: then
-the first lines stay (how the trouble began) and the last ones (how it ends), and between them stands how many are lost.
+Callers enqueue lines and a background thread writes them. When the bounded buffer overflows, the oldest and newest
+lines are kept, since they show how an incident began and ended. A notice between them gives the number of dropped
+lines.
 """
 
 import atexit
@@ -13,143 +14,146 @@ from threading import Condition, Thread
 from time import monotonic
 from typing import Final
 
-from paxos_twisted.common.limits import OUTPUT_BYTES_MAX, OUTPUT_LAST_LINES
+from paxos_twisted.common.limits import OUTPUT_BYTES_MAX, OUTPUT_TAIL_LINES
 
-FINISH_S: Final = 1.0
-"""A process that ends waits so long for the reader of its last lines."""
+FLUSH_TIMEOUT_S: Final = 1.0
+"""Maximum time that an exiting process waits for buffered lines to be written."""
 
 
-class Output:
-    """Takes lines from any thread, and never blocks or raises.
+class NonBlockingWriter:
+    """Thread-safe line writer that drops lines instead of blocking or raising.
 
     Args:
-        write: writes all of some bytes, however long that takes. Called in the output's own thread.
-        lost: the line that says how many lines are missing in its place.
-        bytes_max: what may wait, beside the last lines.
+        write: Writes all the given bytes. It runs in the background thread and may block.
+        format_drop_notice: Returns the line that replaces a given number of dropped lines.
+        bytes_max: Buffer size, not counting the last `OUTPUT_TAIL_LINES` lines.
     """
 
     def __init__(
-        self, write: Callable[[bytes], object], lost: Callable[[int], str], bytes_max: int = OUTPUT_BYTES_MAX
+        self,
+        write: Callable[[bytes], object],
+        format_drop_notice: Callable[[int], str],
+        bytes_max: int = OUTPUT_BYTES_MAX,
     ) -> None:
         self.dropped = 0
-        """Lines that nobody will read."""
+        """Number of lines lost to overflow or write errors."""
         self._write = write
-        self._lost = lost
+        self._format_drop_notice = format_drop_notice
         self._bytes_max = bytes_max
-        self._first: list[bytes] = []
-        self._first_bytes = 0
-        self._last: deque[bytes] = deque()  # what came when `_first` was full
-        self._lost_before_first = 0
-        self._lost_before_last = 0
+        self._head: list[bytes] = []
+        self._head_bytes = 0
+        self._tail: deque[bytes] = deque()  # Lines that arrived while `_head` was full.
+        self._dropped_before_head = 0
+        self._dropped_before_tail = 0
         self._is_writing = False
-        self._finished_by: float | None = None
+        self._flush_deadline: float | None = None
         self._thread: Thread | None = None
-        self._changed = Condition()
-        # twistd writes its first lines before it becomes a daemon, which has no threads yet.
+        self._condition = Condition()
+        # twistd logs before it daemonizes, and the writer thread does not survive the fork.
         os.register_at_fork(
-            before=self._changed.acquire, after_in_parent=self._changed.release, after_in_child=self._after_fork
+            before=self._condition.acquire, after_in_parent=self._condition.release, after_in_child=self._after_fork
         )
-        _outputs.append(self)
+        _writers.append(self)
 
     def write(self, text: str) -> None:
-        """Hand over a line."""
+        """Enqueue a line of text."""
         self.write_bytes(text.encode(errors="backslashreplace"))
 
     def write_bytes(self, line: bytes) -> None:
-        """Hand over a line, or several that count as one."""
-        with self._changed:
-            if not self._last and self._first_bytes < self._bytes_max:
-                self._first.append(line)
-                self._first_bytes += len(line)
+        """Enqueue encoded output, which counts as one line even if it contains several."""
+        with self._condition:
+            if not self._tail and self._head_bytes < self._bytes_max:
+                self._head.append(line)
+                self._head_bytes += len(line)
             else:
-                self._last.append(line)
-                if len(self._last) > OUTPUT_LAST_LINES:
-                    self._last.popleft()
-                    self._lost_before_last += 1
+                self._tail.append(line)
+                if len(self._tail) > OUTPUT_TAIL_LINES:
+                    self._tail.popleft()
+                    self._dropped_before_tail += 1
                     self.dropped += 1
             if self._thread is None:
                 self._thread = Thread(target=self._run, name="output", daemon=True)
                 self._thread.start()
-            self._changed.notify_all()
-            if self._finished_by is not None:
-                self._wait(self._finished_by)
+            self._condition.notify_all()
+            if self._flush_deadline is not None:
+                self._wait(self._flush_deadline)
 
     def finish(self) -> None:
-        """The process is about to end: wait for what was written, and from now on for every line, FINISH_S in all."""
-        with self._changed:
-            if self._finished_by is None:
-                self._finished_by = monotonic() + FINISH_S
-            self._wait(self._finished_by)
+        """Flush before exit and make later writes synchronous, waiting at most `FLUSH_TIMEOUT_S` in total."""
+        with self._condition:
+            if self._flush_deadline is None:
+                self._flush_deadline = monotonic() + FLUSH_TIMEOUT_S
+            self._wait(self._flush_deadline)
 
-    def _wait(self, until: float) -> None:
-        self._changed.wait_for(lambda: not (self._first or self._is_writing), max(until - monotonic(), 0))
+    def _wait(self, deadline: float) -> None:
+        self._condition.wait_for(lambda: not (self._head or self._is_writing), max(deadline - monotonic(), 0))
 
     def _run(self) -> None:
         while True:
-            with self._changed:
+            with self._condition:
                 self._is_writing = False
-                self._changed.notify_all()
-                self._changed.wait_for(lambda: self._first)
+                self._condition.notify_all()
+                self._condition.wait_for(lambda: self._head)
                 self._is_writing = True
-                lines, missing = self._first, self._lost_before_first
-                self._first, self._lost_before_first = list(self._last), self._lost_before_last
-                self._first_bytes = sum(map(len, self._first))
-                self._last.clear()
-                self._lost_before_last = 0
+                lines, dropped_count = self._head, self._dropped_before_head
+                self._head, self._dropped_before_head = list(self._tail), self._dropped_before_tail
+                self._head_bytes = sum(map(len, self._head))
+                self._tail.clear()
+                self._dropped_before_tail = 0
             try:
-                if missing:
-                    lines.insert(0, self._lost(missing).encode())
+                if dropped_count:
+                    lines.insert(0, self._format_drop_notice(dropped_count).encode())
                 self._write(b"".join(lines))
-            except Exception:  # the disk is full, the reader has closed the pipe: the next lines may fare better
-                with self._changed:
-                    failed = len(lines) - bool(missing)
-                    self.dropped += failed
-                    self._lost_before_first += missing + failed
+            except Exception:  # A full disk or closed pipe must not end the thread; later writes may succeed.
+                with self._condition:
+                    failed_count = len(lines) - bool(dropped_count)
+                    self.dropped += failed_count
+                    self._dropped_before_head += dropped_count + failed_count
 
     def _after_fork(self) -> None:
-        """In the child. What waited is left to the parent, which has the thread."""
-        self._changed = Condition()
+        """Reset the state in a forked child. The parent's thread writes the buffered lines."""
+        self._condition = Condition()
         self._thread = None
         self._is_writing = False
-        self._first.clear()
-        self._last.clear()
-        self._first_bytes = 0
+        self._head.clear()
+        self._tail.clear()
+        self._head_bytes = 0
 
 
-_outputs: list[Output] = []
+_writers: list[NonBlockingWriter] = []
 
 
-def dropped_lines() -> int:
-    """How many lines of this process nobody will read."""
-    return sum(output.dropped for output in _outputs)
+def count_dropped_lines() -> int:
+    """Return the number of lines dropped by all writers in this process."""
+    return sum(writer.dropped for writer in _writers)
 
 
 @atexit.register
-def finish() -> None:
-    """Let the last lines of this process out: to be called before it ends in a way that Python does not notice."""
-    for output in _outputs:
-        output.finish()
+def flush_all_writers() -> None:
+    """Flush all writers. Call this before exiting in a way that skips `atexit` handlers."""
+    for writer in _writers:
+        writer.finish()
 
 
-class FileNumber:
-    """Writes to an open file, pipe or terminal by its number, as no buffer of Python's may hold lines at the end."""
+class FileDescriptorWriter:
+    """Unbuffered writer for a file descriptor, so that no output is left in Python's buffers at exit."""
 
-    def __init__(self, number: int) -> None:
-        self._number = number
-        self._is_torn = False  # a part of the last line was written, and the rest could not be
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._is_torn = False  # The last line was only partially written.
 
     def write(self, data: bytes) -> None:
-        """Write all of it.
+        """Write all of `data`, blocking if necessary.
 
         Raises:
-            OSError: a part of it, or nothing, was written.
+            OSError: The write failed, possibly after writing part of the data.
         """
-        left = memoryview(b"\n" + data if self._is_torn else data)
-        while left:
+        remaining = memoryview(b"\n" + data if self._is_torn else data)
+        while remaining:
             try:
-                count = os.write(self._number, left)
-            except BlockingIOError:  # a terminal is shared, and another program has made it so
-                select.select([], [self._number], [])
+                count = os.write(self._fd, remaining)
+            except BlockingIOError:  # Another process has set a shared terminal to non-blocking mode.
+                select.select([], [self._fd], [])
                 continue
-            self._is_torn = left[count - 1] != ord("\n")
-            left = left[count:]
+            self._is_torn = remaining[count - 1] != ord("\n")
+            remaining = remaining[count:]

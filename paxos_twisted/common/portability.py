@@ -15,6 +15,7 @@ import struct
 import sys
 import time
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
@@ -88,14 +89,11 @@ def read_inode_generation(fd: int) -> int:
 
 def create_reactor() -> Any:
     """Create a reactor of the platform's default type without installing it as the global reactor."""
-    reactor_type: Any
     if HAS_EPOLL:
-        from twisted.internet.epollreactor import EPollReactor as reactor_type  # noqa: PLC0415
-    elif USES_SELECT:
-        from twisted.internet.selectreactor import SelectReactor as reactor_type  # noqa: PLC0415
-    else:
-        from twisted.internet.pollreactor import PollReactor as reactor_type  # noqa: PLC0415
-    return reactor_type()
+        return import_module("twisted.internet.epollreactor").EPollReactor()
+    if USES_SELECT:
+        return import_module("twisted.internet.selectreactor").SelectReactor()
+    return import_module("twisted.internet.pollreactor").PollReactor()
 
 
 def tune_keepalive(sock: socket.socket, *, interval_s: int, probes: int, user_timeout_s: int = 0) -> None:

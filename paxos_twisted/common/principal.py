@@ -3,34 +3,34 @@
 from typing import Final, NamedTuple
 
 OPERATOR: Final = "operator"
-"""Whoever has made the cluster."""
+"""Name of the built-in administrator account."""
 
 NODE: Final = "node"
 
 USER: Final = "user"
 
 
-class Stranger(Exception):
-    """The other side has not proved that it is who it should be. The text says what is wrong with it: "it …"."""
+class AuthenticationError(Exception):
+    """The remote end could not be authenticated as the expected principal."""
 
 
-class Who(NamedTuple):
-    """Whom a certificate names."""
+class Principal(NamedTuple):
+    """The node or user that a certificate identifies."""
 
     cluster: str
     kind: str
-    """NODE or USER."""
+    """Either `NODE` or `USER`."""
     name: str
     issued_ms: int = 0
-    """When the certificate was made, since 1970; 0: it does not say."""
+    """Issue time of the certificate in Unix milliseconds, or 0 if unknown."""
 
     @property
     def uri(self) -> str:
-        """As it stands in the certificate."""
+        """The SPIFFE URI that appears in the certificate."""
         return f"spiffe://{self.cluster}/{self.kind}/{self.name}"
 
     def __str__(self) -> str:
         return f"{self.kind} {self.name}"
 
 
-RENEW: Final = "where the cluster was made, type: paxosctl certs renew"
+RENEW_HINT: Final = "run `paxosctl cert renew` on the host that has the CA key"

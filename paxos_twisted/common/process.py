@@ -1,4 +1,4 @@
-"""What a node needs of the process that it runs in: files enough, calm garbage collection, an end."""
+"""Process-level setup for a node: file descriptor limits, garbage collection and fatal exit."""
 
 import gc
 import os
@@ -6,55 +6,55 @@ import resource
 from contextlib import suppress
 from typing import Any, Final
 
-from paxos_twisted.common.nonblocking_output import finish
+from paxos_twisted.common.nonblocking_output import flush_all_writers
 from paxos_twisted.common.portability import FD_SETSIZE, USES_SELECT
 
 EXIT_FAILED: Final = 70
-"""Exit code of a node that found itself wrong, or its disk. (EX_SOFTWARE of sysexits.h)"""
+"""Exit code after an internal error or a disk failure (EX_SOFTWARE in sysexits.h)."""
 
-LEAVE_S: Final = 10.0
-"""A process that has to end ends by then, whatever hangs."""
+EXIT_TIMEOUT_S: Final = 10.0
+"""Time after which a failing process exits even if the reactor has not shut down."""
 
 GC_THRESHOLD: Final = 50_000
-"""Objects made between two collections. The hot path makes none that hang together in circles."""
+"""Allocations between garbage collections. It can be high because the hot path creates no cycles."""
 
 
-def allow_files(wanted: int) -> int:
-    """Let this process open so many files, or as many as it may. Returns how many."""
+def raise_fd_limit(target: int) -> int:
+    """Try to raise the file descriptor limit to `target`, and return the effective limit."""
     if USES_SELECT:
-        return min(_raise_file_limit(FD_SETSIZE), FD_SETSIZE)
-    return _raise_file_limit(wanted)
+        return min(_raise_soft_limit(FD_SETSIZE), FD_SETSIZE)
+    return _raise_soft_limit(target)
 
 
-def _raise_file_limit(wanted: int) -> int:
+def _raise_soft_limit(target: int) -> int:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
-        return wanted
-    if soft < wanted:
-        most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+        return target
+    if soft < target:
+        new_limit = target if hard == resource.RLIM_INFINITY else min(target, hard)
         with suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
-            return most
+            resource.setrlimit(resource.RLIMIT_NOFILE, (new_limit, hard))
+            return new_limit
     return soft
 
 
 def tune_garbage_collection() -> None:
-    """Collect rarely, and never look again at what is there now: most of it stays for ever."""
+    """Make garbage collection infrequent and exempt the long-lived objects created during startup."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 50)
 
 
-def end_process(reactor: Any) -> None:
-    """Stop the reactor and end this process with EXIT_FAILED. (twistd by itself would exit with 0.)"""
-    reactor.addSystemEventTrigger("after", "shutdown", _leave)
-    reactor.callLater(LEAVE_S, _leave)
+def exit_with_failure(reactor: Any) -> None:
+    """Stop the reactor and exit with `EXIT_FAILED`. twistd would otherwise exit with 0."""
+    reactor.addSystemEventTrigger("after", "shutdown", _exit_now)
+    reactor.callLater(EXIT_TIMEOUT_S, _exit_now)
     if reactor.running:
         reactor.stop()
     else:
         reactor.callWhenRunning(reactor.stop)
 
 
-def _leave() -> None:
-    finish()
+def _exit_now() -> None:
+    flush_all_writers()
     os._exit(EXIT_FAILED)

@@ -1,7 +1,8 @@
-"""Text that others have written, on its way to a terminal, a page or a log.
+"""Escaping of untrusted text for terminals, HTML and logs.
 
-Client ids, keys, chat, names, what peers and HTTP servers say, and exceptions that quote any of it may hold characters
-that steer a terminal, turn a line around, forge another one, or cannot be seen. All of it passes `visible`.
+Keys, chat messages, names, replies from peers and HTTP servers, and exceptions that quote them can contain terminal
+control sequences, bidirectional overrides, newlines or invisible characters. All such text must pass through
+`escape_control_chars`.
 """
 
 import html
@@ -10,60 +11,65 @@ import re
 import unicodedata
 from typing import Any, Final
 
-_DOUBTFUL: Final = re.compile("[^\x20-\x7e]")
-_BLANK: Final = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0")
-"""Letters and marks that nobody can see."""
+_NOT_PRINTABLE_ASCII: Final = re.compile("[^\x20-\x7e]")
+_INVISIBLE_CHARS: Final = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0")
+"""Letters and combining marks that count as printable but have no visible glyph."""
 
-_MOVE: Final = re.compile("(\x1b\\[[0-?]*[ -/]*[@-~])")
-"""How programs colour what they print, and draw progress bars anew. [ECMA-48, 5.4]"""
+_CSI_SEQUENCE: Final = re.compile("(\x1b\\[[0-?]*[ -/]*[@-~])")
+"""Control sequence for colors or cursor movement [ECMA-48, 5.4]."""
 
 
-def visible(text: str, keep: str = "") -> str:
-    """The same text on one line, with an escape for every character that would do something else than be seen.
+def escape_control_chars(text: str, keep: str = "") -> str:
+    """Escape all control and invisible characters except those in `keep`.
 
-    The escapes are JSON's, so JSON stays the JSON that it was. `keep`: characters to leave alone.
+    JSON escapes are used, so escaping the strings of a JSON document preserves its value.
     """
-    return _DOUBTFUL.sub(lambda found: found[0] if found[0] in keep or _is_seen(found[0]) else _escape(found[0]), text)
+    return _NOT_PRINTABLE_ASCII.sub(
+        lambda match: match[0] if match[0] in keep or _is_visible(match[0]) else _escape(match[0]), text
+    )
 
 
-def all_visible(value: Any) -> Any:
-    """The same for every text in what came as JSON."""
+def escape_strings(value: Any) -> Any:
+    """Apply `escape_control_chars` to every string in a decoded JSON value."""
     if isinstance(value, str):
-        return visible(value)
+        return escape_control_chars(value)
     if isinstance(value, list):
-        return [all_visible(each) for each in value]
+        return [escape_strings(item) for item in value]
     if isinstance(value, dict):
-        return {visible(key): all_visible(each) for key, each in value.items()}
+        return {escape_control_chars(key): escape_strings(item) for key, item in value.items()}
     return value
 
 
-def visible_json(text: bytes) -> bytes:
-    """The same for JSON as msgspec writes it. Line ends stay."""
-    is_plain = text.isascii() and b"\x7f" not in text  # nearly always; lower characters have escapes already
-    return text if is_plain else visible(text.decode(), keep="\n").encode()
+def escape_json(text: bytes) -> bytes:
+    """Escape control characters in JSON encoded by msgspec, preserving newlines."""
+    is_plain = text.isascii() and b"\x7f" not in text  # Fast path: msgspec already escapes characters below 0x20.
+    return text if is_plain else escape_control_chars(text.decode(), keep="\n").encode()
 
 
-def on_page(text: str, keep: str = "") -> str:
-    """The same for HTML."""
-    return html.escape(visible(text, keep))
+def escape_html(text: str, keep: str = "") -> str:
+    """Escape control characters and HTML markup."""
+    return html.escape(escape_control_chars(text, keep))
 
 
-def printed(text: str) -> str:
-    """What a program prints, its own colours and line ends included. Here is caught what has not passed `visible`."""
-    parts = _MOVE.split(text)
-    return "".join(part if index % 2 else visible(part, keep="\n\r\t") for index, part in enumerate(parts))
+def escape_terminal_output(text: str) -> str:
+    """Escape control characters in program output, preserving CSI sequences, newlines and tabs.
+
+    This is a fallback for text that did not pass through `escape_control_chars`.
+    """
+    parts = _CSI_SEQUENCE.split(text)
+    return "".join(part if index % 2 else escape_control_chars(part, keep="\n\r\t") for index, part in enumerate(parts))
 
 
-def shown(value: object) -> str:
-    """A value as a message quotes it: on one line, in double quotes when it is text, not too long."""
-    text = visible(json.dumps(value, default=str, ensure_ascii=False))
+def quote_value(value: object) -> str:
+    """Format a value for an error message as single-line JSON of at most 60 characters."""
+    text = escape_control_chars(json.dumps(value, default=str, ensure_ascii=False))
     return text if len(text) <= 60 else text[:57] + "..."
 
 
-def _is_seen(letter: str) -> bool:
-    # Spaces are not "printable", but most of them have some width.
-    return letter not in _BLANK and (letter.isprintable() or unicodedata.category(letter) == "Zs")
+def _is_visible(char: str) -> bool:
+    # Python does not consider non-ASCII spaces printable, but most have a visible width.
+    return char not in _INVISIBLE_CHARS and (char.isprintable() or unicodedata.category(char) == "Zs")
 
 
-def _escape(letter: str) -> str:
-    return "\\u007f" if letter == "\x7f" else json.dumps(letter)[1:-1]
+def _escape(char: str) -> str:
+    return "\\u007f" if char == "\x7f" else json.dumps(char)[1:-1]

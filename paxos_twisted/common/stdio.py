@@ -1,7 +1,7 @@
-"""Standard streams that are closed, full or broken, or whose alphabet lacks our characters.
+"""Uniform handling of standard streams that are closed, full, broken or unable to encode a character.
 
-Python leaves that to each program: a closed stream is None, a full one raises an OSError that might as well be a
-socket's, and what is still in a buffer fails when `main` has returned. Here all that is one exception with one end.
+By default, a closed stream is None, a full one raises an OSError that looks like a socket error, and buffered output
+can fail after `main` returns. This module maps these failures to one exception and one exit code.
 """
 
 import io
@@ -11,67 +11,68 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final, TextIO
 
-from paxos_twisted.common.sanitize import printed
+from paxos_twisted.common.sanitize import escape_terminal_output
 
-EXIT_UNWRITTEN: Final = 5
-"""Exit code of all our programs: the work was done, but what it gave could not be written."""
+EXIT_OUTPUT_FAILED: Final = 5
+"""Exit code when the operation completed but its output could not be written."""
 
 EXIT_INTERRUPTED: Final = 130
-"""Exit code of all our programs after ctrl-C, as shells give it."""
+"""Exit code after Ctrl-C, following the shell convention."""
 
 
 class OutputError(Exception):
-    """Standard output cannot be written; the text says why.
+    """Standard output could not be written.
 
-    It is no OSError, as click and rich take a broken pipe for a reason to exit with 1, which means "refused".
+    This is not an OSError because Click and Rich turn a broken pipe into exit code 1, which means "rejected" here.
     """
 
     def __init__(self, cause: OSError) -> None:
         super().__init__(cause.strerror)
-        self.is_unread = isinstance(cause, BrokenPipeError)
-        """The reader has gone, as `head` goes when it has enough."""
+        self.is_broken_pipe = isinstance(cause, BrokenPipeError)
+        """Whether the reader closed the pipe, as `head` does."""
 
 
 @contextmanager
 def standard_streams() -> Iterator[None]:
-    """Stands above the `main` of a console script, as a decorator: `@standard_streams()`.
+    """Install guarded standard streams. Use this as a decorator on the `main` of a console script.
 
-    Whatever is printed there and cannot be written raises `OutputError`, once; later output is dropped. One that nobody
-    catches ends the program with a line on stderr and `EXIT_UNWRITTEN`. What stderr does not take is dropped always.
+    The first failed write to stdout raises `OutputError`, and later output is discarded. If the error is not caught,
+    the program reports it on stderr and exits with `EXIT_OUTPUT_FAILED`. Failed writes to stderr are ignored.
     """
-    _occupy_numbers()
+    _reserve_standard_fds()
     if sys.stdin is None:
         sys.stdin = io.TextIOWrapper(io.BufferedReader(io.FileIO(0, closefd=False)))
     if isinstance(sys.stdin, io.TextIOWrapper):
-        sys.stdin.reconfigure(errors="surrogateescape")  # as in arguments; strictly, one such byte ends all reading
-    sys.stdout = _writer(_Output(1, "wb", closefd=False), sys.stdout)
-    sys.stderr = _writer(_Notes(2, "wb", closefd=False), sys.stderr)
+        # Decode like sys.argv. In strict mode, one invalid byte would end all input.
+        sys.stdin.reconfigure(errors="surrogateescape")
+    sys.stdout = _make_text_stream(_StdoutFile(1, "wb", closefd=False), sys.stdout)
+    sys.stderr = _make_text_stream(_StderrFile(2, "wb", closefd=False), sys.stderr)
     try:
         try:
             yield
         finally:
             sys.stdout.flush()
     except OutputError as error:
-        raise SystemExit(tell_unwritten(error)) from None
+        raise SystemExit(report_output_error(error)) from None
 
 
-def tell_unwritten(error: OutputError, what: str = "") -> int:
-    """Say on stderr that `what` could not be written, and return the exit code.
+def report_output_error(error: OutputError, description: str = "") -> int:
+    """Report an output failure on stderr and return the exit code.
 
-    Without `what` a reader that has gone is no news: nobody misses the rest.
+    A broken pipe is reported only if the caller gives a `description` of the lost output.
     """
-    if what or not error.is_unread:
-        print(f"{what or 'the output'} could not be written: {error}", file=sys.stderr)
-    return EXIT_UNWRITTEN
+    if description or not error.is_broken_pipe:
+        print(f"{description or 'the output'} could not be written: {error}", file=sys.stderr)
+    return EXIT_OUTPUT_FAILED
 
 
-class _Output(io.FileIO):
-    """The file behind standard output."""
+class _StdoutFile(io.FileIO):
+    """Raw file underlying standard output."""
 
     _has_failed = False
 
     def write(self, data: Any) -> int:
-        """Raises OutputError the first time; buffers try again what they hold, and that is dropped."""
+        """Write `data`. After the first failure, discard it so that buffer flushes do not fail again."""
         if not self._has_failed:
             try:
                 return super().write(data)
@@ -84,39 +85,39 @@ class _Output(io.FileIO):
         raise OutputError(error) from None
 
 
-class _Notes(_Output):
-    """The file behind stderr. There is nowhere to say that it fails."""
+class _StderrFile(_StdoutFile):
+    """Raw file underlying standard error. It ignores failures, since they cannot be reported anywhere."""
 
     def _fail(self, error: OSError) -> None:
         pass
 
 
-def _occupy_numbers() -> None:
-    """Else the next socket gets the number of a closed stream, and with it what is meant for the stream."""
-    for number in range(3):
+def _reserve_standard_fds() -> None:
+    """Fill closed standard descriptors so that a socket cannot reuse one and receive the stream's output."""
+    for fd in range(3):
         try:
-            os.fstat(number)
+            os.fstat(fd)
         except OSError:
-            # It gets this number, the lowest that is free. Opened the wrong way round it fails as a closed stream does.
-            os.open(os.devnull, os.O_RDONLY if number else os.O_WRONLY)
+            # open() returns the lowest free descriptor. With the opposite access mode, I/O still fails with EBADF.
+            os.open(os.devnull, os.O_RDONLY if fd else os.O_WRONLY)
 
 
-class _Printer(io.TextIOWrapper):
-    """Lets no text of strangers steer the terminal. (The prompt writes bytes, and looks after that itself.)"""
+class _SanitizingWriter(io.TextIOWrapper):
+    """Text stream that escapes stray control characters. The REPL writes bytes and does its own escaping."""
 
     def write(self, text: str) -> int:
-        super().write(printed(text))
+        super().write(escape_terminal_output(text))
         return len(text)
 
 
-def _writer(file: _Output, old: TextIO | None) -> TextIO:
-    """A stream like the old one, but for characters that cannot be written: they become question marks."""
-    if not isinstance(old, io.TextIOWrapper):
-        return _Printer(io.BufferedWriter(file), errors="replace")
-    old.flush()
-    return _Printer(
+def _make_text_stream(file: _StdoutFile, original: TextIO | None) -> TextIO:
+    """Wrap `file` with the settings of `original`, replacing unencodable characters with question marks."""
+    if not isinstance(original, io.TextIOWrapper):
+        return _SanitizingWriter(io.BufferedWriter(file), errors="replace")
+    original.flush()
+    return _SanitizingWriter(
         io.BufferedWriter(file),
-        encoding=old.encoding,
-        errors="replace" if old.errors == "strict" else old.errors,
-        line_buffering=old.line_buffering or old.write_through,
+        encoding=original.encoding,
+        errors="replace" if original.errors == "strict" else original.errors,
+        line_buffering=original.line_buffering or original.write_through,
     )

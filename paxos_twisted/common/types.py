@@ -1,25 +1,24 @@
-"""The few words that every layer shares."""
+"""Basic types and sentinel values shared by all layers."""
 
 from typing import NewType
 
 NodeId = NewType("NodeId", int)
-"""A replica of the cluster, 1..NODE_ID_MAX."""
+"""ID of a replica, from 1 to `NODE_ID_MAX`."""
 
 ClientId = NewType("ClientId", int)
-"""A client session: random, unique for ever, and one of its user (`paxos_twisted.statemachine.users`). A restarted
-client takes a new one."""
+"""Random, never reused ID of a client session. It also encodes the session's user ID."""
 
 Slot = int
-"""Position in the log, from 0. [Paxos Made Simple, section 3]"""
+"""Zero-based position in the log [Paxos Made Simple, section 3]."""
 
 Round = int
-"""Totally ordered; each round belongs to one proposer. [Paxos Made Simple, section 2.2]"""
+"""Totally ordered round number. Each round belongs to one proposer [Paxos Made Simple, section 2.2]."""
 
 NO_ROUND: Round = -1
-"""Lower than every real round."""
+"""Sentinel that is lower than every valid round."""
 
 NO_SLOT: Slot = -1
-"""`adu` of a log in which nothing is decided."""
+"""Sentinel that precedes every slot: the `adu` of an empty log."""
 
 NO_NODE = NodeId(-1)
-"""Stands for "nobody", e.g. when no leader is known."""
+"""Sentinel for the absence of a node, such as an unknown leader."""

@@ -1,1 +1,1 @@
-"""The configuration of a cluster: its file, its checks, and where programs look for it."""
+"""Discovery, parsing and validation of the cluster configuration."""

@@ -1,4 +1,4 @@
-"""The certificates of a cluster, made for the nodes that its configuration names."""
+"""Certificate issuance for the nodes in a cluster configuration."""
 
 from collections.abc import Iterable
 
@@ -6,18 +6,25 @@ from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.config.config import Config
 
 
-def make_certificates(config: Config, users: Iterable[str] = (), *, anew: bool = False) -> list[str]:
-    """Make what is missing in `certs` beside the configuration, and what ends soon. Returns the names of what was made.
+def ensure_certificates(config: Config, users: Iterable[str] = (), *, renew: bool = False) -> list[str]:
+    """Issue any certificates that are missing from `config.cert_dir` or expire soon.
 
     Args:
-        users: who gets a certificate beside the nodes and the operator.
-        anew: make all of them, except for the authority.
+        config: The cluster configuration.
+        users: Users who need a certificate, in addition to the nodes and the operator.
+        renew: Whether to reissue all certificates except the CA's.
+
+    Returns:
+        The names of the issued certificates.
 
     Raises:
-        IdentityError: the authority's key is not here.
-        OSError: the folder cannot be written.
+        IdentityError: The CA key is missing.
+        OSError: The directory is not writable.
     """
-    from paxos_twisted.security.ca import issue  # noqa: PLC0415 (its library takes a while to load)
+    from paxos_twisted.security.ca import issue_certificates  # noqa: PLC0415  # cryptography is slow to import.
 
-    hosts = {int(node.id): [at.host for at in (node.address, node.http) if at is not None] for node in config.nodes}
-    return issue(config.certs, config.shared.cluster, hosts, (OPERATOR, *users), anew=anew)
+    hosts = {
+        int(node.id): [address.host for address in (node.address, node.http) if address is not None]
+        for node in config.nodes
+    }
+    return issue_certificates(config.cert_dir, config.shared.cluster, hosts, (OPERATOR, *users), force=renew)

@@ -1,7 +1,6 @@
-"""The configuration of a cluster, checked: what must be equal on all nodes, and what belongs to one node.
+"""The validated cluster configuration: cluster-wide settings and per-node settings.
 
-`load` reads cluster.yml; `paxos_twisted.config.schema` knows its shape, `docs/configuration.md` explains every
-key.
+`load` reads cluster.yml, whose keys are declared in `paxos_twisted.config.schema`.
 """
 
 import hashlib
@@ -12,21 +11,28 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.apps.registry import find
+from paxos_twisted.apps.registry import find_application
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.limits import CONFIG_BYTES_MAX
-from paxos_twisted.common.parsing import Duration
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.render import effective, make_config
-from paxos_twisted.config.schema import PROFILES, ClusterFile, NodeSection, Report, fit, keys_of
-from paxos_twisted.config.validation import check, resolved
+from paxos_twisted.config.render import make_config, render_effective
+from paxos_twisted.config.schema import (
+    PROFILES,
+    ClusterFile,
+    NodeSection,
+    ValidationReport,
+    convert_section,
+    section_keys,
+    settings_field,
+)
+from paxos_twisted.config.validation import resolve_path, validate
 from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
-from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.primary_backup.settings import Settings as PrimaryBackupSettings
 from paxos_twisted.consensus.settings import Settings
-from paxos_twisted.protocol.command import Seat
-from paxos_twisted.security.identity import FOLDER
+from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.security.identity import CERT_DIR_NAME
 
 ENGINE_SETTINGS: Final[dict[str, type[Settings]]] = {
     "multipaxos": Settings,
@@ -36,128 +42,131 @@ ENGINE_SETTINGS: Final[dict[str, type[Settings]]] = {
 
 
 class ConfigError(Exception):
-    """The configuration cannot be used. `problems` holds one sentence for each thing that is wrong."""
+    """The configuration is invalid. `problems` has one message per error."""
 
     def __init__(self, problems: Iterable[str]) -> None:
         self.problems = tuple(problems)
         super().__init__("\n".join(self.problems))
 
 
-class Shared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What must be equal on all nodes. Nodes that differ in it refuse each other.
+class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Settings that must be identical on all nodes. Peers with different settings reject each other.
 
-    What has a default here came later: a cluster that does not use it keeps its digest.
+    Give new fields a default. Defaults are omitted from the digest, so existing clusters keep theirs.
     """
 
     cluster: str
     engine: str
     application: str
     settings: Settings
-    snapshot_every: int
-    """Slots between two snapshots."""
-    session_expiry: int
-    """Slots of silence after which a session goes."""
-    state_mib: int
-    """What the application's state may count for."""
+    snapshot_interval_slots: int
+    """The number of slots between snapshots."""
+    session_ttl_slots: int
+    """The number of slots after which an idle session expires."""
+    state_quota_mib: int
+    """The size limit for the application state."""
     members: tuple[tuple[NodeId, str], ...]
-    """Every replica and its address as written in the file, by id."""
-    reads_take_slots: bool = False
-    """Reads are commands like others, as the lab counts them. EPaxos knows no other way."""
+    """The ID and configured address of every replica, sorted by ID."""
+    reads_use_log: bool = False
+    """Whether reads go through the log instead of using ReadIndex. Always true with EPaxos."""
 
     def digest(self) -> str:
-        """32 hexadecimal digits that are equal exactly when everything in here is, for the handshake of peers."""
-        everything = msgspec.to_builtins(self)
-        del everything["settings"]["limits"]  # the same in all nodes of one version
-        text = msgspec.json.encode(everything, order="sorted")
+        """Return a hash of these settings as 32 hex digits, which peers compare in the handshake."""
+        fields = msgspec.to_builtins(self)
+        del fields["settings"]["limits"]  # Limits are fixed for each release.
+        text = msgspec.json.encode(fields, order="sorted")
         return hashlib.sha256(b"paxos-twisted settings 1\n" + text).hexdigest()[:32]
 
     def digest_without_members(self) -> str:
-        """What a new node has to agree with: its file names other nodes than the cluster has."""
+        """Return the digest that a joining node must match, since its configured membership differs."""
         return msgspec.structs.replace(self, members=()).digest()
 
     @property
-    def terms(self) -> dict[str, str]:
-        """What must be as it was when the log began. With other members two quorums need not meet; with another expiry
-        or quota replicas that apply old slots again would refuse what others have executed. [rules 32-36]"""
-        terms = {
+    def immutable_settings(self) -> dict[str, str]:
+        """The settings that must not change during the lifetime of a log.
+
+        With different members, two quorums might not intersect. With a different session TTL or quota, a replica that
+        replays old slots could reject commands that others executed. [rules 32-36]
+        """
+        immutable_settings = {
             "engine": self.engine,
             "application": self.application,
             "nodes": ", ".join(str(node) for node, _ in self.members),
-            "session_expiry": str(self.session_expiry),
-            "state_mib": str(self.state_mib),
+            "session_ttl_slots": str(self.session_ttl_slots),
+            "state_quota_mib": str(self.state_quota_mib),
         }
         mode = getattr(self.settings, "mode", None)
-        return terms if mode is None else {**terms, "primary_backup.mode": mode}
+        return immutable_settings if mode is None else {**immutable_settings, "primary_backup.mode": mode}
 
 
-class Node(msgspec.Struct, frozen=True, kw_only=True):
-    """What belongs to one node."""
+class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of one node."""
 
     id: NodeId
     address: Address
-    """Where peers and clients connect to."""
+    """The address advertised to peers and clients."""
     listen: Address
-    """Where the node listens: `address`, unless --listen says otherwise."""
+    """The bind address, which is `address` unless overridden by --listen."""
     http: Address | None
-    """Where it answers HTTP; None: nowhere."""
+    """The advertised HTTP address, or None if HTTP is disabled."""
     http_listen: Address | None = None
-    """Where it listens for HTTP instead, if --http names all interfaces. Others still use `http`."""
+    """The HTTP bind address, if --http specifies a wildcard. `http` is still the advertised address."""
     data_dir: Path
-    """Absolute."""
+    """The absolute path of the data directory."""
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """A configuration that may be used."""
+    """A validated cluster configuration."""
 
     path: Path
     profile: str
-    shared: Shared
-    nodes: tuple[Node, ...]
-    """By id."""
-    is_encrypted: bool = True
-    """Connections are, and everybody proves who he is."""
-    has_open_pages: bool = False
-    """Those that only show something answer everybody nevertheless."""
+    shared: ClusterSettings
+    nodes: tuple[NodeConfig, ...]
+    """The nodes, sorted by ID."""
+    tls_enabled: bool = True
+    """Whether connections are encrypted and authenticated."""
+    http_anonymous_read: bool = False
+    """Whether read-only HTTP endpoints are accessible without authentication."""
     bench_metrics_port: int | None = None
     """The port on which benchmark clients export metrics. Nodes ignore it."""
     warnings: tuple[str, ...] = ()
-    """What works but is probably not meant so."""
+    """Messages about settings that are valid but probably unintended."""
 
-    def effective(self, node_id: int | None = None) -> str:
-        """The configuration as YAML with every default written out, see `effective`."""
-        return effective(self, node_id)
+    def render_effective(self, node_id: int | None = None) -> str:
+        """Render the configuration as YAML, including all defaults."""
+        return render_effective(self, node_id)
 
     @property
-    def certs(self) -> Path:
-        """The folder of certificates, see `paxos_twisted.security.identity`."""
-        return Path(os.path.abspath(self.path)).parent / FOLDER
+    def cert_dir(self) -> Path:
+        """The certificate directory; see `paxos_twisted.security.identity`."""
+        return Path(os.path.abspath(self.path)).parent / CERT_DIR_NAME
 
     @property
     def settings(self) -> Settings:
-        """What the engine is told."""
+        """The consensus engine's settings."""
         return self.shared.settings
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """The ids of all nodes, ascending."""
+        """The IDs of all nodes, in ascending order."""
         return tuple(node.id for node in self.nodes)
 
     @property
     def addresses(self) -> dict[NodeId, str]:
-        """host:port of every node, for redirects and peer links."""
+        """Each node's host:port, for redirects and peer connections."""
         return {node.id: str(node.address) for node in self.nodes}
 
-    def node(self, node_id: int) -> Node:
-        """The node with this id.
+    def node(self, node_id: int) -> NodeConfig:
+        """Return the settings of one node.
 
         Raises:
-            ConfigError: there is none.
+            ConfigError: The node is not in the configuration.
         """
         for node in self.nodes:
             if node.id == node_id:
                 return node
         ids = ", ".join(map(str, self.members))
-        raise ConfigError([f"{self.path}: nodes: there is no node {node_id}; the file has {ids}"])
+        raise ConfigError([f"{self.path}: nodes: unknown node {node_id}; expected one of {ids}"])
 
     def with_node(
         self,
@@ -167,59 +176,66 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         listen: Address | None = None,
         http: Address | None = None,
     ) -> "Config":
-        """The same configuration with other values for one node, as given on its command line.
+        """Return a copy with one node's command-line overrides applied.
 
         Raises:
-            ConfigError: there is no such node.
+            ConfigError: The node is not in the configuration.
         """
         old = self.node(node_id)
-        is_everywhere = http is not None and http.is_wildcard and old.http is not None
-        new = Node(
+        is_wildcard = http is not None and http.is_wildcard and old.http is not None
+        new = NodeConfig(
             id=old.id,
             address=old.address,
             listen=listen or old.listen,
-            http=old.http if is_everywhere else http or old.http,
-            http_listen=http if is_everywhere else None,
+            http=old.http if is_wildcard else http or old.http,
+            http_listen=http if is_wildcard else None,
             data_dir=Path(os.path.abspath(data_dir)) if data_dir else old.data_dir,
         )
         return msgspec.structs.replace(self, nodes=tuple(new if node is old else node for node in self.nodes))
 
     @property
-    def seats(self) -> tuple[Seat, ...]:
-        """Where the nodes are. A configuration does not know their data directories."""
-        return tuple(Seat(node.id, str(node.address), str(node.http or ""), "") for node in self.nodes)
+    def member_infos(self) -> tuple[MemberInfo, ...]:
+        """The configured members. Their storage IDs are empty because the file does not record them."""
+        return tuple(MemberInfo(node.id, str(node.address), str(node.http or ""), "") for node in self.nodes)
 
-    def seats_of(self, node_id: int, standing: Standing, noted: Sequence[Seat] = ()) -> tuple[Seat, ...]:
-        """The members that a node goes by. `standing`: of its data directory. Empty: an address is unknown.
+    def resolve_members(
+        self, node_id: int, metadata: NodeMetadata, cached_members: Sequence[MemberInfo] = ()
+    ) -> tuple[MemberInfo, ...]:
+        """Return the membership that a node should use, or () if a member's address is unknown.
 
-        Until the first seal these are the founders, at their `noted` addresses: the file may be ahead of a change. But
-        if it moves so many that the rest could not decide the change, those that move go by the file. If it moves
-        exactly half of them, all do.
+        After the first reconfiguration, the node's `metadata` is authoritative. Until then, the initial members keep
+        their cached addresses, because the file may describe a change that is not decided yet. If the file moves a
+        majority, the rest could not decide that change, so the moved nodes follow the file. If it moves exactly half of
+        the nodes, all nodes follow the file.
         """
-        if standing.seats or not standing.has_taken_part:
-            return standing.seats or self.seats
-        ids = [node for node, _ in standing.founders]
-        old = {seat.node: seat for seat in noted if seat.node in ids}
-        known = old | {seat.node: seat for seat in self.seats if seat.node in ids}
-        moved = {node: seat for node, seat in old.items() if seat.address != known[node].address}
+        if metadata.members or not metadata.has_participated:
+            return metadata.members or self.member_infos
+        ids = [node for node, _ in metadata.initial_members]
+        cached = {member.node: member for member in cached_members if member.node in ids}
+        resolved_members = cached | {member.node: member for member in self.member_infos if member.node in ids}
+        moved = {node: member for node, member in cached.items() if member.address != resolved_members[node].address}
         if not (2 * len(moved) == len(ids) or (2 * len(moved) > len(ids) and node_id in moved)):
-            known |= moved
-        return tuple(known[node] for node in ids) if len(known) == len(ids) else ()
+            resolved_members |= moved
+        return tuple(resolved_members[node] for node in ids) if len(resolved_members) == len(ids) else ()
 
-    def with_seats(self, node_id: int, seats: Sequence[Seat]) -> "Config":
-        """The same configuration with other members, as the cluster has decided. What only node `node_id` needs to know
-        of itself stays. If it is none of them, nothing changes."""
-        if all(seat.node != node_id for seat in seats):
+    def with_members(self, node_id: int, member_infos: Sequence[MemberInfo]) -> "Config":
+        """Return a copy with the given membership, keeping the local settings of node `node_id`.
+
+        If that node is not a member, the configuration is returned unchanged.
+        """
+        if all(member.node != node_id for member in member_infos):
             return self
-        own = self.node(node_id)
+        local_node = self.node(node_id)
         nodes = []
-        for seat in sorted(seats, key=lambda seat: seat.node):
-            address = parse_address(seat.address)
-            http = parse_address(seat.http) if seat.http else None
+        for member in sorted(member_infos, key=lambda member: member.node):
+            address = parse_address(member.address)
+            http = parse_address(member.http) if member.http else None
             nodes.append(
-                own
-                if seat.node == node_id
-                else Node(id=seat.node, address=address, listen=address, http=http, data_dir=own.data_dir)
+                local_node
+                if member.node == node_id
+                else NodeConfig(
+                    id=member.node, address=address, listen=address, http=http, data_dir=local_node.data_dir
+                )
             )
         members = tuple((node.id, str(node.address)) for node in nodes)
         return msgspec.structs.replace(
@@ -227,34 +243,35 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def check_node(self, node_id: int) -> None:
-        """Check what only the machine of this node can know: its directories.
+        """Check that a node's data directory is usable. This must run on the node's host.
 
         Raises:
-            ConfigError: there is no such node, or its data directory cannot be made or used.
+            ConfigError: The node is unknown, or its data directory cannot be created or accessed.
         """
         node = self.node(node_id)
         index = self.nodes.index(node)
-        where = f"{self.path}: data_dir of node {node_id} (nodes[{index}])"
-        folder = node.data_dir
-        if os.path.lexists(folder):  # unlike Path.exists it never raises
-            if not os.path.isdir(folder):
-                raise ConfigError([f"{where}: {folder} is not a directory"])
-            if not os.access(folder, os.R_OK | os.W_OK | os.X_OK):
-                raise ConfigError([f"{where}: directory {folder} cannot be read and written by this user"])
+        prefix = f"{self.path}: data_dir of node {node_id} (nodes[{index}])"
+        directory = node.data_dir
+        if os.path.lexists(directory):  # Unlike Path.exists, this never raises.
+            if not os.path.isdir(directory):
+                raise ConfigError([f"{prefix}: {directory} is not a directory"])
+            if not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
+                raise ConfigError([f"{prefix}: directory {directory} cannot be read and written by this user"])
             return
-        above = next(path for path in folder.parents if os.path.lexists(path))  # the first start makes what is missing
-        missing = folder.relative_to(above)
-        if not os.path.isdir(above):
-            raise ConfigError([f"{where}: {missing} cannot be created in {above}, which is not a directory"])
-        if not os.access(above, os.W_OK | os.X_OK):
-            raise ConfigError([f"{where}: {missing} cannot be created in {above}: no permission to write there"])
+        # Initialization creates missing directories.
+        ancestor = next(path for path in directory.parents if os.path.lexists(path))
+        missing = directory.relative_to(ancestor)
+        if not os.path.isdir(ancestor):
+            raise ConfigError([f"{prefix}: {missing} cannot be created in {ancestor}, which is not a directory"])
+        if not os.access(ancestor, os.W_OK | os.X_OK):
+            raise ConfigError([f"{prefix}: {missing} cannot be created in {ancestor}: permission denied"])
 
 
 def load(path: str | os.PathLike[str]) -> Config:
-    """Read and check a cluster configuration, the same way on every machine (see `Config.check_node` for the rest).
+    """Read and validate a configuration file. Host-specific checks are in `Config.check_node`.
 
     Raises:
-        ConfigError: with all problems that were found.
+        ConfigError: The file is unreadable or invalid. All errors are reported together.
     """
     name = os.fspath(path)
     try:
@@ -262,10 +279,10 @@ def load(path: str | os.PathLike[str]) -> Config:
             data = file.read(CONFIG_BYTES_MAX + 1)
     except OSError as error:
         raise ConfigError([f"{name}: cannot be read: {error.strerror or error}"]) from error
-    except ValueError as error:  # a zero byte in the name
+    except ValueError as error:  # The path contains a NUL byte.
         raise ConfigError([f"{name!r}: cannot be read: {error}"]) from error
     if len(data) > CONFIG_BYTES_MAX:
-        raise ConfigError([f"{name}: longer than {CONFIG_BYTES_MAX} bytes; this is no cluster configuration"])
+        raise ConfigError([f"{name}: file exceeds the limit of {CONFIG_BYTES_MAX} bytes"])
     try:
         text = data.decode()
     except UnicodeDecodeError as error:
@@ -275,10 +292,10 @@ def load(path: str | os.PathLike[str]) -> Config:
 
 
 def parse(text: str, name: str = "cluster.yml") -> Config:
-    """Check a configuration given as text; `name` is the file that it stands for: relative paths start there.
+    """Parse and validate a configuration. Relative paths are resolved against the directory of `name`.
 
     Raises:
-        ConfigError: with all problems that were found.
+        ConfigError: The configuration is invalid. All errors are reported together.
     """
     try:
         value, lines = parse_yaml(text)
@@ -287,72 +304,71 @@ def parse(text: str, name: str = "cluster.yml") -> Config:
     if value is None:
         raise ConfigError([f"{name}: the file is empty; docs/configuration.md shows an example"])
     if not (isinstance(value, dict) and value.keys() & set(ClusterFile.__struct_fields__)):
-        # Perhaps the file with a key: nothing of it may be quoted.
-        raise ConfigError([f"{name}: this is no cluster configuration; docs/configuration.md shows an example"])
-    report = Report(name, lines)
-    file: ClusterFile | None = fit(ClusterFile, value, (), report)
-    config = None if file is None else _checked(file, Path(os.path.abspath(name)), name, report)
+        # The file could be a private key, so do not quote its contents.
+        raise ConfigError([f"{name}: not a cluster configuration; docs/configuration.md shows an example"])
+    report = ValidationReport(name, lines)
+    file: ClusterFile | None = convert_section(ClusterFile, value, (), report)
+    config = None if file is None else _build_config(file, Path(os.path.abspath(name)), name, report)
     if report.errors or config is None:
         raise ConfigError(report.errors)
     return config
 
 
-def _checked(file: ClusterFile, path: Path, name: str, report: Report) -> Config | None:
-    """The configuration, if its values go together; None after a report."""
-    settings = _settings(file)
-    check(file, settings, path.parent, report)
+def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationReport) -> Config | None:
+    """Run cross-field validation and build the configuration, or return None if there are errors."""
+    settings = _build_engine_settings(file)
+    validate(file, settings, path.parent, report)
     if report.errors:
         return None
-    app = find(file.application, path.parent)
+    app = find_application(file.application, path.parent)
     assert app is not None
-    nodes = tuple(sorted((_node(section, path.parent) for section in file.nodes), key=lambda node: node.id))
-    do_reads_take_slots = file.reads_take_slots
-    if do_reads_take_slots is None:
-        do_reads_take_slots = file.engine == "epaxos" or PROFILES[file.profile].reads_take_slots
-    shared = Shared(
+    nodes = tuple(
+        sorted((_build_node_config(section, path.parent) for section in file.nodes), key=lambda node: node.id)
+    )
+    read_mode = file.read_mode or ("log" if file.engine == "epaxos" else PROFILES[file.profile].read_mode)
+    shared = ClusterSettings(
         cluster=file.cluster,
         engine=file.engine,
         application=app.name,
         settings=settings,
-        snapshot_every=file.snapshot_every,
-        session_expiry=file.session_expiry,
-        state_mib=file.state_mib,
+        snapshot_interval_slots=file.snapshot_interval_slots,
+        session_ttl_slots=file.session_ttl_slots,
+        state_quota_mib=file.state_quota_mib,
         members=tuple((node.id, str(node.address)) for node in nodes),
-        reads_take_slots=do_reads_take_slots,
+        reads_use_log=read_mode == "log",
     )
     return Config(
         path=Path(name),
         profile=file.profile,
         shared=shared,
         nodes=nodes,
-        is_encrypted=file.security == "tls",
-        has_open_pages=file.pages == "open",
+        tls_enabled=file.security == "tls",
+        http_anonymous_read=file.http_anonymous_read,
         bench_metrics_port=file.bench_metrics_port,
         warnings=tuple(report.warnings),
     )
 
 
-def _settings(file: ClusterFile) -> Settings:
-    """What the engine is told: the keys of its sections, under the same names; a duration is called NAME_ms there."""
-    told: dict[str, Any] = {"alpha": file.alpha}
-    for section in (file.detector, file.timeouts, getattr(file, file.engine.replace("-", "_"))):
-        for name, key in keys_of(type(section)).items():
-            told[f"{name}_ms" if key.kind is Duration else name] = getattr(section, name)
-    if file.engine == "epaxos":  # it has no leader: no policy for choosing one
-        del told["policy"]
+def _build_engine_settings(file: ClusterFile) -> Settings:
+    """Build the engine's settings from the file, with defaults from the profile."""
     profile = PROFILES[file.profile]
-    told = {name: getattr(profile, name) if value is None else value for name, value in told.items()}
-    return ENGINE_SETTINGS[file.engine](**told)
+    values: dict[str, Any] = {"alpha": file.alpha or profile.alpha}
+    for section in (file.failure_detector, file.timeouts, getattr(file, file.engine.replace("-", "_"))):
+        for name, key in section_keys(type(section)).items():
+            values[settings_field(name, key)] = getattr(section, name)
+    if file.engine != "epaxos":  # EPaxos has no leader election.
+        values["policy"] = file.leader_election or profile.leader_election
+    return ENGINE_SETTINGS[file.engine](**values)
 
 
-def _node(section: NodeSection, folder: Path) -> Node:
-    return Node(
+def _build_node_config(section: NodeSection, directory: Path) -> NodeConfig:
+    return NodeConfig(
         id=NodeId(section.id),
         address=section.address,
         listen=section.address,
         http=section.http,
-        data_dir=resolved(folder, section.data_dir),
+        data_dir=resolve_path(directory, section.data_dir),
     )
 
 
-__all__ = ["Config", "ConfigError", "Node", "Shared", "load", "make_config", "parse"]
+__all__ = ["ClusterSettings", "Config", "ConfigError", "NodeConfig", "load", "make_config", "parse"]

@@ -1,4 +1,4 @@
-"""The cluster that a program means when nobody names one."""
+"""Discovery of the cluster configuration when no path is specified."""
 
 import os
 import re
@@ -8,23 +8,24 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-CONFIG: Final = "cluster.yml"
-"""What a configuration is called."""
+CONFIG_FILENAME: Final = "cluster.yml"
 
-SYSTEM_CONFIG: Final = Path("/etc/paxos-twisted") / CONFIG
+SYSTEM_CONFIG: Final = Path("/etc/paxos-twisted") / CONFIG_FILENAME
 """The configuration that `deploy.yml` installs on client hosts."""
 
 LOCAL_DIRECTORY: Final = "clusters/local"
-"""Where `paxoscluster up` puts its cluster, unless --dir or PAXOS_CLUSTER_DIR says otherwise. A second one, with
-another application or engine, lies beside it."""
+"""The directory that `paxoscluster up` uses unless --dir or PAXOS_CLUSTER_DIR overrides it.
 
-PROCESSES: Final = "processes.json"
-"""In the folder of such a cluster: the processes that were started for it."""
+Clusters with another application or engine get sibling directories.
+"""
 
-WHERE: Final = f"{CONFIG} in this folder, or that of `paxoscluster up`"
-"""For help texts."""
+PROCESSES_FILENAME: Final = "processes.json"
+"""The file in a local cluster's directory that lists its processes."""
 
-CONFIG_NOT_FOUND: Final = f"no {CONFIG} found in this directory or its parents"
+DEFAULT_CONFIG_HELP: Final = f"the nearest {CONFIG_FILENAME}, or the one created by `paxoscluster up`"
+"""The description of the default configuration path in help text."""
+
+CONFIG_NOT_FOUND: Final = f"no {CONFIG_FILENAME} found in this directory or its parents"
 """The start of the error message when `find_config` returns None."""
 
 
@@ -39,60 +40,70 @@ def find_config(
         environ: The environment in which to look up `PAXOS_CONFIG`.
 
     Returns:
-        The first of `explicit`, `PAXOS_CONFIG`, the result of `nearby_config` and `SYSTEM_CONFIG`, or None.
+        The first of `explicit`, `PAXOS_CONFIG`, the result of `discover_config` and `SYSTEM_CONFIG`, or None.
     """
     path = explicit or environ.get("PAXOS_CONFIG")
     if path:
         return Path(path)
-    return nearby_config(application) or (SYSTEM_CONFIG if os.path.isfile(SYSTEM_CONFIG) else None)
+    return discover_config(application) or (SYSTEM_CONFIG if os.path.isfile(SYSTEM_CONFIG) else None)
 
 
-def nearby_config(application: str = "") -> Path | None:
-    """The configuration in the current folder, or else one that `paxoscluster up` has made from here; or the same in
-    the nearest folder above that has one. A client names its `application`, and gets a cluster that runs it, if there
-    is one. Where several could be meant, a line on stderr says which one is."""
-    found = _nearest(CONFIG)
-    fitting = [path for path in found if application_in(path) == application] if application else found
-    if not fitting:
-        return found[0] if found else None
-    meant = fitting[0]
-    if other := _rival(fitting):
-        print(f"using {meant}; to select the other cluster, pass --config {other}", file=sys.stderr)
-    if application and meant.with_name(PROCESSES).exists() and not _is_up(meant):
-        print(f"this cluster was stopped; to start it, type: paxoscluster up --dir {meant.parent}", file=sys.stderr)
-    return meant
+def discover_config(application: str = "") -> Path | None:
+    """Search the working directory and its ancestors for cluster.yml or a `paxoscluster` cluster.
+
+    A cluster that runs `application` is preferred. If the choice is ambiguous, it is reported on stderr.
+    """
+    candidates = _find_candidates(CONFIG_FILENAME)
+    matching = [path for path in candidates if peek_application(path) == application] if application else candidates
+    if not matching:
+        return candidates[0] if candidates else None
+    selected = matching[0]
+    if other := _find_alternative(matching):
+        print(f"using {selected}; to select the other cluster, pass --config {other}", file=sys.stderr)
+    if application and selected.with_name(PROCESSES_FILENAME).exists() and not _is_running(selected):
+        print(f"this cluster is stopped; to start it, run: paxoscluster up --dir {selected.parent}", file=sys.stderr)
+    return selected
 
 
-def nearby_directory() -> Path:
-    """The same for `paxoscluster`, which knows only the clusters that it has made."""
-    found = _nearest()
-    if other := _rival(found):
-        print(f"using {found[0].parent}; to select the other cluster, pass --dir {other.parent}", file=sys.stderr)
-    return found[0].parent if found else Path(LOCAL_DIRECTORY)
+def discover_cluster_dir() -> Path:
+    """Return the directory of the nearest `paxoscluster` cluster, or the default directory."""
+    candidates = _find_candidates()
+    if other := _find_alternative(candidates):
+        print(f"using {candidates[0].parent}; to select the other cluster, pass --dir {other.parent}", file=sys.stderr)
+    return candidates[0].parent if candidates else Path(LOCAL_DIRECTORY)
 
 
-def _nearest(*files: str) -> list[Path]:
-    """The configurations of the nearest folder that has any: `files`, then clusters that run, then the others."""
-    named = os.environ.get("PAXOS_CLUSTER_DIR")
+def _find_candidates(*files: str) -> list[Path]:
+    """Return the configurations in the nearest directory that has any.
+
+    Those named in `files` come first, followed by running local clusters and then stopped ones.
+    """
+    configured_dir = os.environ.get("PAXOS_CLUSTER_DIR")
     for level in range(len(Path.cwd().parts)):
-        above = Path(*[".."] * level)
-        first = above / (named or LOCAL_DIRECTORY) / CONFIG
-        beside = [] if named else sorted(set(first.parent.parent.glob(f"*/{CONFIG}")) - {first})
-        made = sorted((path for path in (first, *beside) if _is_meant(path, level)), key=_is_up, reverse=True)
-        if found := [above / file for file in files if _is_meant(above / file, level)] + made:
-            return found
+        ancestor = Path(*[".."] * level)
+        default = ancestor / (configured_dir or LOCAL_DIRECTORY) / CONFIG_FILENAME
+        siblings = [] if configured_dir else sorted(set(default.parent.parent.glob(f"*/{CONFIG_FILENAME}")) - {default})
+        local_clusters = sorted(
+            (path for path in (default, *siblings) if _is_trusted(path, level)), key=_is_running, reverse=True
+        )
+        if candidates := [ancestor / file for file in files if _is_trusted(ancestor / file, level)] + local_clusters:
+            return candidates
     return []
 
 
-def _rival(found: list[Path]) -> Path | None:
-    """The second one, unless only the first one runs."""
-    return found[1] if len(found) > 1 and (_is_up(found[1]) or not _is_up(found[0])) else None
+def _find_alternative(candidates: list[Path]) -> Path | None:
+    """Return the second candidate, unless the first is running and the second is not."""
+    return (
+        candidates[1]
+        if len(candidates) > 1 and (_is_running(candidates[1]) or not _is_running(candidates[0]))
+        else None
+    )
 
 
-def _is_up(config: Path) -> bool:
-    """Whether a process lives that `paxoscluster` has started for this cluster."""
+def _is_running(config: Path) -> bool:
+    """Return whether any process that `paxoscluster` started for this cluster is alive."""
     with suppress(OSError):
-        for pid in re.findall(rb'"pid": (\d+)', config.with_name(PROCESSES).read_bytes()):
+        for pid in re.findall(rb'"pid": (\d+)', config.with_name(PROCESSES_FILENAME).read_bytes()):
             import psutil  # noqa: PLC0415 - keeps startup fast when there is no local cluster
 
             with suppress(psutil.Error):
@@ -101,14 +112,17 @@ def _is_up(config: Path) -> bool:
     return False
 
 
-def _is_meant(path: Path, level: int) -> bool:
-    """Folders above may be open to others: what they have put there is not ours."""
+def _is_trusted(path: Path, level: int) -> bool:
+    """Return whether `path` is a usable file.
+
+    Other users may have write access to ancestor directories, so files there must belong to the current user.
+    """
     return path.is_file() and (not level or path.stat().st_uid == os.getuid())
 
 
-def application_in(path: Path) -> str:
-    """What a cluster runs, by a quick look at its configuration; empty: that is written in another way than ours."""
-    found = re.search(
+def peek_application(path: Path) -> str:
+    """Extract the application name without parsing the YAML. Return "" if it is not found."""
+    match = re.search(
         r"^application: *['\"]?([^'\"\n]+)", path.read_text(encoding="utf-8", errors="replace"), re.MULTILINE
     )
-    return Path(found[1].strip()).stem if found else ""
+    return Path(match[1].strip()).stem if match else ""

@@ -1,6 +1,6 @@
-"""Options as the systems of our sources spell them: one dash before a whole word, sometimes with "=".
+"""Aliases for the single-dash long options used in the course texts, such as `-loss=0.1`.
 
-They are written anew before click reads the command line, because click would take `-loss` for five short options.
+They are rewritten before parsing, because Click would treat `-loss` as a group of short options.
 """
 
 import re
@@ -10,44 +10,44 @@ from typing import Final, NamedTuple
 _NUMBER = re.compile(r"\d+(\.\d+)?")
 
 
-class Spelling(NamedTuple):
-    """What an option is called here."""
+class OptionAlias(NamedTuple):
+    """The translation of an alias into a canonical option."""
 
     option: str
-    """Empty: the option says what is the case anyway, and is dropped."""
+    """The canonical option, or "" to drop an alias that selects the default behavior."""
     has_value: bool = True
     unit: str = ""
-    """Added to a value that is a bare number."""
+    """The suffix appended to a bare numeric value."""
 
 
-CLIENT: Final[dict[str, Spelling]] = {
-    "-c": Spelling("--config"),
-    "-loss": Spelling("--loss"),
-    "-timeout": Spelling("--read-timeout", unit="s"),
-    "-client_n": Spelling("--clients"),
-    "-manual": Spelling("", has_value=False),
+CLIENT_ALIASES: Final[dict[str, OptionAlias]] = {
+    "-c": OptionAlias("--config"),
+    "-loss": OptionAlias("--loss"),
+    "-timeout": OptionAlias("--read-timeout", unit="s"),
+    "-client_n": OptionAlias("--clients"),
+    "-manual": OptionAlias("", has_value=False),
 }
-"""Those that all client programs know."""
+"""Aliases accepted by all client programs."""
 
 
-def respell(arguments: Sequence[str], spellings: Mapping[str, Spelling]) -> list[str]:
-    """The command line in our own spelling. What stands behind `--` is left alone."""
+def expand_aliases(arguments: Sequence[str], aliases: Mapping[str, OptionAlias]) -> list[str]:
+    """Replace aliases with canonical options. Arguments after `--` are unchanged."""
     result: list[str] = []
-    words = iter(arguments)
-    for word in words:
-        if word == "--":
-            return [*result, word, *words]
-        name, equals, value = word.partition("=")
-        spelling = spellings.get(name)
-        if spelling is None:
-            result.append(word)
+    remaining = iter(arguments)
+    for argument in remaining:
+        if argument == "--":
+            return [*result, argument, *remaining]
+        name, equals, value = argument.partition("=")
+        alias = aliases.get(name)
+        if alias is None:
+            result.append(argument)
             continue
-        if not spelling.has_value:
-            if spelling.option:
-                result.append(spelling.option)
+        if not alias.has_value:
+            if alias.option:
+                result.append(alias.option)
             continue
-        given = value if equals else next(words, None)
-        result.append(spelling.option)
-        if given is not None:  # click complains of a missing value better than we could
-            result.append(given + spelling.unit if _NUMBER.fullmatch(given) else given)
+        option_value = value if equals else next(remaining, None)
+        result.append(alias.option)
+        if option_value is not None:  # Let Click report a missing value.
+            result.append(option_value + alias.unit if _NUMBER.fullmatch(option_value) else option_value)
     return result

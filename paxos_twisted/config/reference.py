@@ -1,6 +1,6 @@
-"""The table of all keys in docs/configuration.md, from their declarations.
+"""Generate the table of configuration keys from the schema.
 
-`python -m paxos_twisted.config.reference docs/configuration.md` writes it anew.
+Run `python -m paxos_twisted.config.reference docs/configuration.md` to update the documentation.
 """
 
 import re
@@ -12,40 +12,43 @@ import msgspec
 
 from paxos_twisted.common.parsing import Duration, format_duration
 from paxos_twisted.config.render import as_yaml
-from paxos_twisted.config.schema import PROFILES, ClusterFile, Key, NodeSection, keys_of
+from paxos_twisted.config.schema import PROFILES, ClusterFile, KeySpec, NodeSection, section_keys
 
-_TABLE = re.compile(r"^\| key \| default \|.*?\n(?=\n)", re.MULTILINE | re.DOTALL)
+_TABLE_PATTERN = re.compile(r"^\| key \| default \|.*?\n(?=\n)", re.MULTILINE | re.DOTALL)
 
 
-def with_table(page: str) -> str:
-    """The page with today's table."""
-    rows = [f"| `{place}` | {_default(place, key)} | {key.sentence} |" for place, key in every_key(ClusterFile)]
+def update_table(document: str) -> str:
+    """Return `document` with its table of keys regenerated."""
+    rows = [
+        f"| `{key_path}` | {_format_default(key_path, key)} | {key.description} |"
+        for key_path, key in iter_keys(ClusterFile)
+    ]
     table = "\n".join(["| key | default | meaning |", "| --- | --- | --- |", *rows, ""])
-    return _TABLE.sub(lambda _: table, page)
+    return _TABLE_PATTERN.sub(lambda _: table, document)
 
 
-def every_key(section: type[msgspec.Struct], above: str = "") -> Iterator[tuple[str, Key]]:
-    """Each key of a section and of those in it: "detector.delay", "nodes[].id"."""
-    for name, key in keys_of(section).items():
-        if isinstance(key.kind, type) and issubclass(key.kind, msgspec.Struct):
-            yield from every_key(key.kind, f"{above}{name}.")
+def iter_keys(section: type[msgspec.Struct], prefix: str = "") -> Iterator[tuple[str, KeySpec]]:
+    """Recursively yield each key's path, such as "nodes[].id", and its declaration."""
+    for name, key in section_keys(section).items():
+        if isinstance(key.value_type, type) and issubclass(key.value_type, msgspec.Struct):
+            yield from iter_keys(key.value_type, f"{prefix}{name}.")
             continue
-        yield above + name, key
-        if key.kind == list[NodeSection]:
-            yield from every_key(NodeSection, f"{above}{name}[].")
+        yield prefix + name, key
+        if key.value_type == list[NodeSection]:
+            yield from iter_keys(NodeSection, f"{prefix}{name}[].")
 
 
-def _default(place: str, key: Key) -> str:
+def _format_default(key_path: str, key: KeySpec) -> str:
     if key.is_required:
         return "required"
     value = key.default
     if value is None:
-        value = getattr(PROFILES["default"], place.rsplit(".", maxsplit=1)[-1], None)
+        value = getattr(PROFILES["default"], key_path.rsplit(".", maxsplit=1)[-1], None)
     if value is None:
         return "none"
-    return f"`{format_duration(value) if key.kind is Duration else as_yaml(value)}`"
+    return f"`{format_duration(value) if key.value_type is Duration else as_yaml(value)}`"
 
 
 if __name__ == "__main__":
     path = Path(sys.argv[1])
-    path.write_text(with_table(path.read_text()))
+    path.write_text(update_table(path.read_text()))

@@ -1,4 +1,4 @@
-"""Configurations as text: the effective one for people to read, and new ones for clusters on one machine."""
+"""YAML rendering of effective and newly generated configurations."""
 
 from __future__ import annotations
 
@@ -14,56 +14,64 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.parsing import Duration, format_duration
-from paxos_twisted.config.schema import ClusterFile, DetectorSection, TimeoutsSection, keys_of
+from paxos_twisted.config.schema import (
+    ClusterFile,
+    FailureDetectorSection,
+    TimeoutsSection,
+    section_keys,
+    settings_field,
+)
 from paxos_twisted.consensus.settings import Settings
 
 if TYPE_CHECKING:
     from paxos_twisted.config.config import Config
 
 HTTP_PORT_OFFSET = 100
-"""On one machine a node answers HTTP this far above its port."""
+"""The offset from a node's peer port to its HTTP port in generated configurations."""
 
 
-def effective(config: Config, node_id: int | None = None) -> str:
-    """The configuration as YAML with every default written out, as `--check` prints it. `load` reads it back; only
-    --listen has no key and stands in a comment."""
+def render_effective(config: Config, node_id: int | None = None) -> str:
+    """Render the configuration as loadable YAML, including all defaults.
+
+    A --listen override has no configuration key, so it appears as a comment.
+    """
     shared, settings = config.shared, config.settings
-    head = [f"# {config.path}: effective configuration" + (f" of node {node_id}" if node_id is not None else "")]
-    head += [f"# digest {shared.digest()} (equal on all nodes)"]
-    head += [f"# warning: {warning}" for warning in config.warnings]
-    head += [f"# node {node.id} listens on {node.listen}" for node in config.nodes if node.listen != node.address]
-    detector = _section(DetectorSection, settings)
-    if shared.engine != "multipaxos":  # primary-backup has one policy and epaxos none: they refuse the key
-        del detector["policy"]
-    own = shared.engine.replace("-", "_")
+    header = [f"# {config.path}: effective configuration" + (f" of node {node_id}" if node_id is not None else "")]
+    header += [f"# digest {shared.digest()} (equal on all nodes)"]
+    header += [f"# warning: {warning}" for warning in config.warnings]
+    header += [f"# node {node.id} listens on {node.listen}" for node in config.nodes if node.listen != node.address]
+    engine_key = shared.engine.replace("-", "_")
     keys: dict[str, object] = {
         "cluster": shared.cluster,
         "engine": shared.engine,
-        "application": APPLICATIONS[shared.application].place,
+        "application": APPLICATIONS[shared.application].spec,
         "profile": config.profile,
         **({} if shared.engine == "epaxos" else {"alpha": settings.alpha}),
-        "detector": detector,
-        "timeouts": _section(TimeoutsSection, settings),
-        own: _section(keys_of(ClusterFile)[own].kind, settings),
-        "snapshot_every": shared.snapshot_every,
-        "session_expiry": shared.session_expiry,
-        "state_mib": shared.state_mib,
-        "reads_take_slots": shared.reads_take_slots,
-        "security": "tls" if config.is_encrypted else "clear",
-        "pages": "open" if config.has_open_pages else "closed",
+        **({"leader_election": settings.policy} if shared.engine == "multipaxos" else {}),
+        "failure_detector": _section_values(FailureDetectorSection, settings),
+        "timeouts": _section_values(TimeoutsSection, settings),
+        engine_key: _section_values(section_keys(ClusterFile)[engine_key].value_type, settings),
+        "snapshot_interval_slots": shared.snapshot_interval_slots,
+        "session_ttl_slots": shared.session_ttl_slots,
+        "state_quota_mib": shared.state_quota_mib,
+        "read_mode": "log" if shared.reads_use_log else "read-index",
+        "security": "tls" if config.tls_enabled else "plaintext",
+        "http_anonymous_read": config.http_anonymous_read,
     }
     if config.bench_metrics_port is not None:
         keys["bench_metrics_port"] = config.bench_metrics_port
     lines = [f"{name}: {as_yaml(value)}" for name, value in keys.items()]
-    lines += ["nodes:", *(_node(node.id, node.address, node.http, str(node.data_dir)) for node in config.nodes)]
-    return "\n".join([*head, *lines, ""])
+    lines += ["nodes:", *(_format_node(node.id, node.address, node.http, str(node.data_dir)) for node in config.nodes)]
+    return "\n".join([*header, *lines, ""])
 
 
-def _section(section: type[msgspec.Struct], settings: Settings) -> dict[str, object]:
-    """The keys of a section with the values that the engine is told."""
+def _section_values(section: type[msgspec.Struct], settings: Settings) -> dict[str, object]:
+    """Return the effective value of each key in a section."""
     return {
-        name: format_duration(getattr(settings, f"{name}_ms")) if key.kind is Duration else getattr(settings, name)
-        for name, key in keys_of(section).items()
+        name: format_duration(getattr(settings, settings_field(name, key)))
+        if key.value_type is Duration
+        else getattr(settings, name)
+        for name, key in section_keys(section).items()
     }
 
 
@@ -79,58 +87,63 @@ def make_config(
     hosts: Sequence[str] = ("127.0.0.1",),
     ports: Sequence[tuple[int, int]] | None = None,
     nodes: int | None = None,
-    more: str = "",
+    extra_config: str = "",
 ) -> str:
-    """Return the text of a configuration of 2f+1 nodes.
-
-    Node i listens on `base_port` + i, answers HTTP on `base_port` + 100 + i and keeps its data in `directory`/i.
+    """Generate the YAML configuration for a cluster of 2f+1 nodes.
 
     Args:
-        hosts: the addresses of the nodes' machines, in turn.
-        nodes: how many, instead of 2f+1: the engine primary-backup can have an even number.
-        ports: the (port, HTTP port) of each node, instead of counting from `base_port`.
-        more: further lines, e.g. "alpha: 8\\n".
+        f: The number of failures to tolerate.
+        base_port: Node i listens on `base_port` + i and serves HTTP on `base_port` + 100 + i.
+        directory: The parent of the data directories, which are named by node ID.
+        cluster: The cluster name.
+        application: The name of a registered application.
+        engine: The consensus engine.
+        profile: The profile that supplies defaults.
+        hosts: Hosts to assign to the nodes in round-robin order.
+        ports: An explicit (peer port, HTTP port) pair for each node, overriding `base_port`.
+        nodes: An explicit node count, overriding `f`. Primary-backup allows even counts.
+        extra_config: Additional top-level lines, such as "alpha: 8".
 
     Raises:
-        ValueError: `f` is out of range, or `ports` does not hold one pair for each node.
+        ValueError: The node count is out of range, or `ports` does not have one pair per node.
     """
     count = 2 * f + 1 if nodes is None else nodes
     if not 1 <= count <= NODES_MAX:
         raise ValueError(f"f = {f}: f must be in 0..{(NODES_MAX - 1) // 2}, for 2f+1 nodes")
     pairs = ports or [(base_port + i, base_port + HTTP_PORT_OFFSET + i) for i in range(1, count + 1)]
     if len(pairs) != count:
-        raise ValueError(f"{len(pairs)} pairs of ports for {count} nodes")
+        raise ValueError(f"expected {count} pairs of ports, got {len(pairs)}")
     lines = [
-        f"# {count} nodes: {(count - 1) // 2} of them may fail. docs/configuration.md explains every key.",
-        f"cluster: {_text(cluster)}",
+        f"# {count} nodes, failure tolerance {(count - 1) // 2}. docs/configuration.md explains every key.",
+        f"cluster: {_quote(cluster)}",
         f"engine: {engine}",
-        f"application: {_text(APPLICATIONS[application].place)}",
+        f"application: {_quote(APPLICATIONS[application].spec)}",
         f"profile: {profile}",
-        *more.splitlines(),
+        *extra_config.splitlines(),
         "nodes:",
     ]
     for i, (port, http_port) in enumerate(pairs, 1):
         host = hosts[(i - 1) % len(hosts)]
-        lines.append(_node(i, Address(host, port), Address(host, http_port), f"{directory}/{i}"))
+        lines.append(_format_node(i, Address(host, port), Address(host, http_port), f"{directory}/{i}"))
     return "\n".join([*lines, ""])
 
 
-def _node(node_id: int, address: Address, http: Address | None, data_dir: str) -> str:
-    web = f"http: {_text(str(http))}, " if http else ""
-    return f"  - {{id: {node_id}, address: {_text(str(address))}, {web}data_dir: {_text(data_dir)}}}"
+def _format_node(node_id: int, address: Address, http: Address | None, data_dir: str) -> str:
+    http_field = f"http: {_quote(str(http))}, " if http else ""
+    return f"  - {{id: {node_id}, address: {_quote(str(address))}, {http_field}data_dir: {_quote(data_dir)}}}"
 
 
 def as_yaml(value: object) -> str:
-    """A value as YAML, on one line."""
+    """Format a value as single-line YAML."""
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{name}: {as_yaml(part)}" for name, part in value.items()) + "}"
+        return "{" + ", ".join(f"{name}: {as_yaml(item)}" for name, item in value.items()) + "}"
     if isinstance(value, bool):
         return "true" if value else "false"
-    return _text(value) if isinstance(value, str) else str(value)
+    return _quote(value) if isinstance(value, str) else str(value)
 
 
-def _text(text: str) -> str:
-    """A text as a YAML value, in quotes unless everybody sees that it is one."""
+def _quote(text: str) -> str:
+    """Format a string as a YAML scalar, quoting it unless it is unambiguous."""
     if re.fullmatch(r"[A-Za-z/][A-Za-z0-9_./-]*|[0-9.]+:[0-9]+|[0-9]+(ms|s|m)", text) and text not in (
         "true",
         "false",

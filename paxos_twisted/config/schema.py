@@ -1,7 +1,6 @@
-"""The shape of cluster.yml: its sections, keys, types and defaults, and how plain values are fitted to it.
+"""The schema of cluster.yml, and conversion of parsed YAML to typed sections.
 
-All that does not fit is reported together, each with file, line and key. What keys mean to each other is checked in
-`paxos_twisted.config.config`.
+All errors are collected, each with its file, line and key. Cross-field checks are in `paxos_twisted.config.validation`.
 """
 
 import re
@@ -17,143 +16,158 @@ from paxos_twisted.common.limits import (
     ALPHA_MAX,
     LIMITS,
     NODE_ID_MAX,
-    SESSION_EXPIRY_MAX,
-    SNAPSHOT_EVERY_MAX,
-    SNAPSHOT_EVERY_MIN,
-    STATE_MIB_MAX,
+    SESSION_TTL_SLOTS_MAX,
+    SNAPSHOT_INTERVAL_SLOTS_MAX,
+    SNAPSHOT_INTERVAL_SLOTS_MIN,
+    STATE_QUOTA_MIB_MAX,
 )
 from paxos_twisted.common.parsing import Duration, did_you_mean, parse_duration
-from paxos_twisted.common.sanitize import shown
-from paxos_twisted.config.yaml_loader import Place, Plain
+from paxos_twisted.common.sanitize import quote_value
+from paxos_twisted.config.yaml_loader import KeyPath, YamlValue
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.settings import Settings
 
 _DEFAULTS = Settings()
-_EPAXOS = EPaxosSettings()
+_EPAXOS_DEFAULTS = EPaxosSettings()
+_DETECTOR_FIELDS: Final = {"heartbeat_interval": "heartbeat_ms", "timeout": "delay_ms", "timeout_increment": "delta_ms"}
 
 
-class DetectorSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Who is alive, and who leads."""
+class FailureDetectorSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Failure detector settings."""
 
-    policy: (
-        Annotated[
-            Literal["sticky", "lab"],
-            "`sticky`: a working leader stays. `lab`: the highest living id leads.",
-        ]
-        | None
-    ) = None
-    heartbeat: Annotated[Duration, "Time between heartbeats."] = Duration(_DEFAULTS.heartbeat_ms)
-    delay: Annotated[
-        Duration, "A node that was silent for this long is suspected. A crashed process is noticed at once."
+    heartbeat_interval: Annotated[Duration, "Time between heartbeats."] = Duration(_DEFAULTS.heartbeat_ms)
+    timeout: Annotated[
+        Duration, "Time without a message after which a peer is suspected. A crashed process is detected immediately."
     ] = Duration(_DEFAULTS.delay_ms)
-    delta: Annotated[Duration, "How much the delay grows after a false suspicion."] = Duration(_DEFAULTS.delta_ms)
+    timeout_increment: Annotated[Duration, "Amount added to the timeout after a false suspicion."] = Duration(
+        _DEFAULTS.delta_ms
+    )
 
 
 class TimeoutsSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How long the engine waits before it tries again."""
+    """Engine retry and disk timeouts."""
 
-    phase1: Annotated[Duration, "A candidate without a majority tries again after this time."] = Duration(
+    phase1: Annotated[Duration, "Time after which a candidate without a quorum retries phase 1."] = Duration(
         _DEFAULTS.phase1_ms
     )
-    phase2: Annotated[Duration, "An Accept without an answer is sent again."] = Duration(_DEFAULTS.phase2_ms)
-    catch_up: Annotated[Duration, "A node that is behind asks another one for what it misses."] = Duration(
-        _DEFAULTS.catch_up_ms
+    phase2: Annotated[Duration, "Time after which an unacknowledged Accept is retransmitted."] = Duration(
+        _DEFAULTS.phase2_ms
     )
-    disk_slow: Annotated[Duration, "A leader with an older unfinished write hands over."] = Duration(
+    catch_up: Annotated[Duration, "Time after which a lagging node requests missing slots from another peer."] = (
+        Duration(_DEFAULTS.catch_up_ms)
+    )
+    disk_slow: Annotated[Duration, "Age of a pending disk write at which the leader transfers leadership."] = Duration(
         _DEFAULTS.disk_slow_ms
     )
 
 
 class MultiPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What only the engine multipaxos is told, besides `alpha` and the detector's policy."""
+    """Settings specific to the Multi-Paxos engine."""
 
     thrifty: Annotated[
-        bool, "Under load, ask only as many nodes as needed, and tell the others up to 100 ms later."
+        bool, "Under load, send Accepts to a quorum only, and update the other nodes up to 100 ms later."
     ] = _DEFAULTS.thrifty
 
 
 class EPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What only the engine epaxos is told."""
+    """Settings specific to the EPaxos engine."""
 
-    thrifty: Annotated[bool, "Ask only as many replicas as needed, the next ones by id."] = _EPAXOS.thrifty
-    answer: Annotated[Duration, "A message that a quorum has not answered is sent again, to all."] = Duration(
-        _EPAXOS.answer_ms
+    thrifty: Annotated[bool, "Send requests to a quorum only, choosing the next replicas by ID."] = (
+        _EPAXOS_DEFAULTS.thrifty
     )
-    recover: Annotated[
+    retransmit_timeout: Annotated[Duration, "Time to wait for a quorum before retransmitting to all replicas."] = (
+        Duration(_EPAXOS_DEFAULTS.retransmit_timeout_ms)
+    )
+    recovery_timeout: Annotated[
         Duration,
-        "An open instance of a living replica is asked for, and later recovered. Must be longer than a round trip.",
-    ] = Duration(_EPAXOS.recover_ms)
-    hold: Annotated[Duration, "If a committed instance waits for longer, no new ones begin at the same keys."] = (
-        Duration(_EPAXOS.hold_ms)
-    )
+        "Time before a live replica's uncommitted instance is fetched, and later recovered. Must exceed "
+        "the round-trip time.",
+    ] = Duration(_EPAXOS_DEFAULTS.recovery_timeout_ms)
+    execution_stall_timeout: Annotated[
+        Duration, "Time a committed instance may wait to execute before new commands on its keys are throttled."
+    ] = Duration(_EPAXOS_DEFAULTS.execution_stall_timeout_ms)
 
 
 class PrimaryBackupSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What only the engine primary-backup is told."""
+    """Settings specific to the primary-backup engine."""
 
     mode: Annotated[
         Literal["safe", "no-partitions"],
-        "`no-partitions` asks no majority: see the [warning](engines.md#mode-no-partitions).",
+        "`no-partitions` changes views without a quorum; see the [warning](engines.md#no-partitions-mode).",
     ] = "safe"
 
 
 class NodeSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One replica."""
+    """An entry in the `nodes` list."""
 
-    id: Annotated[int, Meta(ge=1, le=NODE_ID_MAX), f"1 to {NODE_ID_MAX}. A node keeps its id for ever."]
+    id: Annotated[int, Meta(ge=1, le=NODE_ID_MAX), f"Permanent node ID, from 1 to {NODE_ID_MAX}."]
     address: Annotated[Address, "`host:port` for clients and other nodes."]
     http: Annotated[Address, "`host:port` for `/metrics`, `/status`, `/readyz`, `/livez` and `paxosctl`."] | None = None
-    data_dir: Annotated[
-        str, "Where the node keeps its log. Its first start makes this directory; the one above must exist."
-    ]
+    data_dir: Annotated[str, "Directory for the node's log and snapshots. `paxosnode --init` creates it."]
 
 
 class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The whole file. Each key says what it is in a sentence, which `docs/configuration.md` shows."""
+    """The top level of cluster.yml. String annotations become the configuration reference."""
 
     cluster: Annotated[
         str,
         Meta(
             pattern="^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$",
-            description="letters, digits, '.', '_' and '-' (63 at most, a letter or digit first)",
+            description="up to 63 letters, digits, '.', '_' and '-', starting with a letter or digit",
         ),
-        "Name of the cluster. Nodes and clients of other clusters are refused.",
+        "Name of the cluster. Nodes and clients of other clusters are rejected.",
     ]
     application: Annotated[str, "`bank`, `kv`, `chat`, `auction`, or [your own](new-application.md)."]
     engine: Annotated[
         Literal["multipaxos", "epaxos", "primary-backup"],
         "`multipaxos`, `epaxos` or `primary-backup`: see [engines](engines.md).",
     ] = "multipaxos"
-    nodes: Annotated[list[NodeSection], "1, 3, 5, 7 or 9 nodes. With `primary-backup` also 2, 4, 6 or 8."]
+    nodes: Annotated[list[NodeSection], "List of 1, 3, 5, 7 or 9 nodes. `primary-backup` also allows 2, 4, 6 or 8."]
     security: Annotated[
-        Literal["tls", "clear"],
-        "Connections are encrypted, and both sides show [certificates](security.md#certificates). `clear`: everybody "
-        "can listen, and may do everything.",
+        Literal["tls", "plaintext"],
+        "`tls` encrypts connections and authenticates both sides with [certificates](security.md#certificates). "
+        "`plaintext` disables encryption, authentication and authorization.",
     ] = "tls"
-    pages: Annotated[
-        Literal["closed", "open"],
-        "`open`: the [HTTP pages](security.md#the-http-pages) that only show something answer everybody, also in clear "
-        "text.",
-    ] = "closed"
+    http_anonymous_read: Annotated[
+        bool, "Allow unauthenticated access to the read-only [HTTP endpoints](security.md), including over plain HTTP."
+    ] = False
     profile: Annotated[
         Literal["default", "lab"],
-        "`lab` follows the university lab: `alpha: 1`, `detector.policy: lab`, and reads that take slots.",
+        "`lab` selects the course's defaults: `alpha: 1`, `leader_election: monarchical` and `read_mode: log`.",
     ] = "default"
-    alpha: Annotated[int, Meta(ge=1, le=ALPHA_MAX), "How many slots may be open above the last decided one."] | None = (
-        None
-    )
-    reads_take_slots: Annotated[bool, "Reads go through the log like writes. Always so with `epaxos`."] | None = None
-    snapshot_every: Annotated[
-        int, Meta(ge=SNAPSHOT_EVERY_MIN, le=SNAPSHOT_EVERY_MAX), "Slots between two snapshots."
+    alpha: (
+        Annotated[
+            int,
+            Meta(ge=1, le=ALPHA_MAX),
+            "Pipeline window: the maximum number of slots in flight beyond the decided prefix.",
+        ]
+        | None
+    ) = None
+    leader_election: (
+        Annotated[
+            Literal["sticky", "monarchical"],
+            "`sticky` keeps a working leader. `monarchical` elects the live node with the highest ID.",
+        ]
+        | None
+    ) = None
+    read_mode: (
+        Annotated[
+            Literal["read-index", "log"],
+            "`read-index` serves reads without a log slot. `log` orders them like writes, as `epaxos` always does.",
+        ]
+        | None
+    ) = None
+    snapshot_interval_slots: Annotated[
+        int, Meta(ge=SNAPSHOT_INTERVAL_SLOTS_MIN, le=SNAPSHOT_INTERVAL_SLOTS_MAX), "Number of slots between snapshots."
     ] = 100_000
-    session_expiry: Annotated[
-        int, Meta(ge=1, le=SESSION_EXPIRY_MAX), "A client session is forgotten after so many slots of silence."
+    session_ttl_slots: Annotated[
+        int, Meta(ge=1, le=SESSION_TTL_SLOTS_MAX), "Number of slots after which an idle client session expires."
     ] = 10_000_000
-    state_mib: Annotated[
+    state_quota_mib: Annotated[
         int,
-        Meta(ge=1, le=STATE_MIB_MAX),
-        "Limit for the state of the application, in MiB. Beyond it, only reads and deletes are accepted.",
-    ] = int(LIMITS.state_mib)
+        Meta(ge=1, le=STATE_QUOTA_MIB_MAX),
+        "Size limit for the application state, in MiB. Above it, only reads and deletes are accepted.",
+    ] = int(LIMITS.state_quota_mib)
     bench_metrics_port: (
         Annotated[
             int,
@@ -162,7 +176,7 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         ]
         | None
     ) = None
-    detector: DetectorSection = DetectorSection()
+    failure_detector: FailureDetectorSection = FailureDetectorSection()
     timeouts: TimeoutsSection = TimeoutsSection()
     multipaxos: MultiPaxosSection = MultiPaxosSection()
     epaxos: EPaxosSection = EPaxosSection()
@@ -170,200 +184,209 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
-    """What a profile says where the file does not (None there)."""
+    """Defaults for the keys that a file leaves unset."""
 
     alpha: int
-    policy: str
-    reads_take_slots: bool
+    leader_election: str
+    read_mode: str
 
 
 PROFILES: Final = {
-    "default": Profile(alpha=_DEFAULTS.alpha, policy=_DEFAULTS.policy, reads_take_slots=False),
-    "lab": Profile(alpha=1, policy="lab", reads_take_slots=True),
+    "default": Profile(alpha=_DEFAULTS.alpha, leader_election=_DEFAULTS.policy, read_mode="read-index"),
+    "lab": Profile(alpha=1, leader_election="monarchical", read_mode="log"),
 }
 
 
-class Key(msgspec.Struct, frozen=True):
-    """What is declared about one key."""
+class KeySpec(msgspec.Struct, frozen=True):
+    """The declaration of one configuration key."""
 
-    kind: Any
-    """Its type, without None."""
-    bounds: Meta
-    sentence: str
-    """What it is, for people; "" for a section."""
+    value_type: Any
+    """The key's type, with None removed from a union."""
+    constraints: Meta
+    description: str
+    """The text for the configuration reference, or "" for a section."""
     default: Any
-    """None: as the profile says, or nothing."""
+    """The default value, or None if the key has none or the profile supplies it."""
     is_required: bool
 
 
-def keys_of(section: type[msgspec.Struct]) -> dict[str, Key]:
-    """The keys of a section by name, as declared."""
-    found = {}
+def section_keys(section: type[msgspec.Struct]) -> dict[str, KeySpec]:
+    """Return a section's key declarations by name, in declaration order."""
+    specs = {}
     for field in msgspec.structs.fields(section):
-        kind, *notes = _annotated(_without_none(field.type))
-        bounds = next((note for note in notes if isinstance(note, Meta)), Meta())
-        sentence = next((note for note in notes if isinstance(note, str)), "")
+        value_type, *annotations = _split_annotated(_without_none(field.type))
+        constraints = next((annotation for annotation in annotations if isinstance(annotation, Meta)), Meta())
+        description = next((annotation for annotation in annotations if isinstance(annotation, str)), "")
         default = None if field.required else field.default
-        found[field.name] = Key(kind, bounds, sentence, default, field.required)
-    return found
+        specs[field.name] = KeySpec(value_type, constraints, description, default, field.required)
+    return specs
 
 
-def _annotated(kind: Any) -> tuple[Any, ...]:
-    return get_args(kind) if get_origin(kind) is Annotated else (kind,)
+def settings_field(name: str, key: KeySpec) -> str:
+    """Return the name of the engine settings field that stores a section's key."""
+    return _DETECTOR_FIELDS.get(name, f"{name}_ms") if key.value_type is Duration else name
 
 
-def _without_none(kind: Any) -> Any:
-    if get_origin(kind) in (Union, types.UnionType):
-        (kind,) = (part for part in get_args(kind) if part is not type(None))
-    return kind
+def _split_annotated(value_type: Any) -> tuple[Any, ...]:
+    return get_args(value_type) if get_origin(value_type) is Annotated else (value_type,)
 
 
-class Report:
-    """Everything that is wrong with one file."""
+def _without_none(value_type: Any) -> Any:
+    if get_origin(value_type) in (Union, types.UnionType):
+        (value_type,) = (member for member in get_args(value_type) if member is not type(None))
+    return value_type
 
-    def __init__(self, name: str, lines: dict[Place, int]) -> None:
+
+class ValidationReport:
+    """The errors and warnings found in one configuration file."""
+
+    def __init__(self, name: str, lines: dict[KeyPath, int]) -> None:
         self.name = name
         self.lines = lines
         self._errors: list[tuple[int, str]] = []
-        self._wrong: set[Place] = set()
+        self._invalid_paths: set[KeyPath] = set()
         self.warnings: list[str] = []
 
-    def error(self, place: Place, text: str) -> None:
-        """Note that the value at `place` (or the missing value there) is wrong."""
-        self._errors.append(self._entry(place, text))
-        self._wrong.add(place)
+    def error(self, key_path: KeyPath, text: str) -> None:
+        """Record that the value at `key_path` is invalid or missing."""
+        self._errors.append(self._format_entry(key_path, text))
+        self._invalid_paths.add(key_path)
 
-    def is_wrong(self, place: Place) -> bool:
-        """Whether something was said about exactly this value."""
-        return place in self._wrong
+    def has_error(self, key_path: KeyPath) -> bool:
+        """Return whether an error was recorded for exactly this path."""
+        return key_path in self._invalid_paths
 
-    def warn(self, place: Place, text: str) -> None:
-        """Note that the value at `place` works but is probably not meant so."""
-        self.warnings.append(self._entry(place, text)[1])
+    def warn(self, key_path: KeyPath, text: str) -> None:
+        """Record that the value at `key_path` is valid but probably unintended."""
+        self.warnings.append(self._format_entry(key_path, text)[1])
 
     @property
     def errors(self) -> list[str]:
-        """One sentence each, in the order of the lines."""
+        """The error messages, sorted by line number."""
         return [text for _, text in sorted(self._errors, key=lambda entry: entry[0])]
 
-    def _entry(self, place: Place, text: str) -> tuple[int, str]:
-        found = place
-        while found and found not in self.lines:
-            found = found[:-1]
-        line = self.lines.get(found, 1)
-        key = spell(place)
+    def _format_entry(self, key_path: KeyPath, text: str) -> tuple[int, str]:
+        ancestor = key_path
+        while ancestor and ancestor not in self.lines:
+            ancestor = ancestor[:-1]
+        line = self.lines.get(ancestor, 1)
+        key = format_key_path(key_path)
         return line, f"{self.name}:{line}: {key}: {text}" if key else f"{self.name}:{line}: {text}"
 
 
-def spell(place: Place) -> str:
-    """A place as people write it: nodes[1].address."""
+def format_key_path(key_path: KeyPath) -> str:
+    """Format a key path for display, such as `nodes[1].address`."""
     text = ""
-    for step in place:
+    for step in key_path:
         if isinstance(step, int):
             text += f"[{step}]"
         else:
-            word = step if re.fullmatch(r"[A-Za-z0-9_-]{1,40}", step) else shown(step)
-            text += f".{word}" if text else word
+            name = step if re.fullmatch(r"[A-Za-z0-9_-]{1,40}", step) else quote_value(step)
+            text += f".{name}" if text else name
     return text
 
 
-def fit(kind: type[Any], value: Plain, place: Place, report: Report) -> Any:
-    """Fit plain values to a section. Wrong values are reported, and replaced by their default so that the rest can be
-    checked too; None when a value without a default is wrong (a text or list is replaced by an empty one)."""
+def convert_section(value_type: type[Any], value: YamlValue, key_path: KeyPath, report: ValidationReport) -> Any:
+    """Convert a parsed mapping to a section, recording errors in `report`.
+
+    So that validation can continue, an invalid value is replaced by its default, or by an empty value if it is a
+    required string or list. Returns None if no such replacement exists.
+    """
     if not isinstance(value, dict):
         report.error(
-            place, f"{shown(value)} is not a section with keys" if value is not None else "nothing stands here"
+            key_path,
+            f"{quote_value(value)} is not a mapping" if value is not None else "expected a mapping, got no value",
         )
         return None
-    keys = keys_of(kind)
+    keys = section_keys(value_type)
     for name in value:
         if name not in keys:
-            report.error((*place, name), f"there is no such key{did_you_mean(name, keys) or _list_of(keys)}")
-    good: dict[str, Any] = {}
+            report.error((*key_path, name), f"unknown key{did_you_mean(name, keys) or _format_choices(keys)}")
+    values: dict[str, Any] = {}
     for name, key in keys.items():
-        where = (*place, name)
+        child_path = (*key_path, name)
         if name in value:
-            result = _read(key, value[name], where, report)
+            result = _convert_value(key, value[name], child_path, report)
             if result is not None:
-                good[name] = result
+                values[name] = result
                 continue
         elif key.is_required:
-            report.error(where, "this key is missing")
+            report.error(child_path, "required key is missing")
         if key.is_required:
-            replacement: Any = "" if key.kind is str else [] if get_origin(key.kind) is list else None
+            replacement: Any = "" if key.value_type is str else [] if get_origin(key.value_type) is list else None
             if replacement is None:
                 return None
-            good[name] = replacement
-    return kind(**good)
+            values[name] = replacement
+    return value_type(**values)
 
 
-def _read(key: Key, value: Plain, place: Place, report: Report) -> Any:
-    """The value as the key wants it, or None after a report."""
+def _convert_value(key: KeySpec, value: YamlValue, key_path: KeyPath, report: ValidationReport) -> Any:
+    """Convert a value to the key's type, or record an error and return None."""
     if value is None:
-        report.error(place, "nothing stands behind this key; write a value or remove the key")
+        report.error(key_path, "missing value; set one or remove the key")
         return None
-    kind = key.kind
-    if get_origin(kind) is list:
+    value_type = key.value_type
+    if get_origin(value_type) is list:
         if not isinstance(value, list):
-            report.error(place, f"{shown(value)} is not a list")
+            report.error(key_path, f"{quote_value(value)} is not a list")
             return None
-        (item_kind,) = get_args(kind)
-        return [fit(item_kind, item, (*place, index), report) for index, item in enumerate(value)]
-    if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
-        return fit(kind, value, place, report)
+        (item_type,) = get_args(value_type)
+        return [convert_section(item_type, item, (*key_path, index), report) for index, item in enumerate(value)]
+    if isinstance(value_type, type) and issubclass(value_type, msgspec.Struct):
+        return convert_section(value_type, value, key_path, report)
     try:
-        if kind in _READERS:
-            return _READERS[kind](value)
-        if get_origin(kind) is Literal:
-            return one_of(value, get_args(kind))
-        return _number(value, key.bounds) if kind is int else _words(value, key.bounds)
+        if value_type in _PARSERS:
+            return _PARSERS[value_type](value)
+        if get_origin(value_type) is Literal:
+            return parse_choice(value, get_args(value_type))
+        return _parse_int(value, key.constraints) if value_type is int else _parse_string(value, key.constraints)
     except ValueError as error:
-        report.error(place, str(error))
+        report.error(key_path, str(error))
         return None
 
 
-def one_of(value: Plain, words: tuple[str, ...]) -> str:
-    """Return `value` when it is one of `words`.
+def parse_choice(value: YamlValue, choices: tuple[str, ...]) -> str:
+    """Return `value` if it is one of `choices`.
 
     Raises:
-        ValueError: with the sentence for people.
+        ValueError: It is not. The message suggests a close match or lists the choices.
     """
-    if isinstance(value, str) and value in words:
+    if isinstance(value, str) and value in choices:
         return value
-    hint = did_you_mean(value, words) if isinstance(value, str) else ""
-    raise ValueError(f"{shown(value)} is not known{hint or _list_of(words)}")
+    hint = did_you_mean(value, choices) if isinstance(value, str) else ""
+    raise ValueError(f"{quote_value(value)} is not a valid choice{hint or _format_choices(choices)}")
 
 
-def _truth(value: object) -> bool:
+def _parse_bool(value: object) -> bool:
     if not isinstance(value, bool):
-        raise ValueError(f"{shown(value)} is neither true nor false")
+        raise ValueError(f"{quote_value(value)} is neither true nor false")
     return value
 
 
-def _number(value: Plain, bounds: Meta) -> int:
+def _parse_int(value: YamlValue, constraints: Meta) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
-        raise ValueError(f"{shown(value)} is not a whole number")
-    least, most = bounds.ge, bounds.le
-    assert least is not None and most is not None, "every number has bounds"
-    if not least <= value <= most:
-        raise ValueError(f"{value} is not in {least}..{most}")
+        raise ValueError(f"{quote_value(value)} is not an integer")
+    minimum, maximum = constraints.ge, constraints.le
+    assert minimum is not None and maximum is not None, "integer keys must declare bounds"
+    if not minimum <= value <= maximum:
+        raise ValueError(f"{value} is not in {minimum}..{maximum}")
     return value
 
 
-def _words(value: Plain, bounds: Meta) -> str:
+def _parse_string(value: YamlValue, constraints: Meta) -> str:
     if not isinstance(value, str):
-        raise ValueError(f'{shown(value)} is not text; write it in quotes: "{value}"')
+        raise ValueError(f'{quote_value(value)} is not a string; quote it: "{value}"')
     if not value.strip():
-        raise ValueError("the text is empty")
-    if any(not letter.isprintable() for letter in value):
-        raise ValueError(f"{shown(value)} holds characters that cannot be printed")
-    if bounds.pattern and not re.fullmatch(bounds.pattern, value):
-        raise ValueError(f"{shown(value)} is not a name; use {bounds.description}")
+        raise ValueError("must not be empty")
+    if any(not char.isprintable() for char in value):
+        raise ValueError(f"{quote_value(value)} contains unprintable characters")
+    if constraints.pattern and not re.fullmatch(constraints.pattern, value):
+        raise ValueError(f"{quote_value(value)} is not a valid name; use {constraints.description}")
     return value
 
 
-_READERS: dict[Any, Callable[[object], object]] = {Duration: parse_duration, Address: parse_address, bool: _truth}
+_PARSERS: dict[Any, Callable[[object], object]] = {Duration: parse_duration, Address: parse_address, bool: _parse_bool}
 
 
-def _list_of(words: Any) -> str:
-    return "; it can be " + ", ".join(words)
+def _format_choices(choices: Any) -> str:
+    return "; expected one of " + ", ".join(choices)

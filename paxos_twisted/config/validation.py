@@ -1,186 +1,199 @@
-"""What the values of a cluster configuration must be to each other: counts, differences, relations between times."""
+"""Cross-field validation of a cluster configuration."""
 
 import os
 from pathlib import Path
 
-from paxos_twisted.apps.registry import APPLICATIONS, find
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import LIMITS, NODES_MAX
 from paxos_twisted.common.parsing import Duration, format_duration
-from paxos_twisted.config.schema import ClusterFile, EPaxosSection, MultiPaxosSection, NodeSection, Report, one_of
+from paxos_twisted.config.schema import (
+    ClusterFile,
+    EPaxosSection,
+    MultiPaxosSection,
+    NodeSection,
+    ValidationReport,
+    parse_choice,
+)
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.settings import Settings
 
-TIME_MS_MIN = 20
-"""The engine's clock ticks this often; shorter times would be longer than they say."""
+DURATION_MS_MIN = 20
+"""The engine's tick interval, which is the shortest duration it can measure."""
 
-HEARTBEATS_PER_DELAY = 3
-"""A node is suspected only after it has had the time for this many heartbeats: one lost message must not do it."""
+HEARTBEATS_PER_TIMEOUT = 3
+"""Minimum failure detector timeout in heartbeats, so that one lost message causes no suspicion."""
 
 
-def check(file: ClusterFile, settings: Settings, folder: Path, report: Report) -> None:
-    """Report all that does not go together. Relative paths start at `folder`."""
-    _check_application(file.application, folder, report)
-    _check_times(settings, report)
-    least = LIMITS.session_window + settings.alpha
-    if file.session_expiry < least:
+def validate(file: ClusterFile, settings: Settings, base_dir: Path, report: ValidationReport) -> None:
+    """Record inconsistent settings in `report`. Relative paths are resolved against `base_dir`."""
+    _check_application(file.application, base_dir, report)
+    _check_durations(settings, report)
+    minimum = LIMITS.session_window + settings.alpha
+    if file.session_ttl_slots < minimum:
         report.error(
-            ("session_expiry",),
-            f"{file.session_expiry} is too short: a session must outlive the requests it may have open; the least is "
-            f"{least} (the session window + alpha)",
+            ("session_ttl_slots",),
+            f"{file.session_ttl_slots} is too short: a session must outlive its in-flight requests; the "
+            f"minimum is {minimum} (the session window + alpha)",
         )
-    _check_count(file.nodes, file.engine, report)
+    _check_node_count(file.nodes, file.engine, report)
     if file.engine != "multipaxos" and file.multipaxos != MultiPaxosSection():
-        report.error(("multipaxos",), f"engine {file.engine} is not told this; it is for multipaxos")
+        report.error(("multipaxos",), f"this section requires engine multipaxos, not {file.engine}")
     _check_primary_backup(file, report)
     _check_epaxos(file, settings, report)
     nodes = {index: node for index, node in enumerate(file.nodes) if node is not None}
-    _check_different(nodes, folder, report)
+    _check_uniqueness(nodes, base_dir, report)
     _check_addresses(nodes, report)
 
 
-def resolved(folder: Path, path: str) -> Path:
-    """`path` as an absolute path; a relative one starts at `folder`."""
-    return Path(os.path.abspath(folder / path))
+def resolve_path(base_dir: Path, path: str) -> Path:
+    """Return `path` as an absolute path, resolving it against `base_dir` if it is relative."""
+    return Path(os.path.abspath(base_dir / path))
 
 
-def _check_times(settings: Settings, report: Report) -> None:
-    for place, value in (
-        (("detector", "heartbeat"), settings.heartbeat_ms),
-        (("detector", "delay"), settings.delay_ms),
-        (("detector", "delta"), settings.delta_ms),
+def _check_durations(settings: Settings, report: ValidationReport) -> None:
+    for key_path, value in (
+        (("failure_detector", "heartbeat_interval"), settings.heartbeat_ms),
+        (("failure_detector", "timeout"), settings.delay_ms),
+        (("failure_detector", "timeout_increment"), settings.delta_ms),
         (("timeouts", "phase1"), settings.phase1_ms),
         (("timeouts", "phase2"), settings.phase2_ms),
         (("timeouts", "catch_up"), settings.catch_up_ms),
         (("timeouts", "disk_slow"), settings.disk_slow_ms),
     ):
-        if value < TIME_MS_MIN:
-            report.error(place, f"{_time(value)} is too short; the least is {_time(TIME_MS_MIN)}, a tick of the engine")
-    least = HEARTBEATS_PER_DELAY * settings.heartbeat_ms
-    if settings.delay_ms < least and not report.is_wrong(("detector", "heartbeat")):
+        if value < DURATION_MS_MIN:
+            report.error(
+                key_path,
+                f"{_format_ms(value)} is too short; the minimum is {_format_ms(DURATION_MS_MIN)} (one engine tick)",
+            )
+    minimum = HEARTBEATS_PER_TIMEOUT * settings.heartbeat_ms
+    if settings.delay_ms < minimum and not report.has_error(("failure_detector", "heartbeat_interval")):
         report.error(
-            ("detector", "delay"),
-            f"{_time(settings.delay_ms)} is too short for a heartbeat of {_time(settings.heartbeat_ms)}; the least is "
-            f"{_time(least)} ({HEARTBEATS_PER_DELAY} heartbeats)",
+            ("failure_detector", "timeout"),
+            f"{_format_ms(settings.delay_ms)} is too short for a heartbeat interval of "
+            f"{_format_ms(settings.heartbeat_ms)}; the minimum is {_format_ms(minimum)} ({HEARTBEATS_PER_TIMEOUT} "
+            "heartbeats)",
         )
 
 
-def _time(milliseconds: int) -> str:
+def _format_ms(milliseconds: int) -> str:
     return format_duration(Duration(milliseconds))
 
 
-def _check_primary_backup(file: ClusterFile, report: Report) -> None:
+def _check_primary_backup(file: ClusterFile, report: ValidationReport) -> None:
     mode = file.primary_backup.mode
     if file.engine != "primary-backup":
         if mode != "safe":
-            report.error(("primary_backup", "mode"), f"engine {file.engine} has no modes; this is for primary-backup")
+            report.error(("primary_backup", "mode"), f"this key requires engine primary-backup, not {file.engine}")
         return
-    if file.detector.policy is not None:
-        report.error(
-            ("detector", "policy"), "primary-backup has its own: the leader queue. Remove the key (see primary_backup)"
-        )
+    if file.leader_election is not None:
+        report.error(("leader_election",), "primary-backup always uses the leader queue; remove the key")
     if mode == "no-partitions":
         report.warn(
             ("primary_backup", "mode"),
-            "no majority is asked who is primary: when the network fails instead of a node there are two, and "
-            "acknowledged commands are lost (docs/engines.md)",
+            "the primary is chosen without a quorum, so a network partition causes split brain and loses "
+            "acknowledged commands (docs/engines.md)",
         )
     elif len(file.nodes) == 2:
         report.warn(
             ("nodes",),
-            "of 2 nodes a majority is both: when one fails the other stops until it is back (docs/engines.md)",
+            "a quorum of 2 nodes requires both, so the cluster is unavailable if either fails (docs/engines.md)",
         )
 
 
-def _check_application(application: str, folder: Path, report: Report) -> None:
+def _check_application(application: str, base_dir: Path, report: ValidationReport) -> None:
     try:
-        if application and find(application, folder) is None:
-            one_of(application, tuple(APPLICATIONS))
+        if application and find_application(application, base_dir) is None:
+            parse_choice(application, tuple(APPLICATIONS))
     except ValueError as error:
         report.error(("application",), str(error))
 
 
-def _check_epaxos(file: ClusterFile, settings: Settings, report: Report) -> None:
+def _check_epaxos(file: ClusterFile, settings: Settings, report: ValidationReport) -> None:
     if not isinstance(settings, EPaxosSettings):
         if file.epaxos != EPaxosSection():
-            report.error(("epaxos",), f"engine {file.engine} is not told these; they are for epaxos")
+            report.error(("epaxos",), f"this section requires engine epaxos, not {file.engine}")
         return
-    if file.detector.policy is not None:
-        report.error(("detector", "policy"), "epaxos has no leader, and so no policy for choosing one; remove the key")
-    if file.reads_take_slots is False:
-        report.error(("reads_take_slots",), "epaxos has no leader that could say where to read; remove the key")
+    if file.leader_election is not None:
+        report.error(("leader_election",), "epaxos has no leader election; remove the key")
+    if file.read_mode == "read-index":
+        report.error(("read_mode",), "epaxos has no leader and does not support read-index; remove the key")
     if file.profile == "lab":
-        report.error(("profile",), "the lab is about Multi-Paxos: its rules say nothing about epaxos; remove the key")
+        report.error(("profile",), "the lab profile is for Multi-Paxos and does not apply to epaxos; remove the key")
     if file.alpha is not None:
-        report.error(("alpha",), "epaxos has no window of slots; remove the key")
+        report.error(("alpha",), "epaxos has no pipeline window; remove the key")
     for name, value in (
-        ("answer", settings.answer_ms),
-        ("recover", settings.recover_ms),
-        ("hold", settings.hold_ms),
+        ("retransmit_timeout", settings.retransmit_timeout_ms),
+        ("recovery_timeout", settings.recovery_timeout_ms),
+        ("execution_stall_timeout", settings.execution_stall_timeout_ms),
     ):
-        if value < TIME_MS_MIN:
+        if value < DURATION_MS_MIN:
             report.error(
                 ("epaxos", name),
-                f"{_time(value)} is too short; the least is {_time(TIME_MS_MIN)}, a tick of the engine",
+                f"{_format_ms(value)} is too short; the minimum is {_format_ms(DURATION_MS_MIN)} (one engine tick)",
             )
-    if settings.recover_ms < settings.answer_ms and not report.is_wrong(("epaxos", "answer")):
+    if settings.recovery_timeout_ms < settings.retransmit_timeout_ms and not report.has_error(
+        ("epaxos", "retransmit_timeout")
+    ):
         report.error(
-            ("epaxos", "recover"),
-            f"{_time(settings.recover_ms)} is too short: an owner that repeats its question after "
-            f"{_time(settings.answer_ms)} (answer) must get the chance to",
+            ("epaxos", "recovery_timeout"),
+            f"{_format_ms(settings.recovery_timeout_ms)} is too short; it must be at least retransmit_timeout "
+            f"({_format_ms(settings.retransmit_timeout_ms)}), so that the command leader can retransmit first",
         )
 
 
-def _check_count(nodes: list[NodeSection], engine: str, report: Report) -> None:
+def _check_node_count(nodes: list[NodeSection], engine: str, report: ValidationReport) -> None:
     count = len(nodes)
-    if report.is_wrong(("nodes",)):
+    if report.has_error(("nodes",)):
         return
     if count == 0:
-        report.error(("nodes",), "there are no nodes; write 1, 3, 5, 7 or 9 of them (2F+1 nodes survive F failures)")
+        report.error(("nodes",), "the list is empty; specify 1, 3, 5, 7 or 9 nodes (2F+1 nodes tolerate F failures)")
     elif count > NODES_MAX:
-        report.error(("nodes",), f"{count} nodes are too many; the most is {NODES_MAX}")
+        report.error(("nodes",), f"{count} nodes are too many; the maximum is {NODES_MAX}")
     elif count % 2 == 0 and engine != "primary-backup":
         report.error(
             ("nodes",),
-            f"{count} nodes survive no more failures than {count - 1}; write {count - 1} or {count + 1} of them "
-            "(2F+1 nodes survive F failures)",
+            f"{count} nodes tolerate no more failures than {count - 1}; use {count - 1} or {count + 1} "
+            "(2F+1 nodes tolerate F failures)",
         )
 
 
-def _check_different(nodes: dict[int, NodeSection], folder: Path, report: Report) -> None:
+def _check_uniqueness(nodes: dict[int, NodeSection], base_dir: Path, report: ValidationReport) -> None:
     ids: dict[int, int] = {}
-    places: dict[tuple[str, int], str] = {}
-    folders: dict[tuple[str, Path], int] = {}
+    endpoints: dict[tuple[str, int], str] = {}
+    data_dirs: dict[tuple[str, Path], int] = {}
     for index, node in nodes.items():
         if node.id in ids:
-            report.error(("nodes", index, "id"), f"{node.id} is the id of nodes[{ids[node.id]}] too")
+            report.error(("nodes", index, "id"), f"ID {node.id} is already used by nodes[{ids[node.id]}]")
         ids.setdefault(node.id, index)
         for key, address in (("address", node.address), ("http", node.http)):
             if address is None:
                 continue
-            if address.place in places:
-                report.error(("nodes", index, key), f'"{address}" is used by {places[address.place]} too')
-            places.setdefault(address.place, f"nodes[{index}].{key}")
-        # The same path on two machines is two directories.
-        place = (node.address.place[0], resolved(folder, node.data_dir))
-        if place in folders:
-            report.error(("nodes", index, "data_dir"), f"{place[1]} is the directory of nodes[{folders[place]}] too")
-        folders.setdefault(place, index)
+            if address.normalized in endpoints:
+                report.error(("nodes", index, key), f'"{address}" is already used by {endpoints[address.normalized]}')
+            endpoints.setdefault(address.normalized, f"nodes[{index}].{key}")
+        # Nodes on different hosts may use the same path.
+        host_and_dir = (node.address.normalized[0], resolve_path(base_dir, node.data_dir))
+        if host_and_dir in data_dirs:
+            report.error(
+                ("nodes", index, "data_dir"), f"{host_and_dir[1]} is already used by nodes[{data_dirs[host_and_dir]}]"
+            )
+        data_dirs.setdefault(host_and_dir, index)
 
 
-def _check_addresses(nodes: dict[int, NodeSection], report: Report) -> None:
+def _check_addresses(nodes: dict[int, NodeSection], report: ValidationReport) -> None:
     loopback = {index: _is_loopback(node.address) for index, node in nodes.items()}
     for index, node in nodes.items():
         if node.address.is_wildcard:
             report.error(
                 ("nodes", index, "address"),
-                f'"{node.address}" is no address to connect to; write the one that the other nodes and clients use '
-                "(--listen can listen on all)",
+                f'"{node.address}" is a wildcard address; specify the address that peers and clients connect to '
+                "(use --listen to bind to all interfaces)",
             )
         elif loopback[index] and not all(loopback.values()):
-            report.warn(("nodes", index, "address"), f'"{node.address}" can be reached from its own machine only')
+            report.warn(("nodes", index, "address"), f'"{node.address}" is not reachable from other hosts')
 
 
 def _is_loopback(address: Address) -> bool:
-    host = address.place[0]
+    host = address.normalized[0]
     return host.startswith("127.") or host == "::1"

@@ -1,1 +1,1 @@
-"""The engines: plain values that are fed and drained, without sockets, clocks, threads, files or global randomness."""
+"""Consensus engines: deterministic state machines with no I/O, clocks, threads or global randomness."""

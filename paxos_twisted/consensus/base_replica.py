@@ -1,114 +1,112 @@
-"""What the replicas of all engines do alike.
+"""Base classes shared by the consensus engines.
 
-`Member` knows the time, the disk, the connections and who is alive, and tells the others that it is there. `LogMember`
-adds what the engines share whose commands all stand in one log: catching up, and forgetting what a snapshot covers.
-Both are base classes: an engine *is* a member, and calls these steps in the order that its protocol needs.
+`BaseReplica` tracks time, disk state, connections and peer liveness. `LogReplica` adds catch-up and log compaction for
+engines that keep a single, totally ordered log. Each engine calls these steps in the order that its protocol requires.
 """
 
 from collections.abc import Collection, Sequence
 from typing import Any
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.catch_up import CatchUp, CatchUpReply, CatchUpRequest
+from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, CatchUpScheduler
 from paxos_twisted.consensus.detectors.failure import FailureDetector
-from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output, Returned
+from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output, ReturnedBatch
 from paxos_twisted.consensus.events import Restored, Suspected
 from paxos_twisted.consensus.outbox import Outbox
-from paxos_twisted.consensus.readiness import Readiness
-from paxos_twisted.consensus.records import Reached, Truncated
+from paxos_twisted.consensus.readiness import ReadinessTracker
+from paxos_twisted.consensus.records import AduRecord, TruncationRecord
 from paxos_twisted.consensus.runs import RunMap
 from paxos_twisted.consensus.settings import Settings
 
-STALL_MS = 100
-"""Time between two ticks counts for at most this much: a node that was frozen (or its machine) was away itself, and
-must not count that time against others."""
+TICK_ELAPSED_MS_MAX = 100
+"""Maximum engine time that one tick can add. A node that was paused must not suspect its peers because of it."""
 
-MARK_MS = 200
-"""A node that has been idle for this long notes durably how far it is, so that a restart has less to ask for."""
+ADU_PERSIST_IDLE_MS = 200
+"""Idle time after which a node persists its `adu`, so that it has less to fetch after a restart."""
 
 
-class Member:
-    """One node among others.
+class BaseReplica:
+    """State and behavior common to the replicas of all engines.
 
     Args:
-        node: this node.
-        members: all nodes, this one included.
-        settings: the cluster's settings.
-        outbox: takes what the engine wants done.
+        node: This node's ID.
+        members: The IDs of all members, including this node.
+        settings: The cluster's engine settings.
+        outbox: The buffer for the engine's output.
     """
 
     def __init__(self, node: NodeId, members: Sequence[NodeId], settings: Settings, outbox: Outbox) -> None:
         self.node = node
         self.members = tuple(sorted(members))
-        place = self.members.index(node)
-        self.others = self.members[place + 1 :] + self.members[:place]
+        index = self.members.index(node)
+        self.peers = self.members[index + 1 :] + self.members[:index]
         self.quorum_size = len(self.members) // 2 + 1
         self.settings = settings
         self.limits = settings.limits
         self.outbox = outbox
         self.failure_detector = FailureDetector(node, self.members, settings.delay_ms, settings.delta_ms)
-        self.readiness = Readiness()
-        self.told_bytes = 0
+        self.readiness = ReadinessTracker()
+        self.catch_up_bytes_sent = 0
         self.now_ms = 0
-        """Engine time: the tick's clock without the time during which this node was frozen."""
+        """Engine time: milliseconds since the first tick, excluding periods when this node was paused."""
         self.disk = DiskState.GOOD
         self.links_up: set[NodeId] = set()
         self.peer_lag_ms: dict[NodeId, int] = {}
-        """Age of each peer's oldest unfinished write, as it said last."""
+        """Last reported age of each peer's oldest pending write."""
         self._clock_ms: int | None = None
-        self._heartbeat_ms = 0
+        self._next_heartbeat_ms = 0
 
-    # What engines add
+    # Subclass hooks
 
     @property
-    def takes_commands(self) -> bool:
-        """As in the contract."""
+    def accepts_proposals(self) -> bool:
+        """Whether this node currently accepts proposals."""
         raise NotImplementedError
 
     @property
-    def lack(self) -> str:
-        """As in the contract."""
-        return self.readiness.lack
+    def not_ready_reason(self) -> str:
+        """The reason this node has not caught up, or "" if it has."""
+        return self.readiness.not_ready_reason
 
-    def heartbeat(self) -> Any:
-        """What this node says to the others again and again."""
+    def make_heartbeat(self) -> Any:
+        """Build the engine's heartbeat message."""
         raise NotImplementedError
 
     # Time
 
     @property
     def has_started(self) -> bool:
-        """The time is known."""
+        """Whether the first tick has arrived."""
         return self._clock_ms is not None
 
-    def pass_time(self, now_ms: int) -> None:
-        """Time goes on: suspect who is silent."""
+    def advance_time(self, now_ms: int) -> None:
+        """Advance engine time and suspect peers that have timed out."""
         if self._clock_ms is None:
             self._clock_ms = now_ms
             self.failure_detector.start(0)
-        self.now_ms += min(max(now_ms - self._clock_ms, 0), STALL_MS)
+        self.now_ms += min(max(now_ms - self._clock_ms, 0), TICK_ELAPSED_MS_MAX)
         self._clock_ms = now_ms
         for suspicion in self.failure_detector.check(self.now_ms):
             self.on_suspected(suspicion)
 
-    def is_beat(self) -> bool:
-        """Whether it is time for a heartbeat. True once for each."""
-        if self.now_ms < self._heartbeat_ms:
+    def poll_heartbeat_timer(self) -> bool:
+        """Return whether a heartbeat is due, and restart the timer if it is."""
+        if self.now_ms < self._next_heartbeat_ms:
             return False
-        self._heartbeat_ms = self.now_ms + self.settings.heartbeat_ms
+        self._next_heartbeat_ms = self.now_ms + self.settings.heartbeat_ms
         return True
 
-    def beat_soon(self) -> None:
-        """There is news: the next tick brings a heartbeat."""
-        self._heartbeat_ms = 0
+    def schedule_heartbeat(self) -> None:
+        """Make a heartbeat due on the next tick."""
+        self._next_heartbeat_ms = 0
 
-    # The others
+    # Peers
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """Greet who is connected now; suspect at once whose process has ended."""
+        """Send a heartbeat to a newly connected peer, or suspect a peer that refuses connections."""
         if state is LinkState.UP:
             self.links_up.add(node)
-            self.outbox.send((node,), self.heartbeat())
+            self.outbox.send((node,), self.make_heartbeat())
             return
         self.links_up.discard(node)
         if state is LinkState.REFUSED:
@@ -117,67 +115,69 @@ class Member:
                 self.on_suspected(suspicion)
 
     def on_suspected(self, suspicion: Suspected) -> None:
-        """A node is not heard any more."""
-        self.outbox.out.events.append(suspicion)
+        """Emit an event for a newly suspected peer."""
+        self.outbox.output.events.append(suspicion)
 
-    def on_sign_of_life(self, node: NodeId) -> None:
-        """`node` has answered."""
+    def on_peer_alive(self, node: NodeId) -> None:
+        """Record a reply from `node`, clearing any suspicion of it."""
         restored = self.failure_detector.on_reply(node, self.now_ms)
         if restored is not None:
             self.on_restored(restored)
 
     def on_restored(self, restored: Restored) -> None:
-        """A suspected node is heard again."""
-        self.outbox.out.events.append(restored)
+        """Emit an event for a peer that is no longer suspected."""
+        self.outbox.output.events.append(restored)
 
-    def hears_majority(self) -> bool:
-        """Whether a majority, this node included, has answered within the detector's delay."""
+    def is_quorum_active(self) -> bool:
+        """Return whether a quorum, including this node, has replied within the failure detector's timeout."""
         delay = self.failure_detector.delay_ms
-        heard = sum(self.failure_detector.silence_ms(node, self.now_ms) <= delay for node in self.members)
-        return heard >= self.quorum_size
+        active_count = sum(self.failure_detector.ms_since_reply(node, self.now_ms) <= delay for node in self.members)
+        return active_count >= self.quorum_size
 
-    # Commands
+    # Proposals
 
-    def refuse(self, batch: Batch) -> None:
-        """Hand back commands that this node cannot take now."""
-        reason = "disk-full" if self.disk is DiskState.FULL else "overloaded" if self.takes_commands else "not-leader"
-        self.outbox.out.returned.append(Returned(batch, False, reason))
+    def reject_batch(self, batch: Batch) -> None:
+        """Return a batch to the driver without proposing it."""
+        reason = (
+            "disk-full" if self.disk is DiskState.FULL else "overloaded" if self.accepts_proposals else "not-leader"
+        )
+        self.outbox.output.returned.append(ReturnedBatch(batch, False, reason))
 
-    # The disk
+    # Storage
 
     @property
     def disk_lag_ms(self) -> int:
-        """Age of the oldest unfinished write, in engine time."""
+        """Age of the oldest pending write, in engine time."""
         return self.outbox.lag_ms(self.now_ms)
 
     def on_persisted(self, write_no: int) -> None:
-        """Writes up to `write_no` are durable: the node's own votes among them count now."""
+        """Mark writes up to `write_no` as durable and count the local votes that they contain."""
         self.outbox.on_persisted(write_no)
-        self.outbox.hear_self()
+        self.outbox.run_durable_callbacks()
 
-    def with_quick_disk(self, nodes: Collection[NodeId]) -> int:
-        """How many of `nodes` are there, and have a disk that is much faster than one that is called slow."""
+    def count_fast_disks(self, nodes: Collection[NodeId]) -> int:
+        """Count the unsuspected `nodes` whose disk lag is at most a quarter of the slow-disk threshold."""
         limit, connected = self.settings.disk_slow_ms, self.failure_detector.connected()
         return sum(node in connected and self.peer_lag_ms.get(node, limit) <= limit // 4 for node in nodes)
 
-    def take_output(self, *, at_once: bool = False) -> Output:
-        """Drain."""
-        del at_once
-        self.outbox.hear_self()
+    def take_output(self, *, urgent_only: bool = False) -> Output:
+        """Return and clear the pending output."""
+        del urgent_only
+        self.outbox.run_durable_callbacks()
         return self.outbox.take(self.now_ms)
 
-    # For people
+    # Diagnostics
 
     def status(self) -> dict[str, Any]:
-        """What all engines say, for /status."""
+        """Return the `/status` fields common to all engines."""
         return {
-            "caught_up": not self.lack,
+            "caught_up": not self.not_ready_reason,
             "detector": {"policy": self.settings.policy, "delay_ms": self.failure_detector.delay_ms},
-            "peers": {str(node): self.status_of(node) for node in sorted(self.others)},
+            "peers": {str(node): self.peer_status(node) for node in sorted(self.peers)},
         }
 
-    def status_of(self, node: NodeId) -> dict[str, Any]:
-        """What this node knows of another."""
+    def peer_status(self, node: NodeId) -> dict[str, Any]:
+        """Return the `/status` fields for one peer."""
         return {
             "up": node in self.links_up,
             "suspected": node in self.failure_detector.suspected,
@@ -185,101 +185,103 @@ class Member:
         }
 
 
-class LogMember(Member):
-    """A member of a cluster whose commands all stand in one log."""
+class LogReplica(BaseReplica):
+    """Base class for engines that replicate a single, totally ordered log."""
 
     runs: RunMap[Any]
-    """The log; what stands there has a `slot`, a `count` and a `body`."""
+    """The log. Each entry has a `slot`, a `count` and a `body`."""
 
     def __init__(self, node: NodeId, members: Sequence[NodeId], settings: Settings, outbox: Outbox) -> None:
         super().__init__(node, members, settings, outbox)
-        self.catch_up = CatchUp(settings.catch_up_ms)
-        self.marked = NO_SLOT
-        """A restart knows that it had everything up to here."""
+        self.catch_up = CatchUpScheduler(settings.catch_up_ms)
+        self.recorded_adu = NO_SLOT
+        """The highest `adu` written to the log, from which a restart resumes."""
 
-    # What engines add
+    # Subclass hooks
 
     @property
     def adu(self) -> Slot:
-        """As in the contract."""
+        """The last slot of the contiguous decided prefix ("all decided up to")."""
         raise NotImplementedError
 
     @property
-    def log_first(self) -> Slot:
-        """The first slot that this node can still tell."""
+    def first_log_slot(self) -> Slot:
+        """The first slot that has not been compacted."""
         raise NotImplementedError
 
-    def sources(self) -> Collection[NodeId]:
-        """Who may be asked what is decided."""
+    def catch_up_sources(self) -> Collection[NodeId]:
+        """Return the peers from which decided slots may be fetched."""
         return self.failure_detector.connected() - {self.node}
 
-    # Catching up
+    # Catch-up
 
-    def look_where_others_are(self, connected: Collection[NodeId], needed: int) -> None:
-        """See whether this node has what the connected ones have, if `needed` of them have said it."""
-        known = self.catch_up.known
-        told = [(known[node],) for node in self.others if node in known and node in connected]
-        self.readiness.look((self.adu,), told, needed, self.now_ms)
+    def update_readiness(self, connected: Collection[NodeId], min_peers: int) -> None:
+        """Compare this node's progress with that of the connected peers, at least `min_peers` of which must report."""
+        peer_adus = self.catch_up.peer_adus
+        peer_progress = [(peer_adus[node],) for node in self.peers if node in peer_adus and node in connected]
+        self.readiness.update((self.adu,), peer_progress, min_peers, self.now_ms)
 
-    def ask_if_behind(self) -> None:
-        """Ask somebody for what this node lacks, if nothing has come for a while."""
-        self._ask(self.catch_up.whom_to_ask(self.adu, self.now_ms, self.sources()))
+    def catch_up_if_behind(self) -> None:
+        """Request missing slots if this node is behind and its progress has stalled."""
+        self._request_catch_up(self.catch_up.poll(self.adu, self.now_ms, self.catch_up_sources()))
 
-    def ask_for_more(self) -> None:
-        """An answer has come: ask for the next part."""
-        self._ask(self.catch_up.ask_again(self.adu, self.now_ms, self.sources()))
+    def continue_catch_up(self) -> None:
+        """Request the next slots after a catch-up reply."""
+        self._request_catch_up(self.catch_up.on_reply(self.adu, self.now_ms, self.catch_up_sources()))
 
-    def _ask(self, node: NodeId | None) -> None:
+    def _request_catch_up(self, node: NodeId | None) -> None:
         if node is not None and self.disk is DiskState.GOOD:
             self.outbox.send((node,), CatchUpRequest(self.node, self.adu + 1))
 
     def on_catch_up_request(self, request: CatchUpRequest) -> None:
-        """Tell what is decided; who needs what is truncated here gets the snapshot."""
+        """Reply with decided slots, or offer a snapshot if the first requested slot is compacted."""
         slot = request.slot
-        if slot < self.log_first:
-            self.outbox.out.snapshot_wanted_by.append(request.sender)
+        if slot < self.first_log_slot:
+            self.outbox.output.snapshot_requesters.append(request.sender)
             return
         bodies: list[bytes] = []
         size = count = 0
         while slot + count <= self.adu and size < self.limits.catch_up_bytes:
-            run = self.runs.at(slot + count)
+            run = self.runs.find(slot + count)
             assert run is not None
             if run.slot < slot:
-                run = run.cut(slot)[1]
+                run = run.split(slot)[1]
             bodies.append(run.body)
             size += len(run.body)
             count += run.count
         if size >= self.limits.catch_up_bytes:
-            self.told_bytes += size
+            self.catch_up_bytes_sent += size
         self.outbox.send((request.sender,), CatchUpReply(self.node, slot, count, b"".join(bodies), self.adu))
 
-    # What the disk must keep
+    # Persistence and compaction
 
-    def mark_if_idle(self) -> None:
-        """Note durably how far this node is, when nothing else has said it for a while."""
-        is_idle = self.now_ms - self.outbox.wrote_ms >= MARK_MS
-        if self.adu > self.marked and is_idle and self.disk is DiskState.GOOD:
-            self.marked = self.adu
-            self.outbox.persist(Reached(self.adu))
+    def persist_adu_if_idle(self) -> None:
+        """Persist `adu` if it has advanced and nothing has been written recently."""
+        is_idle = self.now_ms - self.outbox.last_write_ms >= ADU_PERSIST_IDLE_MS
+        if self.adu > self.recorded_adu and is_idle and self.disk is DiskState.GOOD:
+            self.recorded_adu = self.adu
+            self.outbox.persist(AduRecord(self.adu))
 
     def truncate_below(self, first: Slot) -> None:
-        """Let the log on the disk go below slot `first`. What must survive that was written again before."""
-        self.marked = self.adu
-        self.outbox.persist(Reached(self.adu))
-        self.outbox.persist(Truncated(first - 1))
+        """Compact the on-disk log below slot `first`. The caller must already have rewritten any state to retain."""
+        self.recorded_adu = self.adu
+        self.outbox.persist(AduRecord(self.adu))
+        self.outbox.persist(TruncationRecord(first - 1))
 
-    def status_of(self, node: NodeId) -> dict[str, Any]:
-        """And how far it is."""
-        return super().status_of(node) | {"adu": self.catch_up.known.get(node, NO_SLOT)}
+    def peer_status(self, node: NodeId) -> dict[str, Any]:
+        """Return the `/status` fields for one peer, including its `adu`."""
+        return super().peer_status(node) | {"adu": self.catch_up.peer_adus.get(node, NO_SLOT)}
 
-    def first_to_keep(self, slot: Slot) -> Slot:
-        """From where on the log stays, when a snapshot covers every slot up to `slot`: for those who lag a little."""
+    def first_retained_slot(self, slot: Slot) -> Slot:
+        """Return the first slot to retain after a snapshot at `slot`, leaving a tail for lagging peers."""
         first, size = slot + 1, 0
         while (
-            first > self.log_first and slot - first < self.limits.slots_kept and size < self.limits.log_kept_bytes // 8
+            first > self.first_log_slot
+            and slot - first < self.limits.log_retention_slots
+            and size < self.limits.log_retention_bytes // 8
         ):
-            run = self.runs.at(first - 1)
+            run = self.runs.find(first - 1)
             assert run is not None
             first = run.slot
             size += len(run.body)
-        return max(first, self.log_first)
+        return max(first, self.first_log_slot)

@@ -1,4 +1,4 @@
-"""When a node that is behind asks whom for decided slots, so that one question at a time is under way."""
+"""Catch-up scheduling: when a lagging node requests decided slots, and from which peer."""
 
 from collections.abc import Collection
 from typing import Annotated
@@ -8,84 +8,86 @@ from msgspec import Meta
 
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 
-FromZero = Annotated[Slot, Meta(ge=0, le=2**60)]
-Reached = Annotated[Slot, Meta(ge=-1, le=2**60)]
+SlotNumber = Annotated[Slot, Meta(ge=0, le=2**60)]
+SlotOrNoSlot = Annotated[Slot, Meta(ge=-1, le=2**60)]
 
-PATIENCE_GROWTH_MAX = 8
+BACKOFF_FACTOR_MAX = 8
 
 
 class CatchUpRequest(msgspec.Struct, array_like=True, tag=10, frozen=True, gc=False):
-    """Tell me what was decided from `slot` on."""
+    """A request for the decided values from `slot` onward."""
 
     sender: NodeId
-    slot: FromZero
+    slot: SlotNumber
 
 
 class CatchUpReply(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=False):
-    """These values are decided, from `slot` on (count 0: I know no more than you)."""
+    """Decided values starting at `slot`. A `count` of 0 means that the sender has none to offer."""
 
     sender: NodeId
-    slot: FromZero
+    slot: SlotNumber
     count: Annotated[int, Meta(ge=0)]
     values: bytes
-    adu: Reached
+    adu: SlotOrNoSlot
 
 
-class CatchUp:
-    """Remembers how far the others are, and the question that is under way. Times are engine time in milliseconds."""
+class CatchUpScheduler:
+    """Tracker for peer progress and the single in-flight catch-up request. Times are in engine time."""
 
-    def __init__(self, patience_ms: int) -> None:
-        self.patience_ms = patience_ms
-        self.known: dict[NodeId, Slot] = {}
-        """How far each peer said it was; never goes down."""
-        self._first: dict[NodeId, Slot] = {}  # the first slot that each peer can still tell
-        self._progress = NO_SLOT
-        self._progress_ms = 0
-        self._wait_ms = patience_ms  # doubles while a question is unanswered, so that answers do not pile up
-        self._asked: NodeId = NO_NODE
+    def __init__(self, timeout_ms: int) -> None:
+        self.timeout_ms = timeout_ms
+        self.peer_adus: dict[NodeId, Slot] = {}
+        """The highest `adu` reported by each peer. It never decreases."""
+        self._peer_first_slots: dict[NodeId, Slot] = {}  # Each peer's first uncompacted slot.
+        self._last_adu = NO_SLOT
+        self._last_activity_ms = 0
+        self._backoff_ms = timeout_ms  # Doubles on each retry, so that replies do not pile up.
+        self._source: NodeId = NO_NODE
 
-    def note(self, node: NodeId, adu: Slot, first: Slot | None = None) -> None:
-        """`node` said that every slot up to `adu` is decided, and perhaps that it can tell those from `first` on."""
+    def record_peer_progress(self, node: NodeId, adu: Slot, first: Slot | None = None) -> None:
+        """Record a peer's `adu` and, if given, its first uncompacted slot."""
         if first is not None:
-            self._first[node] = first
-        self.known[node] = max(adu, self.known.get(node, NO_SLOT))
+            self._peer_first_slots[node] = first
+        self.peer_adus[node] = max(adu, self.peer_adus.get(node, NO_SLOT))
 
     @property
     def target(self) -> Slot:
-        """The highest slot that some peer said is decided."""
-        return max(self.known.values(), default=NO_SLOT)
+        """The highest slot that any peer has reported as decided."""
+        return max(self.peer_adus.values(), default=NO_SLOT)
 
-    def whom_to_ask(self, adu: Slot, now_ms: int, connected: Collection[NodeId]) -> NodeId | None:
-        """The peer to ask now, if any: when this node is behind and has not come forward for `patience_ms`."""
-        if adu > self._progress or adu >= self.target:
-            self._progress = adu
-            self._progress_ms = now_ms
-            self._asked = NO_NODE
-            self._wait_ms = self.patience_ms
+    def poll(self, adu: Slot, now_ms: int, connected: Collection[NodeId]) -> NodeId | None:
+        """Return the peer to fetch from if this node is behind and the timeout has expired, or None."""
+        if adu > self._last_adu or adu >= self.target:
+            self._last_adu = adu
+            self._last_activity_ms = now_ms
+            self._source = NO_NODE
+            self._backoff_ms = self.timeout_ms
             return None
-        if now_ms - self._progress_ms < self._wait_ms:
+        if now_ms - self._last_activity_ms < self._backoff_ms:
             return None
-        self._wait_ms = min(2 * self._wait_ms, PATIENCE_GROWTH_MAX * self.patience_ms)
-        return self._ask(adu, now_ms, connected)
+        self._backoff_ms = min(2 * self._backoff_ms, BACKOFF_FACTOR_MAX * self.timeout_ms)
+        return self._select_source(adu, now_ms, connected)
 
-    def ask_again(self, adu: Slot, now_ms: int, connected: Collection[NodeId]) -> NodeId | None:
-        """An answer came: whom to ask for more at once, if this node is still behind."""
-        if adu <= self._progress:
-            return None  # the answer brought nothing; patience decides about the next question
-        self._progress = adu
-        self._progress_ms = now_ms
-        self._wait_ms = self.patience_ms
-        return None if adu >= self.target else self._ask(adu, now_ms, connected, same=True)
+    def on_reply(self, adu: Slot, now_ms: int, connected: Collection[NodeId]) -> NodeId | None:
+        """Handle a reply and return the peer to fetch more from immediately, or None."""
+        if adu <= self._last_adu:
+            return None  # No progress, so wait for the timeout before retrying.
+        self._last_adu = adu
+        self._last_activity_ms = now_ms
+        self._backoff_ms = self.timeout_ms
+        return None if adu >= self.target else self._select_source(adu, now_ms, connected, prefer_current=True)
 
-    def _ask(self, adu: Slot, now_ms: int, connected: Collection[NodeId], same: bool = False) -> NodeId | None:
-        ahead = sorted(node for node in connected if self.known.get(node, NO_SLOT) > adu)
-        if not ahead:
+    def _select_source(
+        self, adu: Slot, now_ms: int, connected: Collection[NodeId], prefer_current: bool = False
+    ) -> NodeId | None:
+        candidates = sorted(node for node in connected if self.peer_adus.get(node, NO_SLOT) > adu)
+        if not candidates:
             return None
-        if self._wait_ms < PATIENCE_GROWTH_MAX * self.patience_ms:
-            # Whoever still has the log: another one would only offer its snapshot, which takes longer.
-            ahead = [node for node in ahead if self._first.get(node, 0) <= adu + 1] or ahead
-        if not (same and self._asked in ahead):
-            # Another one than last time: the next higher id, around.
-            self._asked = next((node for node in ahead if node > self._asked), ahead[0])
-        self._progress_ms = now_ms
-        return self._asked
+        if self._backoff_ms < BACKOFF_FACTOR_MAX * self.timeout_ms:
+            # Prefer peers that still have the slots in their log, because a snapshot transfer is slower.
+            candidates = [node for node in candidates if self._peer_first_slots.get(node, 0) <= adu + 1] or candidates
+        if not (prefer_current and self._source in candidates):
+            # Rotate through the candidates in ID order.
+            self._source = next((node for node in candidates if node > self._source), candidates[0])
+        self._last_activity_ms = now_ms
+        return self._source

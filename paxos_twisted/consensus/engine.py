@@ -1,15 +1,18 @@
-"""The contract of all engines: a value that is fed and drained, and never calls out.
+"""The engine interface: a state machine that consumes inputs, buffers output and performs no I/O.
 
-    inputs                                       output (`take_output`)
-    on_message(src, message)                     records     to be written as one numbered write
-    on_propose(batch)                            sends       messages that speak for nothing unwritten
-    on_persisted(write_no)          engine       sends_after messages that wait for a write
-    on_tick(now_ms)                              decided     runs of commands, in log order
-    on_link(node, state)                         returned    batches that will not be proposed, or whose fate is open
-    on_disk(state)                               events      past facts, for logs and metrics
+::
 
-"Persist, then promise": whatever speaks for state (promise, learn …) stands in `sends_after` with the number of the
-write that it depends on. A node's own vote passes the same gate: the engine counts it in `on_persisted`.
+    inputs                                 output (take_output)
+    on_message(src, message)               records      to persist as one numbered write
+    on_propose(batch)                      sends        messages that can be sent immediately
+    on_persisted(write_no)      engine     sends_after  messages that must wait for a write
+    on_tick(now_ms)                        decided      runs of commands, in log order
+    on_link(node, state)                   returned     batches that were rejected or abandoned
+    on_disk(state)                         events       notifications for logs and metrics
+
+State must be durable before it is acknowledged. A message that depends on a write, such as a Promise or Learn, appears
+in `sends_after` with the number of that write. The same rule applies to a node's own vote, which the engine counts only
+in `on_persisted`.
 """
 
 from enum import Enum
@@ -19,66 +22,66 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Round, Slot
 from paxos_twisted.consensus.events import Event
-from paxos_twisted.consensus.read_index import Lead
+from paxos_twisted.consensus.read_index import LeaderClaim
 from paxos_twisted.consensus.records import Record
 from paxos_twisted.protocol.command import cut_run
 
 
 class LinkState(Enum):
-    """What the transport saw of the connection to a peer."""
+    """The state of the connection to a peer."""
 
     UP = "up"
     LOST = "lost"
     REFUSED = "refused"
-    """Lost, and nobody listens there any more: the process is dead."""
+    """Reconnection was refused, which indicates that the peer's process has exited."""
 
 
 class DiskState(Enum):
-    """What the storage says of itself."""
+    """The state of the disk, as reported by the storage layer."""
 
     GOOD = "good"
     FULL = "full"
 
 
-class LogDamaged(Exception):
-    """An engine cannot go on from what was recovered of its log: the node must not start. The text is a sentence."""
+class LogCorruptError(Exception):
+    """The engine cannot safely resume from the recovered log, so the node must not start."""
 
 
 class Batch(msgspec.Struct, frozen=True, gc=False):
-    """Commands that came in one reactor turn, as the bytes that came."""
+    """Concatenated, encoded commands that arrived in one reactor turn."""
 
     body: bytes
     count: int
-    is_whole: bool = False
-    """Better not cut: it waits until the window has room for all of it, unless the window never has."""
+    avoid_split: bool = False
+    """Whether to wait until the whole batch fits in the window. A batch larger than the window is still split."""
 
 
 class DecidedRun(msgspec.Struct, frozen=True, gc=False):
-    """Commands decided for the slots `slot` … `slot + count - 1`."""
+    """Commands decided for the `count` consecutive slots starting at `slot`."""
 
     slot: Slot
     count: int
     body: bytes
 
-    def cut(self, at: Slot) -> "tuple[DecidedRun, DecidedRun]":
-        """The runs below slot `at` and from it on."""
-        head = at - self.slot
-        below, above = cut_run(self.body, self.count, head)
-        return DecidedRun(self.slot, head, below), DecidedRun(at, self.count - head, above)
+    def split(self, boundary: Slot) -> "tuple[DecidedRun, DecidedRun]":
+        """Split the run in two, with the second part starting at `boundary`."""
+        head_count = boundary - self.slot
+        below, above = cut_run(self.body, self.count, head_count)
+        return DecidedRun(self.slot, head_count, below), DecidedRun(boundary, self.count - head_count, above)
 
 
-class Returned(msgspec.Struct, frozen=True, gc=False):
-    """A batch that this node no longer drives."""
+class ReturnedBatch(msgspec.Struct, frozen=True, gc=False):
+    """A batch that the engine has rejected or abandoned."""
 
     batch: Batch
     proposed: bool
-    """True: it stood in an Accept, so it may still be decided (outcome unknown). False: it was never sent."""
+    """True if the batch was proposed and may still be decided. False if it was never sent."""
     reason: str
-    """not-leader, overloaded, disk-full."""
+    """One of "not-leader", "overloaded" or "disk-full"."""
 
 
 class Output:
-    """What the engine wants done since the last `take_output`."""
+    """The work that the engine has produced since the last `take_output`."""
 
     __slots__ = (
         "decided",
@@ -89,30 +92,30 @@ class Output:
         "returned",
         "sends",
         "sends_after",
-        "snapshot_wanted_by",
+        "snapshot_requesters",
         "write_no",
     )
 
     def __init__(self, write_no: int) -> None:
         self.write_no = write_no
-        """The number that `records` get as one write. Writes are numbered from 1, without gaps."""
+        """The number of the write that contains `records`. Writes are numbered consecutively from 1."""
         self.records: list[Record] = []
         self.sends: list[tuple[tuple[NodeId, ...], Any]] = []
-        """(receivers, message); never to the node itself."""
+        """Pairs of `(receivers, message)`. The receivers never include this node."""
         self.sends_after: list[tuple[int, tuple[NodeId, ...], Any]] = []
-        """(write_no, receivers, message), in the order of their write numbers; 0 < write_no <= self.write_no."""
+        """Tuples of `(write_no, receivers, message)` in write order, where `0 < write_no <= self.write_no`."""
         self.decided: list[DecidedRun] = []
-        self.returned: list[Returned] = []
+        self.returned: list[ReturnedBatch] = []
         self.events: list[Event] = []
-        self.snapshot_wanted_by: list[NodeId] = []
-        """Peers that asked for slots that are truncated here: they need the snapshot."""
+        self.snapshot_requesters: list[NodeId] = []
+        """Peers that requested compacted slots and need a snapshot."""
         self.is_partial = False
-        """There is more to do, which nobody waits for: the next `take_output` does it."""
+        """Whether non-urgent work was deferred to the next `take_output`."""
         self.is_snapshot_stale = False
-        """The newest snapshot would not help one of them: a new one should be taken soon."""
+        """Whether the engine needs a newer snapshot, for example because the current one is too old for a peer."""
 
     def is_empty(self) -> bool:
-        """Nothing to do."""
+        """Return whether the output contains no work."""
         return not (
             self.records
             or self.sends
@@ -120,128 +123,212 @@ class Output:
             or self.decided
             or self.returned
             or self.events
-            or self.snapshot_wanted_by
+            or self.snapshot_requesters
         )
 
 
-class OwnPart(Protocol):
-    """What an engine offers, besides, if all replicas need not apply all commands in one order: positions then say how
-    much was applied, and not what."""
+class PartialOrderEngine(Protocol):
+    """Additional interface for engines whose replicas may apply commands in different orders.
 
-    def snapshot_part(self) -> bytes:
-        """What belongs into a snapshot of the state after the last `take_output`. Carried with its pieces."""
+    For these engines, a log position gives the number of applied commands but does not identify them.
+    """
+
+    def snapshot_state(self) -> bytes:
+        """Serialize the engine state to include in a snapshot.
+
+        Returns:
+            Opaque bytes that describe the state as of the last `take_output`.
+        """
         ...
 
-    def accepts_snapshot(self, part: bytes) -> bool:
-        """Whether a peer's snapshot with this part covers everything that was given out here."""
+    def accepts_snapshot(self, engine_state: bytes) -> bool:
+        """Check whether a peer's snapshot can be installed.
+
+        Args:
+            engine_state: The result of the peer's `snapshot_state`.
+
+        Returns:
+            True if the state is valid and covers every command executed locally.
+        """
         ...
 
-    def on_installed(self, slot: Slot, part: bytes) -> None:
-        """As in `Engine`."""
+    def on_installed(self, slot: Slot, engine_state: bytes) -> None:
+        """Resume from a peer's snapshot, which is now installed and durable.
+
+        Args:
+            slot: The snapshot's log position.
+            engine_state: The result of the peer's `snapshot_state`.
+        """
         ...
 
-    def coverage(self) -> str:
-        """Names the set of commands that were given out: equal on two nodes exactly when the sets are."""
+    def executed_set_hash(self) -> str:
+        """Identify the set of executed commands.
+
+        Returns:
+            A hash that is equal on two nodes when they have executed the same set.
+        """
         ...
 
 
 class Engine(Protocol):
-    """An engine. All methods run to the end; none blocks, calls back or raises for anything a peer could send."""
+    """A consensus engine.
+
+    Every method runs to completion without blocking or calling back. Invalid peer messages are ignored.
+    """
 
     name: str
     message_type: Any
-    """Union of the engine's messages, for the codec."""
-    told_bytes: int
-    """Of old decisions, told so far to peers that lack more than fits one answer."""
+    """The union of the engine's message types, for the codec."""
+    catch_up_bytes_sent: int
+    """Total size of the catch-up replies that reached the size limit, a sign that a peer is far behind."""
 
     def on_message(self, src: NodeId, message: Any) -> None:
-        """Take a message from peer `src` (authenticated by the connection)."""
+        """Handle a message from a peer.
+
+        Args:
+            src: The peer's ID, as authenticated by the connection.
+            message: An instance of `message_type`.
+        """
         ...
 
     def on_propose(self, batch: Batch) -> None:
-        """Take client commands. They come back in `decided` (anywhere), or in `returned`."""
+        """Propose client commands.
+
+        The commands later appear in `Output.decided`, possibly split across runs, or in `Output.returned`.
+
+        Args:
+            batch: The encoded commands.
+        """
         ...
 
     def on_persisted(self, write_no: int) -> None:
-        """All writes up to `write_no` are durable."""
+        """Handle the completion of a write.
+
+        Args:
+            write_no: An `Output.write_no`. This write and all earlier ones are durable.
+        """
         ...
 
     def on_tick(self, now_ms: int) -> None:
-        """The time, in milliseconds of a monotonic clock. Called every few milliseconds; the only clock there is."""
+        """Advance the engine's clock. The driver calls this every few milliseconds.
+
+        Args:
+            now_ms: Monotonic time in milliseconds. The engine has no other time source.
+        """
         ...
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The connection to `node` changed."""
+        """Handle a change in the connection to a peer.
+
+        Args:
+            node: The peer's ID.
+            state: The new connection state.
+        """
         ...
 
     def on_disk(self, state: DiskState) -> None:
-        """The disk changed."""
+        """Handle a change in the disk's state.
+
+        Args:
+            state: The new disk state.
+        """
         ...
 
     @property
     def leader(self) -> NodeId:
-        """The node that takes commands, as far as this one knows; NO_NODE when none does."""
+        """The node believed to accept proposals, or `NO_NODE` if there is none."""
         ...
 
     @property
-    def takes_commands(self) -> bool:
-        """`on_propose` makes sense at this node, now."""
+    def accepts_proposals(self) -> bool:
+        """Whether this node currently accepts proposals."""
         ...
 
     @property
     def round(self) -> Round:
-        """The highest round in which this node follows somebody, or leads."""
+        """The highest round in which this node has led or followed, or `NO_ROUND`."""
         ...
 
     @property
-    def lead(self) -> Lead | None:
-        """Where to read, if this node leads, see `paxos_twisted.consensus.read_index`; else None."""
+    def leader_claim(self) -> LeaderClaim | None:
+        """The claim that ReadIndex must confirm if this node is the leader, and None otherwise."""
         ...
 
     @property
-    def waiting(self) -> int:
-        """Commands that were proposed here and are not decided."""
+    def pending_count(self) -> int:
+        """The number of locally proposed commands that are not yet decided."""
         ...
 
     @property
     def adu(self) -> Slot:
-        """Every log position up to here is decided and was given out in `decided`."""
+        """The last log position delivered in `Output.decided` ("all decided up to"), or `NO_SLOT`."""
         ...
 
     @property
-    def lack(self) -> str:
-        """What keeps this node from being where a majority is, as a clause; empty: it is there. See
-        `paxos_twisted.consensus.readiness`."""
+    def not_ready_reason(self) -> str:
+        """The reason this node has not caught up with a quorum, or "" if it has."""
         ...
 
-    def begin_under(self, leader: NodeId) -> None:
-        """The log is new, and `leader` is to lead first. No node is told another one, and none is told twice."""
-        ...
+    def set_initial_leader(self, leader: NodeId) -> None:
+        """Designate the first leader of a new log.
 
-    def resign(self, cause: str) -> None:
-        """Give up leadership, if held, and do not seek it for a while: "asked", "stopping", or "sealed": the epoch has
-        ended, so the others need not elect anybody."""
-        ...
+        All nodes must be given the same leader, and no node may be given it twice, even across restarts.
 
-    def on_snapshot(self, slot: Slot) -> None:
-        """The node's own snapshot of `slot` is durable: the log may be truncated."""
-        ...
-
-    def on_installed(self, slot: Slot) -> None:
-        """A snapshot from a peer was installed and is durable: every slot up to `slot` is applied.
-
-        An engine with a part of its own (see `OwnPart`) also gets that part.
+        Args:
+            leader: The ID of the initial leader.
         """
         ...
 
-    def take_output(self, *, at_once: bool = False) -> Output:
-        """Drain. `at_once`: without what the others do not wait for; see `Output.is_partial`."""
+    def resign(self, cause: str) -> None:
+        """Step down, if leading, and temporarily stop campaigning.
+
+        Args:
+            cause: "requested", "stopping" or "reconfigured". The last means that the epoch has ended, so the peers do
+                not need to hold an election.
+        """
+        ...
+
+    def on_snapshot(self, slot: Slot) -> None:
+        """Compact the log after a local snapshot has become durable.
+
+        Args:
+            slot: The last slot that the snapshot covers.
+        """
+        ...
+
+    def on_installed(self, slot: Slot) -> None:
+        """Resume from a peer's snapshot, which is now installed and durable.
+
+        A `PartialOrderEngine` also receives its state from the snapshot.
+
+        Args:
+            slot: The last slot that the snapshot covers.
+        """
+        ...
+
+    def take_output(self, *, urgent_only: bool = False) -> Output:
+        """Return and clear the pending output.
+
+        Args:
+            urgent_only: Allow the engine to defer work that no peer is waiting for. See `Output.is_partial`.
+
+        Returns:
+            The output produced since the previous call.
+        """
         ...
 
     def status(self) -> dict[str, Any]:
-        """What the engine says of itself, for /status: plain JSON values; "role", "round" and "log" at least."""
+        """Describe the engine for `/status`.
+
+        Returns:
+            A JSON-serializable mapping with at least the keys "role", "round" and "log".
+        """
         ...
 
     def check_invariants(self) -> None:
-        """Assert what must hold between any two inputs (the simulator calls it after each)."""
+        """Check the engine's invariants. The simulator calls this after every input.
+
+        Raises:
+            AssertionError: An invariant is violated.
+        """
         ...

@@ -1,4 +1,4 @@
-"""Past facts an engine reports, for logs, metrics and traces. Nothing in the protocol depends on them."""
+"""Events that engines emit for logs, metrics and traces. The protocols do not depend on them."""
 
 import msgspec
 
@@ -7,14 +7,14 @@ from paxos_twisted.statemachine.failures import ApplicationFailed
 
 
 class LeaderChanged(msgspec.Struct, frozen=True, tag=True):
-    """This node now follows `leader` (NO_NODE: nobody)."""
+    """This node now follows `leader`, which is `NO_NODE` if the leader was lost."""
 
     leader: NodeId
     rnd: Round
     cause: str
-    """start, suspect, restore, handover, round (a higher round was seen), quorum (majority not heard)."""
-    silent_ms: int = 0
-    """How long the leader that was lost had not been heard."""
+    """One of start, suspect, restore, handover, round (a higher round was seen) or quorum (quorum was lost)."""
+    unresponsive_ms: int = 0
+    """Time since the last contact with the lost leader."""
 
 
 class Suspected(msgspec.Struct, frozen=True, tag=True):
@@ -22,85 +22,88 @@ class Suspected(msgspec.Struct, frozen=True, tag=True):
 
     node: NodeId
     cause: str
-    """timeout, or link (connection lost and reconnection refused)."""
-    silent_ms: int = 0
-    """How long it had not been heard."""
+    """Either "timeout" or "link" (the connection was lost and reconnection was refused)."""
+    unresponsive_ms: int = 0
+    """Time since the node's last reply."""
 
 
 class Restored(msgspec.Struct, frozen=True, tag=True):
-    """The failure detector heard from a suspected node again; `delay_ms` is the longer delay from now on."""
+    """A suspected node has replied. `delay_ms` is the failure detector's new timeout."""
 
     node: NodeId
     delay_ms: int
 
 
 class CampaignStarted(msgspec.Struct, frozen=True, tag=True):
-    """This node asks who would follow it (pre-vote); no round has grown."""
+    """This node has started a pre-vote, without incrementing its round."""
 
 
 class Phase1Started(msgspec.Struct, frozen=True, tag=True):
-    """This node prepares round `rnd` for all slots from `slot` on."""
+    """This node has started phase 1 of round `rnd` for all slots from `slot` onward."""
 
     rnd: Round
     slot: Slot
 
 
 class Phase1Ended(msgspec.Struct, frozen=True, tag=True):
-    """Phase 1 of `rnd` ended. With a quorum, slots up to `bound` are proposed again, `noops` of them as no-ops."""
+    """Phase 1 of `rnd` has ended. On success, slots up to `bound` are re-proposed, `noops` of them as no-ops."""
 
     rnd: Round
     outcome: str
-    """quorum, timeout or preempted."""
+    """One of "quorum", "timeout" or "preempted"."""
     bound: Slot
     noops: int
 
 
-class FillEnded(msgspec.Struct, frozen=True, tag=True):
-    """The slots that phase 1 had bound are decided: the leader is as good as any from now on."""
+class ReproposalFinished(msgspec.Struct, frozen=True, tag=True):
+    """All slots that the new leader had to re-propose after phase 1 are decided."""
 
     rnd: Round
 
 
 class SteppedDown(msgspec.Struct, frozen=True, tag=True):
-    """This node stopped leading."""
+    """This node is no longer the leader."""
 
     rnd: Round
     cause: str
-    """round, quorum, disk-full, disk-slow, asked, stopping, sealed, stall."""
+    """One of round, quorum, disk-full, disk-slow, requested, stopping, reconfigured or stall."""
 
 
-class Healed(msgspec.Struct, frozen=True, tag=True):
-    """A record that had rotted no longer matters: the slots up to `slot` are known again."""
+class RecordRepaired(msgspec.Struct, frozen=True, tag=True):
+    """Corrupt log records are repaired: the values up to `slot` are known again."""
 
     slot: Slot
 
 
 class StateDiverged(msgspec.Struct, frozen=True, tag=True):
-    """After the same slot, `node` has another state than this node: one of the two is wrong. Must never happen."""
+    """The states of `node` and this node differ at the same slot, which is a safety violation."""
 
     node: NodeId
     slot: Slot
 
 
-class ViewAsked(msgspec.Struct, frozen=True, tag=True):
-    """Primary-backup: this node asks for the view of `epoch`, with itself as primary and these backups."""
+class ViewChangeRequested(msgspec.Struct, frozen=True, tag=True):
+    """Primary-backup: this node has requested a new view with itself as the primary."""
 
-    epoch: int
+    view_number: int
     backups: tuple[NodeId, ...]
 
 
 class ViewChanged(msgspec.Struct, frozen=True, tag=True):
-    """Primary-backup: from now on `primary` orders the commands, and commits what it and all `backups` have."""
+    """Primary-backup: a new view is active, in which `primary` commits what it and all `backups` have stored."""
 
-    epoch: int
+    view_number: int
     primary: NodeId
     backups: tuple[NodeId, ...]
-    """In the order of succession."""
+    """The backups, in order of succession."""
 
 
-class LineDiverged(msgspec.Struct, frozen=True, tag=True):
-    """Primary-backup, mode no-partitions: two primaries have committed different commands. This node has committed
-    slots from `slot` to `adu` that `node`, the primary of a later epoch, does not have: it takes no further part."""
+class SplitBrainDetected(msgspec.Struct, frozen=True, tag=True):
+    """Primary-backup in no-partitions mode: two primaries have committed different commands.
+
+    This node committed the slots from `slot` to `adu`, which are missing on `node`, the primary of a later view. This
+    node stops participating.
+    """
 
     node: NodeId
     slot: Slot
@@ -108,7 +111,7 @@ class LineDiverged(msgspec.Struct, frozen=True, tag=True):
 
 
 class RecoveryStarted(msgspec.Struct, frozen=True, tag=True):
-    """EPaxos: this node recovers instance (replica, slot) in `ballot`."""
+    """EPaxos: this node has started to recover instance `(replica, slot)` in `ballot`."""
 
     replica: int
     slot: Slot
@@ -116,35 +119,35 @@ class RecoveryStarted(msgspec.Struct, frozen=True, tag=True):
 
 
 class InstanceRecovered(msgspec.Struct, frozen=True, tag=True):
-    """EPaxos: this node's recovery has decided an instance."""
+    """EPaxos: a recovery led by this node has committed an instance."""
 
     replica: int
     slot: Slot
     outcome: str
-    """commands or noop."""
+    """Either "commands" or "noop"."""
 
 
-class Waiting(msgspec.Struct, frozen=True, tag=True):
-    """This node does not take part yet. `why`: a sentence."""
+class JoinPending(msgspec.Struct, frozen=True, tag=True):
+    """This node cannot participate yet, for the given human-readable `reason`."""
 
-    why: str
+    reason: str
 
 
 class Joined(msgspec.Struct, frozen=True, tag=True):
-    """All others have said that this node may take part: a new cluster begins, or a copied data directory is good."""
+    """All peers have admitted this node, either at bootstrap or after verifying a copied data directory."""
 
 
-class PeerRefused(msgspec.Struct, frozen=True, tag=True):
-    """This node does not speak with `node`. `why`: a sentence."""
+class PeerRejected(msgspec.Struct, frozen=True, tag=True):
+    """This node has rejected peer `node`, for the given human-readable `reason`."""
 
     node: NodeId
-    why: str
+    reason: str
 
 
-class Shut(msgspec.Struct, frozen=True, tag=True):
-    """This node has forgotten something, and never takes part again. `why`: a sentence."""
+class NodeFenced(msgspec.Struct, frozen=True, tag=True):
+    """This node is permanently excluded from consensus, for example because it has lost durable state."""
 
-    why: str
+    reason: str
 
 
 Event = (
@@ -154,18 +157,18 @@ Event = (
     | CampaignStarted
     | Phase1Started
     | Phase1Ended
-    | FillEnded
+    | ReproposalFinished
     | SteppedDown
-    | Healed
+    | RecordRepaired
     | StateDiverged
-    | ViewAsked
+    | ViewChangeRequested
     | ViewChanged
-    | LineDiverged
+    | SplitBrainDetected
     | RecoveryStarted
     | InstanceRecovered
     | ApplicationFailed
-    | Waiting
+    | JoinPending
     | Joined
-    | PeerRefused
-    | Shut
+    | PeerRejected
+    | NodeFenced
 )

@@ -1,5 +1,6 @@
-"""Who may take part: what a node keeps about its own data directory and those of its peers, and what nodes tell each
-other of that. The rules are in `paxos_twisted.replica.join_guard`. [rule 53]
+"""Persistent node metadata, and the handshake in which peers compare it.
+
+`paxos_twisted.replica.join_guard` uses these types to decide whether a node may participate. [rule 53]
 """
 
 from collections.abc import Collection, Sequence
@@ -9,155 +10,169 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.protocol.command import Seat
+from paxos_twisted.protocol.command import MemberInfo
 
-LIVES_KEPT = 64
-"""Of so many of its starts a node can show that it remembers them."""
+INCARNATION_HISTORY_MAX = 64
+"""Number of recent incarnation IDs that a node retains as proof of its history."""
 
-A_COPY = "a copy"
-"""The place of a data directory that was a copy in the epoch before: no file has it."""
+COPIED_FILE_ID = "a copy"
+"""Sentinel file ID for a data directory that was a copy in the previous epoch. It matches no real file."""
 
-LISTENING = "a new cluster first listens for some seconds whether one of its name runs already"
-"""Why new nodes do not begin at once. Nothing is wrong."""
+BOOTSTRAP_WAIT_REASON = "waiting a few seconds before bootstrapping, to detect a running cluster with the same name"
+"""The reason reported during the normal delay before a new cluster bootstraps."""
 
-Word = Annotated[str, Meta(max_length=128)]
-
-
-def backup_of(identity: str) -> str:
-    """The digest of the backup from which a data directory was made; empty: it began without one."""
-    return identity.partition("+")[2]
+ShortStr = Annotated[str, Meta(max_length=128)]
 
 
-def start_of(life: str) -> str:
-    """Names the start of the program to which a life belongs: one process has another life in each epoch."""
-    return life.partition(".")[0]
+def extract_backup_digest(storage_id: str) -> str:
+    """Return the digest of the backup that a data directory was restored from, or "" if there was none."""
+    return storage_id.partition("+")[2]
 
 
-class PeerSeen(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """How far a peer was, at least: it may never come back with less."""
+def extract_process_nonce(incarnation_id: str) -> str:
+    """Return the part of an incarnation ID that identifies the process and stays the same across epochs."""
+    return incarnation_id.partition(".")[0]
+
+
+class PeerWatermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The highest progress observed for a peer. A peer that returns with less has lost durable state."""
 
     node: NodeId
-    life_no: int
-    life: Word
-    progress: int
-    """Number of the last record in its log."""
+    incarnation_number: int
+    incarnation_id: ShortStr
+    last_record_no: int
+    """The number of the last record in the peer's log."""
 
 
-class Standing(msgspec.Struct, array_like=True, frozen=True, kw_only=True, tag=12):
-    """One row of a data directory, replaced as a whole, that no truncation touches."""
+class NodeMetadata(msgspec.Struct, array_like=True, frozen=True, kw_only=True, tag=12):
+    """A data directory's membership metadata, which is replaced atomically and never compacted."""
 
-    founders: tuple[tuple[NodeId, Word], ...] = ()
-    """The data directories with which the cluster begins, as this node has noted them down. It never notes others."""
+    initial_members: tuple[tuple[NodeId, ShortStr], ...] = ()
+    """The `(node ID, storage ID)` pairs that the epoch starts with. Once recorded, they never change within it."""
     is_member: bool = False
-    """All of them have noted down the same, so the cluster has begun. Without that a node serves nobody."""
-    lives: tuple[Word, ...] = ()
-    """A random word for each start as a member and for each epoch, the newest last. See `start_of`."""
-    life_no: int = 0
-    """How many such starts there were."""
-    place: str = ""
-    """Which file this was at the last start: a copy of it is another file."""
-    forgotten: str = ""
-    """Why this data directory may never take part again; empty: it may."""
-    peers: tuple[PeerSeen, ...] = ()
+    """Whether all initial members have recorded the same list. Until then, the node serves no requests."""
+    incarnations: tuple[ShortStr, ...] = ()
+    """One ID for each start as a member and for each epoch, oldest first."""
+    incarnation_number: int = 0
+    """The total number of incarnations."""
+    file_id: str = ""
+    """The identity of the database file at the last start, used to detect copies."""
+    fence_reason: str = ""
+    """The reason this data directory is permanently fenced, or "" if it is not."""
+    peers: tuple[PeerWatermark, ...] = ()
     epoch: int = 0
-    """How often the members have changed."""
-    seats: tuple[Seat, ...] = ()
-    """The members since then, in the order of the seal; empty: those of the configuration."""
-    rescue: Word = ""
-    """Date and a random word of the last rescue (`paxosctl rescue`); empty: there was none. Nodes that say something
-    else here belong to another cluster, whatever its name."""
-    begins: Slot = NO_SLOT
-    """The epoch begins behind this slot. From an older snapshot a `paxos_twisted.consensus.records.Bridge` leads
-    there."""
+    """The number of membership changes so far."""
+    members: tuple[MemberInfo, ...] = ()
+    """The members in the order of the last reconfiguration. If empty, the configuration file applies."""
+    forced_recovery_id: ShortStr = ""
+    """The date and nonce of the last `paxosctl force-new-cluster`, or "" if there was none.
+
+    Nodes with different values belong to different clusters, even if the cluster names match.
+    """
+    epoch_base_slot: Slot = NO_SLOT
+    """The last slot of the previous epoch. An `EpochTransitionRecord` covers the gap from an older snapshot."""
 
     @property
-    def has_taken_part(self) -> bool:
-        """This data directory, or the one of which it is a copy, may have promised something."""
-        return self.is_member or self.place == A_COPY
+    def has_participated(self) -> bool:
+        """Whether this data directory, or the one it was copied from, may have made a promise."""
+        return self.is_member or self.file_id == COPIED_FILE_ID
 
 
-def standing_in(
-    epoch: int, seats: tuple[Seat, ...], node: NodeId, identity: str, old: Standing, place: str
-) -> Standing:
-    """What the data directory `identity` of `node`, which says `old` until now, says in the next epoch. A copy may have
-    a newer original, which is in that epoch already: all others have to say that it is not."""
-    is_member = any((seat.node, seat.identity) == (node, identity) for seat in seats)
-    is_copy = old.place not in ("", place)
-    return Standing(
-        founders=tuple(sorted((seat.node, seat.identity) for seat in seats)),
+def metadata_for_epoch(
+    epoch: int, members: tuple[MemberInfo, ...], node: NodeId, storage_id: str, previous: NodeMetadata, file_id: str
+) -> NodeMetadata:
+    """Derive a data directory's metadata for a new epoch from its `previous` metadata.
+
+    A copied directory does not become a member automatically. Its original may already have entered the epoch, so all
+    peers must first confirm that it has not.
+    """
+    is_member = any((member.node, member.storage_id) == (node, storage_id) for member in members)
+    is_copy = previous.file_id not in ("", file_id)
+    return NodeMetadata(
+        initial_members=tuple(sorted((member.node, member.storage_id) for member in members)),
         is_member=is_member and not is_copy,
-        place=A_COPY if is_copy else "",
-        forgotten="" if is_member else gone(node, epoch, seats),
+        file_id=COPIED_FILE_ID if is_copy else "",
+        fence_reason="" if is_member else describe_removal(node, epoch, members),
         epoch=epoch,
-        seats=seats,
-        rescue=old.rescue,
+        members=members,
+        forced_recovery_id=previous.forced_recovery_id,
     )
 
 
-def has_taken_over(members: Collection[str], arrived: Collection[str]) -> bool:
-    """Whether a majority of these data directories is among those that have arrived in their epoch. Until then the
-    nodes that have left may be the only ones with the state. [rule 38]"""
-    return sum(identity in arrived for identity in members) > len(members) // 2
+def has_quorum_joined(members: Collection[str], joined: Collection[str]) -> bool:
+    """Return whether a majority of the storage IDs in `members` have joined the new epoch.
+
+    Until then, the removed nodes may hold the only copies of the state. [rule 38]
+    """
+    return sum(storage_id in joined for storage_id in members) > len(members) // 2
 
 
-def first_majority(before: Collection[tuple[NodeId, str]], seats: Sequence[Seat]) -> list[NodeId]:
-    """Who begins an epoch at once: the members that stay, and as few learners as a majority needs. `before`: ids and
-    data directories of the members until now."""
-    staying = [seat.node for seat in seats if (seat.node, seat.identity) in before]
-    new = sorted(seat.node for seat in seats if seat.node not in staying)
-    return staying + new[: max(len(seats) // 2 + 1 - len(staying), 0)]
+def select_initial_quorum(old_members: Collection[tuple[NodeId, str]], members: Sequence[MemberInfo]) -> list[NodeId]:
+    """Select the nodes that start an epoch immediately: retained members, plus enough learners for a quorum.
+
+    Args:
+        old_members: The `(node ID, storage ID)` pairs of the previous epoch.
+        members: The members of the new epoch.
+    """
+    retained = [member.node for member in members if (member.node, member.storage_id) in old_members]
+    added = sorted(member.node for member in members if member.node not in retained)
+    return retained + added[: max(len(members) // 2 + 1 - len(retained), 0)]
 
 
-def gone(node: NodeId, epoch: int, seats: tuple[Seat, ...]) -> str:
-    """Why a node is no member, or not with the data directory that it has."""
-    if any(seat.node == node for seat in seats):
-        return f"in epoch {epoch} it is a member with another data directory"
-    return f"in epoch {epoch} the members are {', '.join(map(str, sorted(seat.node for seat in seats)))}"
+def describe_removal(node: NodeId, epoch: int, members: tuple[MemberInfo, ...]) -> str:
+    """Explain why a node, or its data directory, is not a member in `epoch`."""
+    if any(member.node == node for member in members):
+        return f"in epoch {epoch} it is a member with a different data directory"
+    return f"in epoch {epoch} the members are {', '.join(map(str, sorted(member.node for member in members)))}"
 
 
-class Introduction(msgspec.Struct, array_like=True, tag=205, frozen=True, kw_only=True, gc=False):
-    """Who I am, and what I know of you. Nodes say nothing else to each other before both have accepted the other."""
+class JoinHandshake(msgspec.Struct, array_like=True, tag=205, frozen=True, kw_only=True, gc=False):
+    """A node's identity and history. Peers exchange no other messages until each has accepted the other."""
 
     sender: NodeId
-    identity: Word
-    """Random name of my data directory, made at the first start."""
-    founders: tuple[tuple[NodeId, Word], ...]
+    storage_id: ShortStr
+    """The random ID assigned to the sender's data directory when it was initialized."""
+    initial_members: tuple[tuple[NodeId, ShortStr], ...]
     is_member: bool
-    process: Word
-    """A random word for this process …"""
-    number: int
-    """… and how many introductions it has sent: one that was held up on its way tells nothing new."""
-    lives: Annotated[tuple[Word, ...], Meta(max_length=LIVES_KEPT)]
-    life_no: int
-    progress: int
-    """Number of the last record in my log."""
-    takes_part: bool
-    """False: I only ask whether I may."""
-    accepted: Word = ""
-    """The life of yours that I have accepted and, if you take part, noted down durably."""
-    answered: Word = ""
-    """The process of yours that this is said to."""
-    refusal: str = ""
-    """That process has forgotten something: never take part again. This is why."""
-    is_forgotten: bool = False
-    """I may never take part again."""
-    wants_answer: bool = True
+    process_nonce: ShortStr
+    """A nonce that identifies the sending process."""
+    seq: int
+    """The number of handshakes that the process has sent, used to discard delayed ones."""
+    incarnations: Annotated[tuple[ShortStr, ...], Meta(max_length=INCARNATION_HISTORY_MAX)]
+    incarnation_number: int
+    last_record_no: int
+    """The number of the last record in the sender's log."""
+    is_participating: bool
+    """False while the sender is still requesting permission to participate."""
+    accepted_incarnation: ShortStr = ""
+    """The receiver's incarnation that the sender has accepted and, if the receiver participates, persisted."""
+    recipient_nonce: ShortStr = ""
+    """The `process_nonce` of the process that this handshake replies to."""
+    rejection_reason: str = ""
+    """If not empty, evidence that the recipient has lost durable state and must fence itself."""
+    is_fenced: bool = False
+    """Whether the sender is permanently fenced."""
+    wants_reply: bool = True
 
     @property
-    def life(self) -> str:
-        """What the answer has to name."""
-        return self.lives[-1] if self.takes_part else self.process
+    def incarnation_id(self) -> str:
+        """The ID that a reply must echo in `accepted_incarnation`."""
+        return self.incarnations[-1] if self.is_participating else self.process_nonce
 
 
-def what_is_missing(seen: PeerSeen | None, peer: Introduction) -> str:
-    """What a peer has forgotten since it was seen last; empty: nothing that this node knows of."""
-    if seen is None or peer.life == seen.life:  # within one life a smaller number only means that it was held up
+def detect_state_loss(watermark: PeerWatermark | None, peer: JoinHandshake) -> str:
+    """Describe the state that a peer has lost since `watermark`, or return "" if no loss is evident."""
+    # Within one incarnation, a lower record number only means that the handshake was delayed.
+    if watermark is None or peer.incarnation_id == watermark.incarnation_id:
         return ""
-    if peer.progress < seen.progress:
-        return f"it had written {seen.progress} records and now has {peer.progress}"
-    starts_since = peer.life_no - seen.life_no
-    if starts_since < 0:
-        return f"it had started {seen.life_no} times and knows of {peer.life_no}"
-    if starts_since < len(peer.lives) and peer.lives[-1 - starts_since] != seen.life:
-        return f"it does not remember its start number {seen.life_no}"
+    if peer.last_record_no < watermark.last_record_no:
+        return f"it had written {watermark.last_record_no} records and now has {peer.last_record_no}"
+    incarnations_since = peer.incarnation_number - watermark.incarnation_number
+    if incarnations_since < 0:
+        return f"its incarnation number has dropped from {watermark.incarnation_number} to {peer.incarnation_number}"
+    if (
+        incarnations_since < len(peer.incarnations)
+        and peer.incarnations[-1 - incarnations_since] != watermark.incarnation_id
+    ):
+        return f"its history is missing incarnation {watermark.incarnation_number}"
     return ""

@@ -1,4 +1,4 @@
-"""The output of a turn, and the gate in it: what speaks for something unwritten waits for its write."""
+"""Buffer for engine output that delays messages until the writes they depend on are durable."""
 
 from collections import deque
 from collections.abc import Callable
@@ -8,71 +8,71 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Output
 from paxos_twisted.consensus.records import Record
 
-Subject = TypeVar("Subject")
+ArgT = TypeVar("ArgT")
 
 
 class Outbox:
-    """Gathers what the engine wants done. Writes are numbered as in `Output`."""
+    """Accumulator for an engine's records and messages. Writes are numbered as in `Output`."""
 
     def __init__(self) -> None:
-        self.out = Output(1)
-        self.persisted = 0
-        """Writes up to here are durable."""
-        self.wrote_ms = 0
+        self.output = Output(1)
+        self.durable_write_no = 0
+        """The number of the last durable write."""
+        self.last_write_ms = 0
         """Engine time of the last write."""
-        self._writing: deque[tuple[int, int]] = deque()  # (write_no, engine time) of writes under way
-        self._own: deque[tuple[int, Callable[[Any], None], Any]] = deque()  # what counts once its write is durable
+        self._pending_writes: deque[tuple[int, int]] = deque()  # Pairs of (write_no, start time).
+        self._durable_callbacks: deque[tuple[int, Callable[[Any], None], Any]] = deque()
 
     @property
-    def gate(self) -> int:
-        """The write on which everything said now depends: the one being gathered, or the last one handed out."""
-        return self.out.write_no if self.out.records else self.out.write_no - 1
+    def required_write_no(self) -> int:
+        """The write that a message sent now depends on: the one being assembled, or else the last one submitted."""
+        return self.output.write_no if self.output.records else self.output.write_no - 1
 
     def persist(self, record: Record) -> None:
-        """Write this, in the order of the calls."""
-        self.out.records.append(record)
+        """Append a record to the next write."""
+        self.output.records.append(record)
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send at once."""
+        """Queue a message that does not wait for the disk."""
         if receivers:
-            self.out.sends.append((receivers, message))
+            self.output.sends.append((receivers, message))
 
     def send_after(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send when everything gathered so far is durable."""
-        gate = self.gate
-        if gate <= self.persisted:
+        """Queue a message to be sent once all records so far are durable."""
+        required_write_no = self.required_write_no
+        if required_write_no <= self.durable_write_no:
             self.send(receivers, message)
         elif receivers:
-            self.out.sends_after.append((gate, receivers, message))
+            self.output.sends_after.append((required_write_no, receivers, message))
 
-    def when_durable(self, action: Callable[[Subject], None], subject: Subject) -> None:
-        """Our own vote counts once it is durable, like everybody's: `hear_self` then calls `action(subject)`."""
-        self._own.append((self.gate, action, subject))
+    def when_durable(self, callback: Callable[[ArgT], None], argument: ArgT) -> None:
+        """Schedule `callback(argument)` for when all records so far are durable, typically to count a local vote."""
+        self._durable_callbacks.append((self.required_write_no, callback, argument))
 
-    def hear_self(self) -> None:
-        """Count the own votes that have become durable."""
-        while self._own and self._own[0][0] <= self.persisted:
-            _, action, subject = self._own.popleft()
-            action(subject)
+    def run_durable_callbacks(self) -> None:
+        """Run the `when_durable` callbacks whose writes have completed."""
+        while self._durable_callbacks and self._durable_callbacks[0][0] <= self.durable_write_no:
+            _, callback, argument = self._durable_callbacks.popleft()
+            callback(argument)
 
     def on_persisted(self, write_no: int) -> None:
-        """Writes up to `write_no` are durable."""
-        assert write_no < self.out.write_no
-        self.persisted = max(self.persisted, write_no)
-        while self._writing and self._writing[0][0] <= write_no:
-            self._writing.popleft()
+        """Mark writes up to `write_no` as durable."""
+        assert write_no < self.output.write_no
+        self.durable_write_no = max(self.durable_write_no, write_no)
+        while self._pending_writes and self._pending_writes[0][0] <= write_no:
+            self._pending_writes.popleft()
 
     def lag_ms(self, now_ms: int) -> int:
-        """Age of the oldest unfinished write."""
-        return now_ms - self._writing[0][1] if self._writing else 0
+        """Return the age of the oldest pending write, or 0 if there is none."""
+        return now_ms - self._pending_writes[0][1] if self._pending_writes else 0
 
     def take(self, now_ms: int) -> Output:
-        """Drain."""
-        out = self.out
-        if out.records:
-            self.wrote_ms = now_ms
-            self._writing.append((out.write_no, now_ms))
-            self.out = Output(out.write_no + 1)
+        """Return and clear the pending output."""
+        output = self.output
+        if output.records:
+            self.last_write_ms = now_ms
+            self._pending_writes.append((output.write_no, now_ms))
+            self.output = Output(output.write_no + 1)
         else:
-            self.out = Output(out.write_no)
-        return out
+            self.output = Output(output.write_no)
+        return output

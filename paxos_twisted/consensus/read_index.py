@@ -1,11 +1,11 @@
-"""Where to read without taking a slot: what the nodes say to each other for it. The same for all engines with a leader.
+"""Messages of the ReadIndex protocol, which serves linearizable reads without writing to the log.
 
-node with reads            leader                      the others
-   │ ─────────── Where ────> │ ────────── Confirm ──────> │    the leader notes how far everything is decided
-   │                         │ <──────── Confirmed ────── │    they follow nobody later
-   │ <──────── ReadFrom ──── │                            │    so nothing beyond that has been answered
+All leader-based engines use it. [Raft dissertation, 6.4] ::
 
-[Ongaro, Consensus: Bridging Theory and Practice, 6.4, "read index"]
+    reading node               leader                       followers
+       │ ────── ReadIndex ─────> │ ───── ConfirmLeader ─────> │   the leader records its read index
+       │                         │ <── ConfirmLeaderReply ─── │   a quorum has seen no higher round,
+       │ <─── ReadIndexReply ─── │                            │   so no later slot was acknowledged
 """
 
 from typing import NamedTuple
@@ -15,50 +15,52 @@ import msgspec
 from paxos_twisted.common.types import NodeId, Round, Slot
 
 
-class Confirm(msgspec.Struct, array_like=True, tag=207, frozen=True, gc=False):
-    """Do you still follow nobody later than me, who leads in round `rnd`?"""
+class ConfirmLeader(msgspec.Struct, array_like=True, tag=207, frozen=True, gc=False):
+    """The leader's request to confirm that the receiver has seen no round higher than `rnd`."""
 
     sender: NodeId
     rnd: Round
-    number: int
-    """Of the question, see `Where`."""
+    request_id: int
+    """The ID to echo in the reply. See `ReadIndex.request_id`."""
 
 
-class Confirmed(msgspec.Struct, array_like=True, tag=208, frozen=True, gc=False):
-    """Yes. (Who does not says nothing: the leader will hear of it.)"""
+class ConfirmLeaderReply(msgspec.Struct, array_like=True, tag=208, frozen=True, gc=False):
+    """A confirmation of leadership. A node that has seen a higher round does not reply."""
 
     sender: NodeId
-    number: int
+    request_id: int
 
 
-class Where(msgspec.Struct, array_like=True, tag=209, frozen=True, gc=False):
-    """Up to which slot must I have applied everything to answer reads that have come by now? You lead, as I know, and I
-    follow nobody later than `rnd`."""
+class ReadIndex(msgspec.Struct, array_like=True, tag=209, frozen=True, gc=False):
+    """A request for the slot that the sender must apply before it serves its pending reads.
+
+    It also confirms that the sender has seen no round higher than `rnd`.
+    """
 
     sender: NodeId
     rnd: Round
-    number: int
-    """The sender's questions, counted from its start: an answer to an older one says nothing about newer reads."""
+    request_id: int
+    """A counter of the sender's requests. A reply to an earlier request is not valid for later reads."""
 
 
-class ReadFrom(msgspec.Struct, array_like=True, tag=210, frozen=True, gc=False):
-    """Up to `slot`."""
+class ReadIndexReply(msgspec.Struct, array_like=True, tag=210, frozen=True, gc=False):
+    """The read index: the receiver may serve its reads once it has applied `slot`."""
 
     sender: NodeId
-    number: int
+    request_id: int
     slot: Slot
 
 
-ReadingMessage = Confirm | Confirmed | Where | ReadFrom
+ReadIndexMessage = ConfirmLeader | ConfirmLeaderReply | ReadIndex | ReadIndexReply
 
 
-class Lead(NamedTuple):
-    """What a leader can say of itself. It is only true if enough others confirm it afterwards."""
+class LeaderClaim(NamedTuple):
+    """A leader's round and read index, which are valid only if enough peers confirm them afterward."""
 
     rnd: Round
     slot: Slot
-    """Nothing beyond was decided in an earlier round, or answered by this node."""
+    """An upper bound on the slots decided in earlier rounds or acknowledged by this node."""
     voters: tuple[NodeId, ...]
-    """Who can confirm it …"""
-    needed: int
-    """… and how many of them must: then nobody can have led in a later round."""
+    """The peers that can confirm the claim."""
+    required_acks: int
+    """The number of confirmations that rules out a leader in a higher round."""

@@ -1,10 +1,14 @@
-"""Whether a node is where the others are. The same for all engines.
+"""Readiness check that determines whether a node has caught up with its peers.
 
-A node is ready when a majority (itself included) has said how far it is, and all that they had a second ago is here:
+A node is ready when a quorum, including itself, has reported its progress, and the node has everything that those peers
+had `READY_LAG_MS` ago::
 
-    others   ───── 70 ───────── 90 ───────────── 120 ──────>     1. they say 70, and we have 10: 70 is the mark
-    here     10 ─────────> 70 ────────> 90 ──────────────>       2. we have 70: so we are where they were at 1.
-                  ready: that was less than READY_LAG_MS ago     3. the next mark is what they say now, 90
+    peers    ───── 70 ───────── 90 ─────────── 120 ───>
+    local    10 ─────────> 70 ────────> 90 ───────────>
+
+1. The peers report 70 while this node is at 10, so 70 becomes the watermark.
+2. This node reaches 70. It is ready if step 1 happened within `READY_LAG_MS`.
+3. The peers' latest progress, 90, becomes the next watermark.
 """
 
 from collections.abc import Collection
@@ -12,42 +16,50 @@ from collections.abc import Collection
 from paxos_twisted.common.types import Slot
 
 READY_LAG_MS = 1000
-"""A node that is further behind than this is not ready. Measured in time, as a busy cluster decides a hundred thousand
-commands in a second, and an idle one none."""
+"""Maximum lag of a ready node. It is measured in time because the rate of slots varies widely with load."""
 
-Progress = tuple[Slot, ...]
-"""How far a node is: the last slot, or the last one of each column where there are several."""
+ProgressVector = tuple[Slot, ...]
+"""A node's last slot in each log. EPaxos has one log per replica, and the other engines have one in total."""
 
 
-class Readiness:
-    """Compares this node with what its connected peers have said. Times are engine time, in milliseconds."""
+class ReadinessTracker:
+    """Tracker for this node's lag behind its connected peers. Times are in engine time."""
 
     def __init__(self) -> None:
-        self.lack = "this node has just started"
-        """Why this node is not where the others are, as a part of a sentence; empty: it is."""
-        self._level_ms: int | None = None  # all that the others had at this moment is here
-        self._mark: Progress = ()  # what they had …
-        self._marked_ms = 0  # … at this moment, and was not here then
+        self.not_ready_reason = "this node has just started"
+        """The reason this node is not ready, or "" if it is."""
+        self._caught_up_as_of_ms: int | None = None  # This node has all that its peers had at this time.
+        self._watermark: ProgressVector = ()  # Peer progress that this node has yet to reach.
+        self._watermark_ms = 0
 
-    def look(self, own: Progress, told: Collection[Progress], needed: int, now_ms: int) -> None:
-        """Compare. `told`: what each of the connected peers has said last; `needed`: so many must have."""
-        if len(told) < needed:
-            self._level_ms, self._mark = None, ()
-            self.lack = (
-                f"{len(told)} other nodes have said how far they are, and this node needs to hear it from {needed}"
+    def update(
+        self, local: ProgressVector, peer_progress: Collection[ProgressVector], min_peers: int, now_ms: int
+    ) -> None:
+        """Recompute `not_ready_reason`.
+
+        Args:
+            local: This node's progress.
+            peer_progress: The latest report from each connected peer.
+            min_peers: The number of reports required.
+            now_ms: The engine time.
+        """
+        if len(peer_progress) < min_peers:
+            self._caught_up_as_of_ms, self._watermark = None, ()
+            self.not_ready_reason = (
+                f"only {len(peer_progress)} of the required {min_peers} peers have reported their progress"
             )
             return
-        newest = tuple(map(max, own, *told)) if told else own
-        if own == newest:
-            self._level_ms, self._mark = now_ms, ()
-        elif not self._mark:
-            self._mark, self._marked_ms = newest, now_ms
-        elif all(have >= wanted for have, wanted in zip(own, self._mark, strict=True)):
-            self._level_ms = self._marked_ms
-            self._mark, self._marked_ms = newest, now_ms
-        if self._level_ms is not None and now_ms - self._level_ms <= READY_LAG_MS:
-            self.lack = ""
+        highest = tuple(map(max, local, *peer_progress)) if peer_progress else local
+        if local == highest:
+            self._caught_up_as_of_ms, self._watermark = now_ms, ()
+        elif not self._watermark:
+            self._watermark, self._watermark_ms = highest, now_ms
+        elif all(slot >= target for slot, target in zip(local, self._watermark, strict=True)):
+            self._caught_up_as_of_ms = self._watermark_ms
+            self._watermark, self._watermark_ms = highest, now_ms
+        if self._caught_up_as_of_ms is not None and now_ms - self._caught_up_as_of_ms <= READY_LAG_MS:
+            self.not_ready_reason = ""
         else:
-            self.lack = (
-                f"this node lacks {sum(newest) - sum(own)} of the {sum(newest) + len(newest)} slots that others have"
+            self.not_ready_reason = (
+                f"this node is missing {sum(highest) - sum(local)} of {sum(highest) + len(highest)} slots"
             )

@@ -1,203 +1,218 @@
-"""What a node writes to its log. The storage layer numbers, seals and recovers these; only engines interpret them.
+"""Write-ahead log records. The storage layer numbers, checksums and recovers them, and engines interpret them.
 
-`Header` is the small part of a record that must survive even when the record itself rots: it says for which slots the
-node must keep silent until it has been healed. [Protocol-Aware Recovery, section 3.3]
+Each log record has a `RecordHeader` that must survive corruption of the record itself. It identifies the slots on which
+the node must abstain until the record is repaired. [Protocol-Aware Recovery, section 3.3]
 """
 
 import msgspec
 
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
-from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 
 
-class Header(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Which slots a record speaks of, and in which round. slot -1: of none in particular."""
+class RecordHeader(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The slots and round that a record applies to. `slot` is `NO_SLOT` if it applies to no particular slot."""
 
     slot: Slot = NO_SLOT
     count: int = 0
     rnd: Round = NO_ROUND
 
 
-class Promised(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """The acceptor promised `rnd`. [Paxos Made Simple, 2.2, phase 1b]"""
+class PromiseRecord(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
+    """The acceptor's promise for round `rnd` [Paxos Made Simple, 2.2, phase 1b]."""
 
     rnd: Round
 
     @property
-    def header(self) -> Header:
-        """No slot, but a round: a node that lost this record has lost its promise."""
-        return Header(rnd=self.rnd)
+    def header(self) -> RecordHeader:
+        """A header with the round only, so that the promise survives corruption of the record."""
+        return RecordHeader(rnd=self.rnd)
 
 
-class Voted(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
-    """The acceptor promised `rnd` and voted for `values` in the slots `slot` … `slot + count - 1`. [2.2, phase 2b]"""
+class VoteRecord(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
+    """The acceptor's promise for `rnd` and its vote for `count` slots [Paxos Made Simple, 2.2, phase 2b]."""
 
     rnd: Round
     slot: Slot
     count: int
     values: bytes
     adu: Slot
-    """At the time of writing: every slot up to here is decided, and its value stands in this log (or in the snapshot)
-    in the newest record that speaks of the slot."""
+    """The end of the decided prefix at the time of writing.
+
+    The decided value of each slot in the prefix is in the snapshot or in the latest record for that slot.
+    """
 
     @property
-    def header(self) -> Header:
+    def header(self) -> RecordHeader:
         """The slots and the round of the vote."""
-        return Header(self.slot, self.count, self.rnd)
+        return RecordHeader(self.slot, self.count, self.rnd)
 
 
-class Chosen(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """These values are decided; the node did not vote for them in the round that decided, or in a higher one."""
+class DecisionRecord(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
+    """Decided values that this node did not vote for in the deciding round or a higher one."""
 
     slot: Slot
     count: int
     values: bytes
 
     @property
-    def header(self) -> Header:
-        """The slots; a decision has no round."""
-        return Header(self.slot, self.count)
+    def header(self) -> RecordHeader:
+        """A header with the slots only, because a decision has no round."""
+        return RecordHeader(self.slot, self.count)
 
 
-class Reached(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """Every slot up to `adu` is decided and its value stands in this log, see `Voted.adu`."""
+class AduRecord(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
+    """A marker that all slots up to `adu` are decided and stored locally. See `VoteRecord.adu`."""
 
     adu: Slot
 
     @property
-    def header(self) -> Header:
-        """A mark that a node can lose without harm: it only knows less."""
-        return Header()
+    def header(self) -> RecordHeader:
+        """An empty header, because losing this record does not affect safety."""
+        return RecordHeader()
 
 
-class SnapshotPiece(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
-    """Piece `index` of the snapshot of slot `slot`. Counts only once `SnapshotTaken` is written."""
+class SnapshotChunkRecord(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
+    """One chunk of the snapshot at `slot`. It takes effect only with a `SnapshotCompleteRecord`."""
 
     slot: Slot
     index: int
     data: bytes
 
 
-class SnapshotTaken(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
-    """All `pieces` pieces of the snapshot of `slot` are written: it replaces the snapshot before it."""
+class SnapshotCompleteRecord(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
+    """A marker that all chunks of the snapshot at `slot` are written, so it replaces the previous snapshot."""
 
     slot: Slot
-    pieces: int
+    chunk_count: int
     digest: str
 
 
-class Truncated(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
-    """Log records that speak only of slots at or below `slot` may go: a durable snapshot covers them, and records
-    written after them repeat whatever else is to be kept (the promised round)."""
+class TruncationRecord(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
+    """An instruction to delete the log records that apply only to slots up to `slot`.
+
+    A durable snapshot covers those slots, and later records repeat any other state to retain, such as the promised
+    round.
+    """
 
     slot: Slot
 
 
-class Bridge(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
-    """The log ends here, and that of the next epoch begins. All records before it go. The snapshot stays, and these
-    commands lead from it to the seal: so nobody waits until the whole state is written. [rule 34]"""
+class EpochTransitionRecord(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
+    """The boundary between the logs of two epochs.
+
+    All earlier log records are deleted. The snapshot is retained, and `runs` covers the slots from there to the
+    reconfiguration command, so the new epoch can start without waiting for a new snapshot. [rule 34]
+    """
 
     snapshot: Slot
     runs: tuple[tuple[Slot, int, bytes], ...]
-    """First slot, count and commands of each."""
-    standing: Standing
-    """In the next epoch."""
-    formats: tuple[int, int] | None = None
-    """That of the snapshot and these commands, and that of the next log. None: both are that of the data directory."""
+    """Tuples of `(first slot, count, encoded commands)`."""
+    metadata: NodeMetadata
+    """The node's metadata in the new epoch."""
+    format_versions: tuple[int, int] | None = None
+    """The format versions of the old data and of the new log, or None if both match the data directory."""
 
 
-class Held(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
-    """Primary-backup: this node holds `values` from slot `slot` on, as the primary of `epoch` gave them."""
+class AppendRecord(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
+    """Primary-backup: values appended at `slot` by the primary of view `view_number`."""
 
-    epoch: int
+    view_number: int
     slot: Slot
     count: int
     values: bytes
     adu: Slot
-    """As `Voted.adu`."""
+    """The end of the committed prefix at the time of writing. See `VoteRecord.adu`."""
 
     @property
-    def header(self) -> Header:
-        """The slots, and the epoch in the place of a round."""
-        return Header(self.slot, self.count, self.epoch)
+    def header(self) -> RecordHeader:
+        """The slots, with the view number in place of a round."""
+        return RecordHeader(self.slot, self.count, self.view_number)
 
 
-class Entered(msgspec.Struct, array_like=True, tag=21, frozen=True, gc=False):
-    """Primary-backup: this node obeys the view of `epoch`. What it holds from slot `stop` on, from lower epochs, is
-    void: the new primary does not have it, so nobody was told that it is committed."""
+class ViewEnteredRecord(msgspec.Struct, array_like=True, tag=21, frozen=True, gc=False):
+    """Primary-backup: this node has entered view `view_number`.
 
-    epoch: int
+    Entries of earlier views from slot `stop` onward are discarded. The new primary does not have them, so they cannot
+    have been committed.
+    """
+
+    view_number: int
     members: tuple[NodeId, ...]
-    """The primary, and its backups in the order of succession."""
+    """The primary, followed by its backups in order of succession."""
     nonce: int
     stop: Slot
 
     @property
-    def header(self) -> Header:
-        """No slot, but the epoch: a node that lost this record must still refuse the primaries of lower ones."""
-        return Header(rnd=self.epoch)
+    def header(self) -> RecordHeader:
+        """A header with the view number only, so that the node rejects older primaries even if the record is lost."""
+        return RecordHeader(rnd=self.view_number)
 
 
-class ViewLog(msgspec.Struct, array_like=True, tag=22, frozen=True, gc=False):
-    """Primary-backup: a record of the Multi-Paxos part that decides views."""
+class ViewLogRecord(msgspec.Struct, array_like=True, tag=22, frozen=True, gc=False):
+    """Primary-backup: a record of the embedded Multi-Paxos instance that decides views."""
 
-    record: Promised | Voted | Chosen | Reached
+    record: PromiseRecord | VoteRecord | DecisionRecord | AduRecord
 
     @property
-    def header(self) -> Header:
-        """See `view_header`."""
-        return view_header(self.record.header)
+    def header(self) -> RecordHeader:
+        """The wrapped record's header, encoded by `encode_view_header`."""
+        return encode_view_header(self.record.header)
 
 
-class ViewKept(msgspec.Struct, array_like=True, tag=23, frozen=True, gc=False):
-    """Primary-backup: what the first `slot` + 1 decisions about views have led to, and what this node has promised and
-    voted besides. It stands for the records of the Multi-Paxos part that are truncated."""
+class ViewSnapshotRecord(msgspec.Struct, array_like=True, tag=23, frozen=True, gc=False):
+    """Primary-backup: a snapshot of the view log, which replaces its compacted records.
+
+    It holds the view as of `slot`, along with this node's promise and its later votes.
+    """
 
     slot: Slot
-    epoch: int
+    view_number: int
     members: tuple[NodeId, ...]
     nonce: int
     rnd: Round
     votes: tuple[tuple[Slot, int, Round, bytes], ...] = ()
-    """(slot, count, round, values) of the votes above `slot`."""
+    """Tuples of `(slot, count, round, values)` for the votes after `slot`."""
 
     @property
-    def header(self) -> Header:
-        """All the slots that it stands for: a node that lost it must not look as if it had never voted there."""
+    def header(self) -> RecordHeader:
+        """A header for all covered slots, so that a node that loses the record does not claim it never voted."""
         count = max([self.slot + 1, *(slot + count for slot, count, _, _ in self.votes)])
-        return view_header(Header(0, count, self.rnd) if count else Header(rnd=self.rnd))
+        return encode_view_header(RecordHeader(0, count, self.rnd) if count else RecordHeader(rnd=self.rnd))
 
 
-def view_header(header: Header) -> Header:
-    """The header of a record about views: its slots are those of another log, so they are told as negative numbers.
+def encode_view_header(header: RecordHeader) -> RecordHeader:
+    """Map a view log header to negative slots, to distinguish it from headers of the command log.
 
-    The storage, which compares slots to find out what a snapshot covers, takes such a record for one that speaks of no
-    slot: whoever truncates repeats what is needed of it.
+    The storage layer treats such a record as applying to no slot, so the engine must rewrite any view state that it
+    needs before it compacts the log.
     """
     if not header.count:
-        return header if header.rnd == NO_ROUND else Header(NO_SLOT - 1, 0, header.rnd)
-    return Header(NO_SLOT - header.slot - header.count, header.count, header.rnd)
+        return header if header.rnd == NO_ROUND else RecordHeader(NO_SLOT - 1, 0, header.rnd)
+    return RecordHeader(NO_SLOT - header.slot - header.count, header.count, header.rnd)
 
 
-def is_about_views(header: Header) -> bool:
-    """Whether `view_header` has made this header."""
+def is_view_header(header: RecordHeader) -> bool:
+    """Return whether `header` was produced by `encode_view_header`."""
     return header.slot < NO_SLOT
 
 
-def unview_header(header: Header) -> Header:
-    """The opposite of `view_header`."""
-    assert is_about_views(header)
+def decode_view_header(header: RecordHeader) -> RecordHeader:
+    """Recover the view log header from the result of `encode_view_header`."""
+    assert is_view_header(header)
     if not header.count:
-        return Header(rnd=header.rnd)
-    return Header(NO_SLOT - header.slot - header.count, header.count, header.rnd)
+        return RecordHeader(rnd=header.rnd)
+    return RecordHeader(NO_SLOT - header.slot - header.count, header.count, header.rnd)
 
 
-class Cell(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
-    """EPaxos: all that this replica knows of one instance. The newest record of an instance counts."""
+class InstanceRecord(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
+    """EPaxos: the state of one instance. It supersedes earlier records for that instance."""
 
-    at: Slot
-    """How many commands had been executed here when it was written, less one: what is written below the position of a
-    snapshot, and speaks only of instances that it covers, may go."""
+    position: Slot
+    """The local execution position at the time of writing: the number of executed commands minus one.
+
+    A record written before a snapshot's position can be deleted if the snapshot covers its instance.
+    """
     replica: int
     slot: Slot
     status: int
@@ -210,47 +225,61 @@ class Cell(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid
     init_seq: int
     count: int
     values: bytes | None
-    """The commands; None: they stand in an earlier record of the instance."""
+    """The encoded commands, or None if they are unknown or stored in an earlier record."""
 
     @property
-    def header(self) -> Header:
-        """A vote, or a ballot joined: a node that lost it must not go on as if it had never been."""
-        return Header(self.at, 1)
+    def header(self) -> RecordHeader:
+        """A header with a nonzero count, which marks a vote or promise that is unsafe to lose."""
+        return RecordHeader(self.position, 1)
 
 
-class Decisions(msgspec.Struct, array_like=True, tag=10, frozen=True, gc=False):
-    """EPaxos: these instances are committed. Others know it, too."""
+class CommitBatchRecord(msgspec.Struct, array_like=True, tag=10, frozen=True, gc=False):
+    """EPaxos: a batch of commit decisions."""
 
-    at: Slot
-    """As `Cell.at`."""
-    cells: tuple[tuple[int, Slot, int, bool, tuple[int, ...]], ...]
-    """(replica, slot, seq, whether it is a no-op, deps)."""
+    position: Slot
+    """The local execution position. See `InstanceRecord.position`."""
+    commits: tuple[tuple[int, Slot, int, bool, tuple[int, ...]], ...]
+    """Tuples of `(replica, slot, seq, is_noop, deps)`."""
 
     @property
-    def header(self) -> Header:
-        """It can be lost without harm: a node then asks again. But it may only go with what stands around it."""
-        return Header(self.at + 1, 0)
+    def header(self) -> RecordHeader:
+        """A header with a zero count, since peers can resend commits. The slot prevents premature compaction."""
+        return RecordHeader(self.position + 1, 0)
 
 
-class Vowed(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=False):
-    """EPaxos: this replica votes for no instance that depends on less than this without adding to it."""
+class DepsPromiseRecord(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=False):
+    """EPaxos: a promise to raise the dependencies of every newly pre-accepted instance to at least `deps`."""
 
-    at: Slot
-    """As `Cell.at`."""
+    position: Slot
+    """The local execution position. See `InstanceRecord.position`."""
     deps: tuple[int, ...]
 
     @property
-    def header(self) -> Header:
-        """A promise."""
-        return Header(self.at, 1)
+    def header(self) -> RecordHeader:
+        """A header with a nonzero count, which marks a promise that is unsafe to lose."""
+        return RecordHeader(self.position, 1)
 
 
-LogRecord = Promised | Voted | Chosen | Reached | Held | Entered | ViewLog | ViewKept | Cell | Decisions | Vowed
-"""These get a number each, and stay in order."""
+LogRecord = (
+    PromiseRecord
+    | VoteRecord
+    | DecisionRecord
+    | AduRecord
+    | AppendRecord
+    | ViewEnteredRecord
+    | ViewLogRecord
+    | ViewSnapshotRecord
+    | InstanceRecord
+    | CommitBatchRecord
+    | DepsPromiseRecord
+)
+"""The records that the storage layer numbers and keeps in order."""
 
-Record = LogRecord | SnapshotPiece | SnapshotTaken | Truncated | Standing | Bridge
+Record = (
+    LogRecord | SnapshotChunkRecord | SnapshotCompleteRecord | TruncationRecord | NodeMetadata | EpochTransitionRecord
+)
 
 
-def size_of_values(record: Record) -> int:
-    """Bytes of the commands in a record: nearly all that it is on disk and in queues."""
+def payload_size(record: Record) -> int:
+    """Return the size in bytes of a record's commands, which approximates the size of the record."""
     return len(getattr(record, "values", None) or b"")

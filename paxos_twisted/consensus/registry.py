@@ -1,4 +1,4 @@
-"""The engines by the name that the cluster configuration gives them: for the node, and for the simulator."""
+"""Registry of engines by configuration name, used by the node and the simulator."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
@@ -6,46 +6,54 @@ from typing import Any, Final, NamedTuple
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.epaxos.replica import EPaxos
-from paxos_twisted.consensus.epaxos.restore import as_decided
+from paxos_twisted.consensus.epaxos.restore import force_commit_record
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
-from paxos_twisted.consensus.records import LogRecord, Reached
+from paxos_twisted.consensus.records import AduRecord, LogRecord
 from paxos_twisted.statemachine.application import Application
 
 
-class EngineKind(NamedTuple):
-    """How an engine is made, and what must be known of it before there is one."""
+class EngineSpec(NamedTuple):
+    """An engine's factory and static properties."""
 
-    make: Callable[..., Engine]
-    """Restores an engine: called with the node, all members, the engine's settings, a source of randomness, the records
-    that could be read, what is known of those that could not, the slot of the durable snapshot, and the last slot
-    whose effect is in the replicated state; then, by keyword, the `application` and the `part` of the engine in the
-    snapshot (`ReplicatedState.engine_part`), and the members in the order in which the last seal has `named` them."""
+    factory: Callable[..., Engine]
+    """A callable that creates an engine from recovered state.
+
+    The positional arguments are the node ID, the member IDs, the settings, a random number generator, the readable
+    records, the headers of corrupt records, the slot of the durable snapshot and the last applied slot. The keyword
+    arguments are `application`, `engine_state` (from the snapshot) and `member_order` (from the last reconfiguration).
+    """
     message_type: Any
-    """Union of its messages, for the codec."""
-    is_ordered: bool = True
-    """All replicas apply all commands in one order, so a position means the same everywhere. Otherwise only commands
-    that interfere have the same order, and sessions are counted in generations."""
-    as_decided: Callable[[Sequence[LogRecord]], LogRecord] = lambda records: Reached(Slot(2**60))
-    """The record that, behind these, lets a replica take all that it has voted for as decided. Only for a rescue, when
-    those that might know better are gone: an answered command may have got its majority unnoticed by this replica."""
+    """The union of the engine's message types, for the codec."""
+    is_totally_ordered: bool = True
+    """Whether all replicas apply commands in the same order, so that positions are comparable across nodes.
+
+    Otherwise, only interfering commands are ordered, and sessions expire by generation.
+    """
+    force_commit_record: Callable[[Sequence[LogRecord]], LogRecord] = lambda records: AduRecord(Slot(2**60))
+    """A callable that builds a record which, appended to a log, marks all of its votes as decided.
+
+    It is only for forced recovery after quorum loss, when an acknowledged command may have been decided without this
+    replica's knowledge.
+    """
 
 
-def _multipaxos(*arguments: Any, **_: Any) -> Engine:
-    """It looks at no command, and has nothing of its own in a snapshot."""
+def _make_multipaxos(*arguments: Any, **_: Any) -> Engine:
     return MultiPaxos(*arguments)
 
 
-def _epaxos(*arguments: Any, application: Application, part: bytes = b"", **_: Any) -> Engine:
-    return EPaxos(*arguments, application=application, part=part)
+def _make_epaxos(*arguments: Any, application: Application, engine_state: bytes = b"", **_: Any) -> Engine:
+    return EPaxos(*arguments, application=application, engine_state=engine_state)
 
 
-def _primary_backup(*arguments: Any, named: Sequence[NodeId] = (), **_: Any) -> Engine:
-    return PrimaryBackup(*arguments, named=named)  # type: ignore[misc]
+def _make_primary_backup(*arguments: Any, member_order: Sequence[NodeId] = (), **_: Any) -> Engine:
+    return PrimaryBackup(*arguments, member_order=member_order)  # type: ignore[misc]
 
 
 ENGINES: Final = {
-    "multipaxos": EngineKind(_multipaxos, MultiPaxos.message_type),
-    "epaxos": EngineKind(_epaxos, EPaxos.message_type, is_ordered=False, as_decided=as_decided),
-    "primary-backup": EngineKind(_primary_backup, PrimaryBackup.message_type),
+    "multipaxos": EngineSpec(_make_multipaxos, MultiPaxos.message_type),
+    "epaxos": EngineSpec(
+        _make_epaxos, EPaxos.message_type, is_totally_ordered=False, force_commit_record=force_commit_record
+    ),
+    "primary-backup": EngineSpec(_make_primary_backup, PrimaryBackup.message_type),
 }

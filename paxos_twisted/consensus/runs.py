@@ -1,8 +1,8 @@
-"""Runs of consecutive slots: the structures in which acceptors, learners and proposers keep their slots.
+"""Containers for runs of consecutive slots, used by acceptors, learners and proposers.
 
-Paxos decides slot by slot; we pay per run. Nearly always the same run comes back whole (Accept, Learn, decision), which
-is one dictionary look-up. When runs overlap (a new leader cuts them elsewhere) they are cut at the borders, so every
-piece is treated exactly as the paper treats its slots.
+Paxos decides each slot independently, but these containers do their work per run. A run usually stays intact from
+Accept to decision, which costs one dictionary lookup. Overlapping runs, which occur after a leader change, are split at
+their boundaries so that every slot is treated exactly as in the paper.
 """
 
 from bisect import bisect_left, bisect_right
@@ -13,50 +13,50 @@ from typing import Generic, Protocol, TypeVar
 from paxos_twisted.common.types import Slot
 
 
-class Sliced(Protocol):
-    """Something that covers the slots [slot, slot + count) and can be cut."""
+class Run(Protocol):
+    """A splittable value that covers the slots `[slot, slot + count)`."""
 
     @property
     def slot(self) -> Slot:
-        """First slot."""
+        """The first slot."""
         ...
 
     @property
     def count(self) -> int:
-        """Number of slots, at least 1."""
+        """The number of slots, at least 1."""
         ...
 
-    def cut(self, at: Slot) -> "tuple[Sliced, Sliced]":
-        """The parts below `at` and from `at` on; slot < at < slot + count."""
+    def split(self, boundary: Slot) -> "tuple[Run, Run]":
+        """Split the run at `boundary`, where `slot < boundary < slot + count`."""
         ...
 
 
-R = TypeVar("R", bound=Sliced)
+RunT = TypeVar("RunT", bound=Run)
 
 
-class RunMap(Generic[R]):
-    """Disjoint runs by slot."""
+class RunMap(Generic[RunT]):
+    """A collection of disjoint runs, ordered by slot."""
 
     __slots__ = ("_runs", "_starts")
 
     def __init__(self) -> None:
-        self._starts: list[Slot] = []  # sorted
-        self._runs: dict[Slot, R] = {}
+        self._starts: list[Slot] = []  # Sorted.
+        self._runs: dict[Slot, RunT] = {}
 
     def __len__(self) -> int:
-        """Number of runs (not of slots)."""
+        """Return the number of runs, not slots."""
         return len(self._starts)
 
-    def __iter__(self) -> Iterator[R]:
-        """All runs by increasing slot."""
+    def __iter__(self) -> Iterator[RunT]:
+        """Iterate over the runs in slot order."""
         return map(self._runs.__getitem__, list(self._starts))
 
-    def get(self, slot: Slot) -> R | None:
-        """The run that starts exactly at `slot`."""
+    def get(self, slot: Slot) -> RunT | None:
+        """Return the run that starts exactly at `slot`, or None."""
         return self._runs.get(slot)
 
-    def at(self, slot: Slot) -> R | None:
-        """The run that covers `slot`."""
+    def find(self, slot: Slot) -> RunT | None:
+        """Return the run that contains `slot`, or None."""
         index = bisect_right(self._starts, slot) - 1
         if index < 0:
             return None
@@ -65,19 +65,19 @@ class RunMap(Generic[R]):
 
     @property
     def first(self) -> Slot:
-        """The first slot; 0 when empty."""
+        """The first slot, or 0 if the map is empty."""
         return self._starts[0] if self._starts else 0
 
     @property
     def stop(self) -> Slot:
-        """The slot after the last run; 0 when empty."""
+        """The slot after the last run, or 0 if the map is empty."""
         if not self._starts:
             return 0
         last = self._runs[self._starts[-1]]
         return last.slot + last.count
 
-    def put(self, run: R) -> None:
-        """Store `run` in place of whatever covered its slots."""
+    def put(self, run: RunT) -> None:
+        """Store `run`, overwriting any existing contents of its slots."""
         start = run.slot
         if start not in self._runs or self._runs[start].count != run.count:
             if self._starts and start < self.stop:
@@ -88,16 +88,16 @@ class RunMap(Generic[R]):
         self._runs[start] = run
 
     def remove(self, start: Slot, stop: Slot) -> None:
-        """Forget the slots [start, stop), cutting runs that reach across the borders."""
-        self._cut_at(start)
-        self._cut_at(stop)
+        """Remove the slots `[start, stop)`, splitting runs that cross the boundaries."""
+        self._split_at(start)
+        self._split_at(stop)
         first, last = bisect_left(self._starts, start), bisect_left(self._starts, stop)
         for slot in self._starts[first:last]:
             del self._runs[slot]
         del self._starts[first:last]
 
-    def pop(self, run: R) -> None:
-        """Forget a run that is stored."""
+    def pop(self, run: RunT) -> None:
+        """Remove a run, which must be in the map."""
         start = run.slot
         del self._runs[start]
         if self._starts[0] == start:
@@ -106,28 +106,28 @@ class RunMap(Generic[R]):
             del self._starts[bisect_left(self._starts, start)]
 
     def drop_below(self, slot: Slot) -> None:
-        """Forget every slot below `slot`."""
+        """Remove all slots below `slot`."""
         if self._starts and self._starts[0] < slot:
             self.remove(self._starts[0], slot)
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Remove all runs."""
         self._starts.clear()
         self._runs.clear()
 
-    def within(self, start: Slot, stop: Slot) -> list[R]:
-        """The runs in [start, stop), after cutting those that reach across the borders."""
-        self._cut_at(start)
-        self._cut_at(stop)
+    def slice(self, start: Slot, stop: Slot) -> list[RunT]:
+        """Return the runs in `[start, stop)`. Runs that cross the boundaries are split in place."""
+        self._split_at(start)
+        self._split_at(stop)
         first, last = bisect_left(self._starts, start), bisect_left(self._starts, stop)
         return [self._runs[slot] for slot in self._starts[first:last]]
 
-    def above(self, slot: Slot) -> Iterator[R]:
-        """The runs that start above `slot`."""
+    def runs_after(self, slot: Slot) -> Iterator[RunT]:
+        """Iterate over the runs that start after `slot`."""
         return map(self._runs.__getitem__, self._starts[bisect_right(self._starts, slot) :])
 
     def covers(self, start: Slot, stop: Slot) -> bool:
-        """Whether every slot of [start, stop) is stored."""
+        """Return whether every slot in `[start, stop)` is present."""
         runs = self._runs
         for slot in islice(self._starts, max(bisect_right(self._starts, start) - 1, 0), None):
             end = slot + runs[slot].count
@@ -136,21 +136,21 @@ class RunMap(Generic[R]):
             start = end
         return start >= stop
 
-    def holes(self, start: Slot, stop: Slot) -> list[tuple[Slot, Slot]]:
-        """The parts [a, b) of [start, stop) that no run covers."""
-        found: list[tuple[Slot, Slot]] = []
+    def gaps(self, start: Slot, stop: Slot) -> list[tuple[Slot, Slot]]:
+        """Return the half-open subranges of `[start, stop)` that no run covers."""
+        gaps: list[tuple[Slot, Slot]] = []
         index = max(bisect_right(self._starts, start) - 1, 0)
         while start < stop and index < len(self._starts):
             run = self._runs[self._starts[index]]
             index += 1
             if run.slot > start:
-                found.append((start, min(run.slot, stop)))
+                gaps.append((start, min(run.slot, stop)))
             start = max(start, run.slot + run.count)
         if start < stop:
-            found.append((start, stop))
-        return found
+            gaps.append((start, stop))
+        return gaps
 
-    def _cut_at(self, slot: Slot) -> None:
+    def _split_at(self, slot: Slot) -> None:
         if slot in self._runs:
             return
         index = bisect_right(self._starts, slot) - 1
@@ -158,14 +158,14 @@ class RunMap(Generic[R]):
             return
         run = self._runs[self._starts[index]]
         if slot < run.slot + run.count:
-            below, above = run.cut(slot)
-            self._runs[run.slot] = below  # type: ignore[assignment]  # cut() returns two of the same kind
+            below, above = run.split(slot)
+            self._runs[run.slot] = below  # type: ignore[assignment]  # split() preserves the type.
             self._runs[slot] = above  # type: ignore[assignment]
             self._starts.insert(index + 1, slot)
 
 
-class Ranges:
-    """A set of slots, kept as disjoint ranges [start, stop) that do not touch."""
+class RangeSet:
+    """A set of slots, stored as disjoint, non-adjacent, half-open ranges."""
 
     __slots__ = ("_starts", "_stops")
 
@@ -185,11 +185,11 @@ class Ranges:
 
     @property
     def last(self) -> Slot:
-        """The highest slot; -1 when empty."""
+        """The highest slot, or -1 if the set is empty."""
         return self._stops[-1] - 1 if self._stops else -1
 
     def add(self, start: Slot, stop: Slot) -> None:
-        """Add [start, stop)."""
+        """Add the slots `[start, stop)`."""
         if self._stops and start == self._stops[-1]:
             self._stops[-1] = stop
             return
@@ -202,25 +202,30 @@ class Ranges:
         self._stops[first:last] = [stop]
 
     def remove(self, start: Slot, stop: Slot) -> None:
-        """Take [start, stop) out."""
-        kept = [part for a, b in self for part in ((a, min(b, start)), (max(a, stop), b)) if part[0] < part[1]]
-        self._starts = [a for a, _ in kept]
-        self._stops = [b for _, b in kept]
+        """Remove the slots `[start, stop)`."""
+        remaining = [
+            part
+            for low, high in self
+            for part in ((low, min(high, start)), (max(low, stop), high))
+            if part[0] < part[1]
+        ]
+        self._starts = [low for low, _ in remaining]
+        self._stops = [high for _, high in remaining]
 
     def overlaps(self, start: Slot, stop: Slot) -> bool:
-        """Whether any slot of [start, stop) is in the set."""
+        """Return whether any slot in `[start, stop)` is in the set."""
         index = bisect_right(self._stops, start)
         return index < len(self._starts) and self._starts[index] < stop
 
     def missing(self, start: Slot, stop: Slot) -> list[tuple[Slot, Slot]]:
-        """The parts of [start, stop) that are not in the set."""
-        found: list[tuple[Slot, Slot]] = []
+        """Return the subranges of `[start, stop)` that are not in the set."""
+        gaps: list[tuple[Slot, Slot]] = []
         index = bisect_right(self._stops, start)
         while start < stop and index < len(self._starts) and self._starts[index] < stop:
             if start < self._starts[index]:
-                found.append((start, self._starts[index]))
+                gaps.append((start, self._starts[index]))
             start = self._stops[index]
             index += 1
         if start < stop:
-            found.append((start, stop))
-        return found
+            gaps.append((start, stop))
+        return gaps

@@ -1,4 +1,4 @@
-"""What all engines are told by the cluster configuration. All times are milliseconds."""
+"""Settings common to all engines."""
 
 import msgspec
 
@@ -6,28 +6,30 @@ from paxos_twisted.common.limits import LIMITS, Limits
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The same on all nodes."""
+    """Engine settings, which must be identical on all nodes."""
 
     alpha: int = 16_384
-    """Slots that may be open above `adu`. 1 is the lab's rule: one slot at a time."""
+    """Maximum number of in-flight slots after `adu`. A value of 1 disables pipelining, as in the course lab."""
     policy: str = "sticky"
-    """Leader detector: sticky (default) or lab (highest unsuspected id)."""
+    """The leader election policy: "sticky", or "monarchical" (the highest unsuspected ID leads)."""
     heartbeat_ms: int = 100
-    """Time between heartbeat requests."""
+    """Interval between heartbeat requests."""
     delay_ms: int = 800
-    """A node not heard of for this long is suspected."""
+    """Time without a reply after which the failure detector suspects a node."""
     delta_ms: int = 200
-    """The delay grows by this after each false suspicion."""
+    """Amount by which the failure detector's timeout grows after each false suspicion."""
     phase1_ms: int = 250
-    """A prepare without a quorum by then is given up; with back-off and jitter."""
+    """Base timeout for phase 1. Retries use backoff and jitter."""
     phase2_ms: int = 250
-    """An accept without a decision by then is sent again, unchanged; with back-off."""
+    """Base timeout after which an undecided Accept is retransmitted. Retries use backoff."""
     catch_up_ms: int = 100
-    """A node that is behind and has not come forward for this long asks a peer."""
+    """Time without progress after which a lagging node requests slots from a peer."""
     disk_slow_ms: int = 1000
-    """A leader whose oldest unfinished write is older than this gives up leadership."""
+    """Age of the oldest pending write at which a leader considers its disk slow and may step down."""
     thrifty: bool = True
-    """Under load Accepts go to a quorum first, and to the others a little later: `consensus/multipaxos/thrifty.py`.
-    With policy `lab` everybody is asked at once, whatever stands here."""
+    """Whether, under load, Accepts go to a quorum first and to the other peers slightly later.
+
+    The monarchical policy ignores this setting. See `paxos_twisted.consensus.multipaxos.thrifty`.
+    """
     limits: Limits = LIMITS
-    """Smaller in simulations. The configuration does not know them."""
+    """Size limits. They are not configurable, but the simulator reduces them."""

@@ -1,33 +1,35 @@
-"""What applications tell of their state, as metrics. Each replica counts as it executes the log, so every node shows
-the same, a moment apart."""
+"""Export of the metrics that applications declare.
+
+Each replica updates them as it applies the log, so all nodes report the same values apart from replication lag.
+"""
 
 from typing import Any
 
-from paxos_twisted.observability.metric_types import Family, Group, Labels, counter, gauge
-from paxos_twisted.statemachine.application import Application, Number
+from paxos_twisted.observability.metric_types import MetricFamily, MetricGroup, NodeLabels, counter, gauge
+from paxos_twisted.statemachine.application import Application, MetricSpec
 
 
-class ApplicationGroup(Group):
-    """The numbers of one application."""
+class ApplicationMetrics(MetricGroup):
+    """The metrics of one application."""
 
-    def __init__(self, labels: Labels, application: Application) -> None:
+    def __init__(self, labels: NodeLabels, application: Application) -> None:
         super().__init__(labels)
         self._application = application
 
     def refresh(self) -> None:
-        """Take the numbers from the application; called before each scrape."""
-        for family, value in zip(self.declared, self._application.measure(), strict=True):
+        """Read the current values from the application before a scrape."""
+        for family, value in zip(self.families, self._application.collect_metrics(), strict=True):
             setattr(self, family.attribute, value)
 
 
-def group_of(application: Application) -> type[ApplicationGroup]:
-    """The kind of group that has its numbers."""
-    families: dict[str, Any] = {number.name: _family(number) for number in application.numbers}
-    what = f"Only nodes that run the application `{application.name}` have these."
-    return type(application.name.title(), (ApplicationGroup,), families | {"__doc__": what})
+def make_application_group(application: Application) -> type[ApplicationMetrics]:
+    """Create a metric group class from the application's metric declarations."""
+    families: dict[str, Any] = {spec.name: _declare_family(spec) for spec in application.metrics}
+    description = f"Exported only by nodes that run the `{application.name}` application."
+    return type(application.name.title(), (ApplicationMetrics,), families | {"__doc__": description})
 
 
-def _family(number: Number) -> Family:
-    make = counter if number.name.endswith("_total") else gauge
-    family: Family = make(number.name, number.meaning, **({number.label: number.values} if number.label else {}))
+def _declare_family(spec: MetricSpec) -> MetricFamily:
+    declare = counter if spec.name.endswith("_total") else gauge
+    family: MetricFamily = declare(spec.name, spec.description, **({spec.label: spec.values} if spec.label else {}))
     return family

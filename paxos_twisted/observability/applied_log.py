@@ -1,12 +1,14 @@
-"""A log for people and tests: every command that this node applies, one JSON object a line, in the order of the log.
+"""A diagnostic log of every command that the node applies, as JSON Lines in slot order.
+
+For example::
 
     {"slot":17,"client":5,"seq":2,"op":{"kind":"post","room":"hall",…}}
     {"slot":18,"op":null}                                             a no-op
 
-It is no part of the node's memory: it is written without a sync, and a restarted node writes again what it applies
-again. So the last line about a slot counts, and the lines of all replicas about a slot are the same.
+The file is not part of the node's durable state. It is never fsynced, and a restarted node appends the slots that it
+replays, so the last line for a slot is authoritative. All replicas write identical lines for a slot.
 
-A disk that is full or hangs does not stop the node. `{"lost":3}` says how often it could not write.
+A full or stalled disk does not stop the node. A line such as `{"lost":3}` reports the number of dropped writes.
 """
 
 import os
@@ -18,57 +20,58 @@ import msgspec
 
 from paxos_twisted.apps.struct_json import to_json
 from paxos_twisted.common.limits import APPLIED_LOG_BYTES_MAX
-from paxos_twisted.common.nonblocking_output import FileNumber, Output
-from paxos_twisted.common.sanitize import visible_json
+from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter
+from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, Series
+from paxos_twisted.protocol.command import Command, OpBatch
 
 _encode = msgspec.json.Encoder().encode
 
 
 class AppliedLog:
-    """Appends to a file."""
+    """Non-blocking writer of the applied-command log."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file.
+        """Open `path` for appending.
 
         Raises:
-            OSError: it cannot be written.
+            OSError: The file cannot be opened for writing.
         """
-        # To open a pipe for writing alone would wait for a reader.
-        number = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
-        self.output = Output(FileNumber(number).write, _lost, APPLIED_LOG_BYTES_MAX)
-        self._series: Series[Any] | None = None  # the last command, when it was one: its slots hold no-ops
-        self._series_slot = 0
+        # Use O_RDWR because opening a FIFO write-only blocks until it has a reader.
+        fd = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
+        self.output = NonBlockingWriter(FileDescriptorWriter(fd).write, _format_drop_notice, APPLIED_LOG_BYTES_MAX)
+        # The last command, if it was a batch. Its remaining slots contain no-ops.
+        self._batch: OpBatch[Any] | None = None
+        self._batch_slot = 0
 
-    def on_applied(self, slot: Slot, commands: Sequence[Command[Any] | Series[Any] | None]) -> None:
-        """Commands of consecutive slots from `slot` on were applied."""
+    def on_applied(self, slot: Slot, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> None:
+        """Log commands that were applied in consecutive slots, starting at `slot`."""
         lines = []
-        for number, command in enumerate(commands, slot):
+        for current_slot, command in enumerate(commands, slot):
             if command is not None:
-                self._series = command if type(command) is Series else None
-                self._series_slot = number
-            series, place = self._series, number - self._series_slot
+                self._batch = command if type(command) is OpBatch else None
+                self._batch_slot = current_slot
+            batch, index = self._batch, current_slot - self._batch_slot
             line: dict[str, object]
-            if series is not None and place < len(series.ops):
-                line = {"slot": number, "client": series.client, "seq": series.seq, "op": to_json(series.ops[place])}
-            elif command is None or type(command) is Series:
-                line = {"slot": number, "op": None}
+            if batch is not None and index < len(batch.ops):
+                line = {"slot": current_slot, "client": batch.client, "seq": batch.seq, "op": to_json(batch.ops[index])}
+            elif command is None or type(command) is OpBatch:
+                line = {"slot": current_slot, "op": None}
             else:
-                line = {"slot": number, "client": command.client, "seq": command.seq, "op": to_json(command.op)}
-            lines.append(visible_json(_encode(line)) + b"\n")
+                line = {"slot": current_slot, "client": command.client, "seq": command.seq, "op": to_json(command.op)}
+            lines.append(escape_json(_encode(line)) + b"\n")
         self.output.write_bytes(b"".join(lines))
 
 
-def _lost(count: int) -> str:
+def _format_drop_notice(count: int) -> str:
     return f'{{"lost":{count}}}\n'
 
 
 def read_applied(path: Path) -> dict[Slot, dict[str, Any]]:
-    """What a node has applied, by slot. A last line that is not whole is left out."""
-    found: dict[Slot, dict[str, Any]] = {}
+    """Read an applied-command log into entries keyed by slot, ignoring an incomplete last line."""
+    entries: dict[Slot, dict[str, Any]] = {}
     for line in path.read_bytes().split(b"\n")[:-1]:
         entry = msgspec.json.decode(line, type=dict[str, Any])
         if "slot" in entry:
-            found[Slot(entry["slot"])] = entry
-    return found
+            entries[Slot(entry["slot"])] = entry
+    return entries

@@ -1,4 +1,4 @@
-"""The last leadership events of a node with their exact times: /events shows them, reports are made from them."""
+"""A node's recent leadership events with precise timestamps, served at /events and used in failover reports."""
 
 from collections import deque
 from collections.abc import Callable
@@ -6,99 +6,99 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.common.limits import HAPPENINGS_KEPT
-from paxos_twisted.consensus import events as facts
+from paxos_twisted.common.limits import EVENT_LOG_ENTRIES_MAX
+from paxos_twisted.consensus import events as engine_events
 
 
-class Happening(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Something that happened at this node. `cluster_events.py` puts them into sentences."""
+class NodeEvent(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A leadership, link or membership event observed by one node."""
 
     time_ns: int
-    """Since 1970, by this machine's clock. While it is kept: by the monotonic clock."""
+    """Monotonic time while stored in an `EventLog`; Unix time when exported. In nanoseconds."""
     event: str
     peer: int | None = None
-    """The other node that it is about; -1: none."""
+    """The node that the event refers to, if any. In a leader event, -1 means that no leader is known."""
     rnd: int | None = None
     cause: str = ""
 
 
-def happening_of(event: facts.Event) -> Happening | None:
-    """What is to be remembered of an engine's event, without its time; None: nothing."""
+def to_node_event(event: engine_events.Event) -> NodeEvent | None:
+    """Convert an engine event to a `NodeEvent` without a timestamp, or return None if it is not logged."""
     match event:
-        case facts.LeaderChanged():
-            return Happening(0, "leader", event.leader, event.rnd, event.cause)
-        case facts.Suspected():
-            return Happening(0, "suspected", event.node, cause=event.cause)
-        case facts.Restored():
-            return Happening(0, "restored", event.node)
-        case facts.CampaignStarted():
-            return Happening(0, "campaign")
-        case facts.Phase1Started():
-            return Happening(0, "phase1", rnd=event.rnd)
-        case facts.Phase1Ended(outcome="quorum"):
-            return Happening(0, "promised", rnd=event.rnd)
-        case facts.Phase1Ended():
-            return Happening(0, "phase1_failed", rnd=event.rnd, cause=event.outcome)
-        case facts.FillEnded():
-            return Happening(0, "filled", rnd=event.rnd)
-        case facts.SteppedDown():
-            return Happening(0, "stepped_down", rnd=event.rnd, cause=event.cause)
-        case facts.StateDiverged() | facts.LineDiverged():
-            return Happening(0, "diverged", event.node)
-        case facts.ViewAsked():
-            return Happening(0, "view_asked", rnd=event.epoch)
-        case facts.ViewChanged():
-            return Happening(0, "view", event.primary, event.epoch)
-        case facts.Joined():
-            return Happening(0, "joined")
-        case facts.PeerRefused():
-            return Happening(0, "refused", event.node)
-        case facts.Shut():
-            return Happening(0, "forgotten")
+        case engine_events.LeaderChanged():
+            return NodeEvent(0, "leader", event.leader, event.rnd, event.cause)
+        case engine_events.Suspected():
+            return NodeEvent(0, "suspected", event.node, cause=event.cause)
+        case engine_events.Restored():
+            return NodeEvent(0, "restored", event.node)
+        case engine_events.CampaignStarted():
+            return NodeEvent(0, "campaign")
+        case engine_events.Phase1Started():
+            return NodeEvent(0, "phase1", rnd=event.rnd)
+        case engine_events.Phase1Ended(outcome="quorum"):
+            return NodeEvent(0, "promised", rnd=event.rnd)
+        case engine_events.Phase1Ended():
+            return NodeEvent(0, "phase1_failed", rnd=event.rnd, cause=event.outcome)
+        case engine_events.ReproposalFinished():
+            return NodeEvent(0, "filled", rnd=event.rnd)
+        case engine_events.SteppedDown():
+            return NodeEvent(0, "stepped_down", rnd=event.rnd, cause=event.cause)
+        case engine_events.StateDiverged() | engine_events.SplitBrainDetected():
+            return NodeEvent(0, "diverged", event.node)
+        case engine_events.ViewChangeRequested():
+            return NodeEvent(0, "view_asked", rnd=event.view_number)
+        case engine_events.ViewChanged():
+            return NodeEvent(0, "view", event.primary, event.view_number)
+        case engine_events.Joined():
+            return NodeEvent(0, "joined")
+        case engine_events.PeerRejected():
+            return NodeEvent(0, "refused", event.node)
+        case engine_events.NodeFenced():
+            return NodeEvent(0, "fenced")
     return None
 
 
-class Happenings:
-    """A bounded list: old events are forgotten first.
+class EventLog:
+    """A bounded in-memory log of node events that evicts the oldest first.
 
     Args:
-        now: seconds of a monotonic clock. Events keep their distances when somebody sets the wall clock.
-        wall_ns: nanoseconds since 1970.
+        now: Returns monotonic time in seconds, so that intervals survive wall-clock adjustments.
+        wall_ns: Returns Unix time in nanoseconds.
     """
 
     def __init__(self, now: Callable[[], float], wall_ns: Callable[[], int]) -> None:
         self._now = now
         self._wall_ns = wall_ns
-        self._kept: deque[Happening] = deque(maxlen=HAPPENINGS_KEPT)
-        self.listener: Callable[[Happening], None] | None = None
-        """Is told what happens, without times, if somebody watches."""
+        self._events: deque[NodeEvent] = deque(maxlen=EVENT_LOG_ENTRIES_MAX)
+        self.listener: Callable[[NodeEvent], None] | None = None
+        """Optional callback that receives each new event, without its timestamp."""
 
-    def note(self, event: str, peer: int | None = None) -> None:
-        """Something happens now."""
-        self._add(Happening(0, event, peer))
+    def record(self, event: str, peer: int | None = None) -> None:
+        """Append an event with the current time."""
+        self._add(NodeEvent(0, event, peer))
 
-    def on_event(self, event: facts.Event) -> None:
-        """The engine tells something."""
-        happening = happening_of(event)
-        if happening is not None:
-            self._add(happening)
+    def on_event(self, event: engine_events.Event) -> None:
+        """Append an engine event if its type is logged."""
+        node_event = to_node_event(event)
+        if node_event is not None:
+            self._add(node_event)
 
-    def since(self, monotonic_ns: int) -> list[Happening]:
-        """Those after a moment, oldest first, with times of the monotonic clock."""
-        return [happening for happening in self._kept if happening.time_ns > monotonic_ns]
+    def since(self, monotonic_ns: int) -> list[NodeEvent]:
+        """Return the events after `monotonic_ns`, oldest first, with monotonic timestamps."""
+        return [node_event for node_event in self._events if node_event.time_ns > monotonic_ns]
 
-    def _add(self, happening: Happening) -> None:
-        self._kept.append(msgspec.structs.replace(happening, time_ns=self._now_ns()))
+    def _add(self, node_event: NodeEvent) -> None:
+        self._events.append(msgspec.structs.replace(node_event, time_ns=self._now_ns()))
         if self.listener is not None:
-            self.listener(happening)
+            self.listener(node_event)
 
     def _now_ns(self) -> int:
         return round(self._now() * 1e9)
 
     def as_json(self) -> list[Any]:
-        """Oldest first, with dates as the wall clock has them now."""
-        ahead_ns = self._wall_ns() - self._now_ns()
+        """Return all events, oldest first, with timestamps converted to Unix time using the current clock offset."""
+        offset_ns = self._wall_ns() - self._now_ns()
         return [
-            msgspec.to_builtins(msgspec.structs.replace(happening, time_ns=happening.time_ns + ahead_ns))
-            for happening in self._kept
+            msgspec.to_builtins(msgspec.structs.replace(node_event, time_ns=node_event.time_ns + offset_ns))
+            for node_event in self._events
         ]

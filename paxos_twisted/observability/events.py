@@ -1,4 +1,4 @@
-"""What the log, the metrics and /events tell of a node: events as they come, gauges when somebody asks."""
+"""Reporting of engine and link events to the log, the metrics and the /events endpoint."""
 
 from collections.abc import Callable, Iterable
 
@@ -9,105 +9,113 @@ from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.events import (
     CampaignStarted,
     Event,
-    FillEnded,
-    Healed,
     InstanceRecovered,
     Joined,
+    JoinPending,
     LeaderChanged,
-    LineDiverged,
-    PeerRefused,
+    NodeFenced,
+    PeerRejected,
     Phase1Ended,
     Phase1Started,
+    RecordRepaired,
     RecoveryStarted,
+    ReproposalFinished,
     Restored,
-    Shut,
+    SplitBrainDetected,
     StateDiverged,
     SteppedDown,
     Suspected,
-    ViewAsked,
     ViewChanged,
-    Waiting,
+    ViewChangeRequested,
 )
-from paxos_twisted.observability.event_log import Happenings
-from paxos_twisted.observability.failover_phases import DETECT, ELECT, FILL, FIRST_COMMIT, PHASE1, Phases
+from paxos_twisted.observability.event_log import EventLog
+from paxos_twisted.observability.failover_phases import DETECT, ELECT, FILL, FIRST_COMMIT, PHASE1, FailoverTimer
 from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.statemachine.failures import ApplicationFailed
 
-AWAITED_MS = 2000
-"""By then new members have connected."""
+NEW_MEMBER_GRACE_MS = 2000
+"""Time that a new member has to connect before it is reported as suspected."""
 
 log = Logger()
 
 
-class Events:
-    """Logs events, counts them, and keeps the last ones with their exact times.
+class EventReporter:
+    """Observer that logs node events, updates their metrics and appends them to the event log.
 
     Args:
-        now: seconds of a monotonic clock.
-        wall_ns: nanoseconds since 1970.
+        node: This node's ID.
+        metrics: The metrics to update.
+        now: Returns monotonic time in seconds.
+        wall_ns: Returns Unix time in nanoseconds.
     """
 
     def __init__(self, node: NodeId, metrics: Metrics, now: Callable[[], float], wall_ns: Callable[[], int]) -> None:
         self.node = node
         self.leader_changes = 0
-        self.happenings = Happenings(now, wall_ns)
-        self.phases = Phases(metrics, now, wall_ns)
+        self.event_log = EventLog(now, wall_ns)
+        self.phases = FailoverTimer(metrics, now, wall_ns)
         self._metrics = metrics
         self._now = now
         self._leader = NO_NODE
-        self._phase1_from: float | None = None
-        self._new: set[NodeId] = set()  # members that have never been here
-        self._awaited: set[NodeId] = set()  # those of them for which the engine does not wait
-        self._awaited_until = 0.0
+        self._phase1_started_at: float | None = None
+        self._new_members: set[NodeId] = set()  # Members with no link event yet.
+        self._deferred_suspicions: set[NodeId] = set()  # New members whose suspicion has not been reported.
+        self._grace_deadline = 0.0
 
-    def await_members(self, new: Iterable[NodeId]) -> None:
-        """An epoch begins. Its engine takes `new` members for dead until they come. That is told only if they do not
-        come in time."""
-        self._new, self._awaited, self._awaited_until = set(new), set(), self._now() + AWAITED_MS / 1000
+    def await_members(self, new_members: Iterable[NodeId]) -> None:
+        """Start the grace period for the members that a new epoch adds.
+
+        The engine suspects these members until they connect. That is reported only if the grace period expires first.
+        """
+        self._new_members, self._deferred_suspicions, self._grace_deadline = (
+            set(new_members),
+            set(),
+            self._now() + NEW_MEMBER_GRACE_MS / 1000,
+        )
 
     def on_tick(self) -> None:
-        """Time passes."""
-        if self._awaited and self._now() >= self._awaited_until:
-            late, self._awaited = sorted(self._awaited), set()
-            for node in late:
-                self.on_event(Suspected(node, "timeout", AWAITED_MS))
+        """Report deferred suspicions once the grace period has expired."""
+        if self._deferred_suspicions and self._now() >= self._grace_deadline:
+            overdue, self._deferred_suspicions = sorted(self._deferred_suspicions), set()
+            for node in overdue:
+                self.on_event(Suspected(node, "timeout", NEW_MEMBER_GRACE_MS))
 
     def on_started(self) -> None:
-        """The node takes part from now on."""
-        self.happenings.note("started")
+        """Record that the node has started participating."""
+        self.event_log.record("started")
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The stream to a peer has changed. That it is lost may be the first sign of a crash."""
+        """Report a link state change. Losing the link to the leader starts the failover's detection phase."""
         log.info("link to node {peer}: {state}", peer=node, state=state.value, event=f"link_{state.value}")
-        self.happenings.note(f"link_{state.value}", node)
-        self._new.discard(node)
+        self.event_log.record(f"link_{state.value}", node)
+        self._new_members.discard(node)
         if node != self._leader:
             return
         if state is LinkState.LOST and not self.phases.current:
             self.phases.begin(DETECT)
         elif state is LinkState.UP and self.phases.current == DETECT:
-            self.phases.end()  # the leader is still there
+            self.phases.end()  # The leader is still alive.
 
     def on_event(self, event: Event) -> None:
-        """Take note of one event."""
+        """Log an engine event and update the metrics and failover phases that it affects."""
         metrics, phases = self._metrics, self.phases
-        if isinstance(event, Suspected) and event.cause == "link" and event.node in self._new:
-            self._awaited.add(event.node)
+        if isinstance(event, Suspected) and event.cause == "link" and event.node in self._new_members:
+            self._deferred_suspicions.add(event.node)
             return
-        if isinstance(event, Restored) and event.node in self._awaited:
-            self._awaited.remove(event.node)
+        if isinstance(event, Restored) and event.node in self._deferred_suspicions:
+            self._deferred_suspicions.remove(event.node)
             return
-        self.happenings.on_event(event)
+        self.event_log.on_event(event)
         match event:
             case LeaderChanged():
                 self._on_leader(event)
             case Suspected():
                 metrics.suspicions[str(event.node)] += 1
-                log.warn("node {peer} is suspected ({cause})", peer=event.node, cause=event.cause, event="suspected")
+                log.warn("suspecting node {peer} ({cause})", peer=event.node, cause=event.cause, event="suspected")
             case Restored():
-                metrics.restorations[str(event.node)] += 1
+                metrics.suspicions_cleared[str(event.node)] += 1
                 log.info(
-                    "node {peer} is heard again; suspicion needs {delay_ms} ms from now on",
+                    "cleared suspicion of node {peer}; failure timeout is now {delay_ms} ms",
                     peer=event.node,
                     delay_ms=event.delay_ms,
                     event="restored",
@@ -115,22 +123,22 @@ class Events:
             case CampaignStarted():
                 if phases.current != ELECT:
                     phases.begin(ELECT)
-                log.info("this node asks the others whether they would follow it", event="campaign")
+                log.info("starting pre-vote", event="campaign")
             case Phase1Started():
                 phases.begin(PHASE1)
-                self._phase1_from = self._now()
+                self._phase1_started_at = self._now()
                 log.info(
-                    "phase 1 of round {rnd} for slots from {slot} on", rnd=event.rnd, slot=event.slot, event="phase1"
+                    "starting phase 1 in round {rnd} from slot {slot}", rnd=event.rnd, slot=event.slot, event="phase1"
                 )
             case Phase1Ended():
                 self._on_phase1_ended(event)
-            case FillEnded():
+            case ReproposalFinished():
                 phases.begin(FIRST_COMMIT)
-                log.info("everything that round {rnd} found is decided", rnd=event.rnd, event="filled")
+                log.info("decided all slots recovered in round {rnd}", rnd=event.rnd, event="filled")
             case SteppedDown():
                 phases.end()
                 log.info(
-                    "this node no longer leads round {rnd} ({cause})",
+                    "stepped down as leader of round {rnd} ({cause})",
                     rnd=event.rnd,
                     cause=event.cause,
                     event="stepped_down",
@@ -138,14 +146,14 @@ class Events:
             case StateDiverged():
                 metrics.state_hash_mismatches += 1
                 log.critical(
-                    "after slot {slot} node {peer} has another state than this node: one of them is wrong",
+                    "state hash mismatch with node {peer} at slot {slot}; one of the two replicas is corrupt",
                     slot=event.slot,
                     peer=event.node,
                     event="diverged",
                 )
             case RecoveryStarted():
                 log.debug(
-                    "this node recovers instance {replica}.{slot} in ballot {ballot}",
+                    "recovering instance {replica}.{slot} in ballot {ballot}",
                     replica=event.replica,
                     slot=event.slot,
                     ballot=event.ballot,
@@ -153,87 +161,88 @@ class Events:
                 )
             case InstanceRecovered():
                 log.info(
-                    "instance {replica}.{slot} was recovered ({outcome})",
+                    "recovered instance {replica}.{slot} ({outcome})",
                     replica=event.replica,
                     slot=event.slot,
                     outcome=event.outcome,
                     event="recovered",
                 )
-            case ViewAsked():
-                if self._leader == NO_NODE:  # else the primary goes on meanwhile, and only its backups change
+            case ViewChangeRequested():
+                # With a live primary only the backups change, which is not a failover.
+                if self._leader == NO_NODE:
                     phases.begin(PHASE1)
                 log.info(
-                    "this node asks for view {epoch}: itself as primary, backups {backups}",
-                    epoch=event.epoch,
-                    backups=_listed(event.backups),
+                    "requesting view {epoch} as primary with backups {backups}",
+                    epoch=event.view_number,
+                    backups=_format_nodes(event.backups),
                     event="view_asked",
                 )
             case ViewChanged():
                 if event.primary == self.node and phases.current == PHASE1:
                     phases.begin(FILL)
                 log.info(
-                    "view {epoch}: primary {primary}, backups {backups}",
-                    epoch=event.epoch,
+                    "entered view {epoch}: primary {primary}, backups {backups}",
+                    epoch=event.view_number,
                     primary=event.primary,
-                    backups=_listed(event.backups),
+                    backups=_format_nodes(event.backups),
                     event="view",
                 )
-            case LineDiverged():
+            case SplitBrainDetected():
                 metrics.state_hash_mismatches += 1
                 log.critical(
-                    "two primaries have served (mode no-partitions): node {peer} goes on without slots {slot} to {adu} "
-                    "that this node has committed. This node takes no further part",
+                    "split brain detected (mode no-partitions): node {peer} lacks slots {slot} to {adu}, "
+                    "which this node committed; this node no longer participates",
                     peer=event.node,
                     slot=event.slot,
                     adu=event.adu,
                     event="line_diverged",
                 )
             case ApplicationFailed():
-                metrics.application_failures[event.place] += 1
+                metrics.application_failures[event.phase] += 1
                 log.error(
-                    "the application has raised an exception ({place}): {text}",
-                    place=event.place,
+                    "application raised an exception ({context}): {text}",
+                    context=event.phase,
                     text=event.text,
                     event="application_failed",
                 )
-            case Waiting():
-                log.warn("{why}", why=event.why, event="waiting")
+            case JoinPending():
+                log.warn("{reason}", reason=event.reason, event="waiting")
             case Joined():
-                log.info("all others have said that this node may take part", event="joined")
-            case PeerRefused():
-                log.error("{why}", why=event.why, peer=event.node, event="refused")
-            case Shut():
-                log.critical("{why}", why=event.why, event="forgotten")
-            case Healed():
-                log.info("slots up to {slot} that had rotted here are known again", slot=event.slot, event="healed")
+                log.info("joined the cluster; all peers confirmed this node", event="joined")
+            case PeerRejected():
+                log.error("{reason}", reason=event.reason, peer=event.node, event="refused")
+            case NodeFenced():
+                log.critical("{reason}", reason=event.reason, event="fenced")
+            case RecordRepaired():
+                log.info("repaired corrupt log records up to slot {slot}", slot=event.slot, event="healed")
 
     def on_commit(self, seconds: float) -> None:
-        """A command that had come in here `seconds` ago was decided: a failover, if there was one, is over."""
+        """End the current failover if it was waiting for a first commit, which took `seconds`."""
         if self.phases.current == FIRST_COMMIT:
-            self.phases.end(at_most_s=seconds)
-            self.happenings.note("first_commit")
+            self.phases.end(max_duration_s=seconds)
+            self.event_log.record("first_commit")
 
     def _on_leader(self, event: LeaderChanged) -> None:
         self._leader = event.leader
         if event.leader == NO_NODE:
-            # A leader that was found to be silent has been so for a while.
+            # Backdate the detection phase to when the leader stopped responding.
             if event.cause == "suspect" and not self.phases.current:
-                self.phases.begin(DETECT, event.silent_ms / 1000)
+                self.phases.begin(DETECT, event.unresponsive_ms / 1000)
             self.phases.begin(ELECT)
             log.info(
-                "no leader is known ({cause})",
+                "no known leader ({cause})",
                 cause=event.cause,
-                silent_ms=event.silent_ms,
+                silent_ms=event.unresponsive_ms,
                 leader=NO_NODE,
                 event="leader",
             )
             return
         if event.leader != self.node:
-            self.phases.end()  # somebody else has won: what this node had begun leads nowhere
-        who = "this node leads" if event.leader == self.node else f"node {event.leader} leads"
+            self.phases.end()  # Another node won the election.
+        transition = "became leader" if event.leader == self.node else f"following node {event.leader}"
         log.info(
-            "{who} in round {rnd} ({cause})",
-            who=who,
+            "{transition} in round {rnd} ({cause})",
+            transition=transition,
             rnd=event.rnd,
             cause=event.cause,
             leader=event.leader,
@@ -244,13 +253,13 @@ class Events:
 
     def _on_phase1_ended(self, event: Phase1Ended) -> None:
         self._metrics.phase1_attempts[event.outcome] += 1
-        if self._phase1_from is not None:
-            self._metrics.phase1_duration.observe(self._now() - self._phase1_from)
-            self._phase1_from = None
+        if self._phase1_started_at is not None:
+            self._metrics.phase1_duration.observe(self._now() - self._phase1_started_at)
+            self._phase1_started_at = None
         if event.outcome == "quorum":
             self.phases.begin(FILL)
             log.info(
-                "phase 1 of round {rnd} has a quorum; slots up to {bound} are proposed again, {noops} as no-ops",
+                "phase 1 reached a quorum in round {rnd}; reproposing slots up to {bound} ({noops} no-ops)",
                 rnd=event.rnd,
                 bound=event.bound,
                 noops=event.noops,
@@ -259,24 +268,24 @@ class Events:
         else:
             self.phases.begin(ELECT)
             log.info(
-                "phase 1 of round {rnd} failed ({outcome})", rnd=event.rnd, outcome=event.outcome, event="phase1_failed"
+                "phase 1 failed in round {rnd} ({outcome})", rnd=event.rnd, outcome=event.outcome, event="phase1_failed"
             )
 
 
-class Durations:
-    """The driver's `Meter`."""
+class DurationRecorder:
+    """Recorder of the commit, apply and snapshot durations that the driver measures."""
 
-    def __init__(self, metrics: Metrics, events: Events) -> None:
-        self._committed = metrics.commit_duration.observe
+    def __init__(self, metrics: Metrics, events: EventReporter) -> None:
+        self._observe_commit = metrics.commit_duration.observe
         self._events = events
         self.on_apply = metrics.apply_duration.observe
         self.on_snapshot = metrics.snapshot_duration.observe
 
     def on_commit(self, seconds: float) -> None:
-        """A run that came in here was decided."""
-        self._committed(seconds)
+        """Record the commit latency of a run that this node proposed."""
+        self._observe_commit(seconds)
         self._events.on_commit(seconds)
 
 
-def _listed(nodes: Iterable[NodeId]) -> str:
+def _format_nodes(nodes: Iterable[NodeId]) -> str:
     return ", ".join(map(str, nodes)) or "none"

@@ -1,7 +1,7 @@
-"""What a node logs: lines for people, or one JSON object a line for machines.
+"""Log formatting (plain text or JSON Lines) and rate limiting.
 
-Both are safe against what peers send (control characters are shown, not obeyed) and against floods: a message that
-repeats is written BURST times in WINDOW_S seconds, then counted; the count is written when the window is over.
+Both formats escape control characters, because messages can contain text from peers. A repeated message is written at
+most `BURST` times per `WINDOW_S` seconds; the number of suppressed copies is logged when the window ends.
 """
 
 import json
@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer  # type: ignore[import-untyped]
 
 from paxos_twisted.common.limits import LOG_KEYS_MAX, LOG_TEXT_CHARACTERS_MAX
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 
 BURST: Final = 10
 WINDOW_S: Final = 10.0
@@ -23,8 +23,8 @@ WINDOW_S: Final = 10.0
 LEVELS: Final = ("debug", "info", "warn", "error", "critical")
 
 
-class _Repeats:
-    """How often one message came in its window."""
+class _RateWindow:
+    """The occurrences of one message in its current rate-limit window."""
 
     __slots__ = ("count", "last", "start")
 
@@ -35,11 +35,11 @@ class _Repeats:
 
 
 @implementer(ILogObserver)
-class RateLimit:
-    """Hands events from `level` on to `observer`, except the repetitions of a message beyond BURST in WINDOW_S.
+class RateLimitingObserver:
+    """A log observer that filters by level and suppresses repeated messages.
 
-    Messages are the same when they come from the same place with the same format, whatever they are filled with.
-    Critical ones always pass, and so do those with `is_record`.
+    Messages count as repeats if they share a namespace, level and format string, whatever their field values. Critical
+    events and events with `is_record` set are never suppressed.
     """
 
     def __init__(
@@ -47,117 +47,127 @@ class RateLimit:
     ) -> None:
         self.observer = observer
         self._now = now
-        self.lowest = LEVELS.index(level)
-        self.repeats: dict[object, _Repeats] = {}
+        self.min_level = LEVELS.index(level)
+        self.windows: dict[object, _RateWindow] = {}
         self._next_check = 0.0
 
     def __call__(self, event: LogEvent) -> None:
-        """Take one event."""
-        if LEVELS.index(_level(event)) < self.lowest:
+        """Forward the event unless it is below the minimum level or over its rate limit."""
+        if LEVELS.index(_get_level(event)) < self.min_level:
             return
-        now = self._now()  # not the event's own time: that is a date
+        now = self._now()  # The event's timestamp is wall-clock time, which can jump.
         if now >= self._next_check:
-            self.report(now)
+            self.close_expired_windows(now)
             self._next_check = now + 1.0
         if event.get("log_level") is LogLevel.critical or event.get("is_record"):
             self.observer(event)
             return
         key = (event.get("log_namespace"), event.get("log_level"), event.get("log_format") or formatEvent(event))
-        repeats = self.repeats.get(key)
-        if repeats is None:
-            if len(self.repeats) >= LOG_KEYS_MAX:
-                self._end(next(iter(self.repeats)))
-            repeats = self.repeats[key] = _Repeats(now)
-        repeats.count += 1
-        repeats.last = event
-        if repeats.count <= BURST:
+        window = self.windows.get(key)
+        if window is None:
+            if len(self.windows) >= LOG_KEYS_MAX:
+                self._close_window(next(iter(self.windows)))
+            window = self.windows[key] = _RateWindow(now)
+        window.count += 1
+        window.last = event
+        if window.count <= BURST:
             self.observer(event)
 
-    def report(self, now: float) -> None:
-        """End the windows that are over at `now`: say how many messages were held back."""
-        for key in [key for key, repeats in self.repeats.items() if now - repeats.start >= WINDOW_S]:
-            self._end(key)
+    def close_expired_windows(self, now: float) -> None:
+        """Close the windows that have expired at `now`, and log how many messages each suppressed."""
+        for key in [key for key, window in self.windows.items() if now - window.start >= WINDOW_S]:
+            self._close_window(key)
 
-    def _end(self, key: object) -> None:
-        repeats = self.repeats.pop(key)
-        held = repeats.count - BURST
-        if held > 0:
-            # The text is made here: the event's own fields may be anything.
-            text = f"{held} more like this in {WINDOW_S:g} s; the last was: {formatEvent(repeats.last)}"
-            last = repeats.last
-            self.observer({**{name: last[name] for name in _COMMON if name in last}, "log_text": text})
-
-
-_COMMON: Final = ("log_time", "log_level", "log_namespace")
+    def _close_window(self, key: object) -> None:
+        window = self.windows.pop(key)
+        suppressed = window.count - BURST
+        if suppressed > 0:
+            # Pass preformatted text, because the event's field values are not safe to use as a format string.
+            text = f"suppressed {suppressed} similar messages in {WINDOW_S:g} s; last: {formatEvent(window.last)}"
+            last = window.last
+            self.observer({**{name: last[name] for name in _COPIED_FIELDS if name in last}, "log_text": text})
 
 
-class Lines:
-    """Each event as one line (more for a traceback)."""
+_COPIED_FIELDS: Final = ("log_time", "log_level", "log_namespace")
+
+
+class LogFormatter:
+    """Formatter that renders each log event as one line, plus traceback lines in the plain-text format."""
 
     def __init__(self, node: int | None, *, as_json: bool) -> None:
         self.node = node
-        self.format = self._json if as_json else self._human
+        self.format = self._format_json if as_json else self._format_text
 
-    def lost(self, count: int) -> str:
-        """The line that stands for others which nobody has read."""
-        text = f"{count} lines of the log are lost here: nobody took them"
+    def format_drop_notice(self, count: int) -> str:
+        """Format the warning that replaces `count` dropped log lines."""
+        text = f"dropped {count} log lines because the output was blocked"
         return self.format({"log_time": time(), "log_level": LogLevel.warn, "log_text": text})
 
-    def _human(self, event: LogEvent) -> str:
-        time = _time(event).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
-        who = f" node {self.node}" if self.node is not None else ""
-        text, trace = _text(event)
-        lines = [f"{time}{who} {_level(event):<5} {visible(text)}"]
-        lines += [f"    {visible(line)}" for line in trace.split("\n") if line.strip()]
+    def _format_text(self, event: LogEvent) -> str:
+        time = _get_time(event).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
+        node_label = f" node {self.node}" if self.node is not None else ""
+        text, trace = _get_text(event)
+        lines = [f"{time}{node_label} {_get_level(event):<5} {escape_control_chars(text)}"]
+        lines += [f"    {escape_control_chars(line)}" for line in trace.split("\n") if line.strip()]
         return "\n".join(lines) + "\n"
 
-    def _json(self, event: LogEvent) -> str:
+    def _format_json(self, event: LogEvent) -> str:
         line: dict[str, Any] = {
-            "time": _time(event).isoformat(timespec="microseconds").replace("+00:00", "Z"),
-            "level": _level(event),
+            "time": _get_time(event).isoformat(timespec="microseconds").replace("+00:00", "Z"),
+            "level": _get_level(event),
             "node": self.node,
-            "message": "\n".join(filter(None, _text(event))),
+            "message": "\n".join(filter(None, _get_text(event))),
             "source": str(event.get("log_namespace", "")),
         }
         for name, value in event.items():
-            # Only what the programmer named, and only plain values.
+            # Include only caller-supplied fields with scalar values.
             if not name.startswith("log_") and name not in line and isinstance(value, (str, int, float)):
                 line[name] = value[:LOG_TEXT_CHARACTERS_MAX] if isinstance(value, str) else value
-        for name in ("isError", "system", "format"):  # of the older logging interface
+        for name in ("isError", "system", "format"):  # Added by Twisted's legacy logging API.
             line.pop(name, None)
         return json.dumps(line) + "\n"
 
 
-def observer(
-    lines: Lines, write: Callable[[str], object], *, level: str = "info", now: Callable[[], float] = monotonic
-) -> RateLimit:
-    """The observer of a node's log: from `level` on, rate-limited. `write` must neither block nor raise.
+def make_log_observer(
+    formatter: LogFormatter,
+    write: Callable[[str], object],
+    *,
+    level: str = "info",
+    now: Callable[[], float] = monotonic,
+) -> RateLimitingObserver:
+    """Create the node's rate-limited log observer.
+
+    Args:
+        formatter: Renders each event.
+        write: Receives each formatted entry. It must not block or raise.
+        level: The minimum level to log.
+        now: Returns monotonic time in seconds.
 
     Raises:
-        ValueError: `level` is not one of LEVELS.
+        ValueError: `level` is not one of `LEVELS`.
     """
     if level not in LEVELS:
-        raise ValueError(f'"{level}" is no log level; write one of {", ".join(LEVELS)}')
-    return RateLimit(lambda event: write(lines.format(event)), level, now)
+        raise ValueError(f'unknown log level "{level}"; choose from {", ".join(LEVELS)}')
+    return RateLimitingObserver(lambda event: write(formatter.format(event)), level, now)
 
 
-def _time(event: LogEvent) -> datetime:
+def _get_time(event: LogEvent) -> datetime:
     return datetime.fromtimestamp(float(event.get("log_time", 0.0)), tz=UTC)
 
 
-def _level(event: LogEvent) -> str:
+def _get_level(event: LogEvent) -> str:
     level = event.get("log_level")
     return level.name if level is not None else "info"
 
 
-def _text(event: LogEvent) -> tuple[str, str]:
-    """The message, and the traceback if there is one."""
+def _get_text(event: LogEvent) -> tuple[str, str]:
+    """Return the event's message and traceback ("" if none), each truncated to the length limit."""
     text = str(event.get("log_text") or formatEvent(event))
     failure = event.get("log_failure")
     trace = failure.getTraceback() if isinstance(failure, Failure) else ""
-    return _cut(text), _cut(trace)
+    return _truncate(text), _truncate(trace)
 
 
-def _cut(text: str) -> str:
-    left = len(text) - LOG_TEXT_CHARACTERS_MAX
-    return text if left <= 0 else f"{text[:LOG_TEXT_CHARACTERS_MAX]} … ({left} more characters)"
+def _truncate(text: str) -> str:
+    excess = len(text) - LOG_TEXT_CHARACTERS_MAX
+    return text if excess <= 0 else f"{text[:LOG_TEXT_CHARACTERS_MAX]} … ({excess} more characters)"

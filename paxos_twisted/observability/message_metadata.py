@@ -1,4 +1,4 @@
-"""What a film must know of each kind of message: what it belongs to, what must have been heard before, what it says."""
+"""Per-message-type metadata for recordings: family, causal predecessors and description template."""
 
 from collections.abc import Mapping
 from functools import cache
@@ -10,41 +10,43 @@ from paxos_twisted.consensus import catch_up
 from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.multipaxos import messages as paxos
 from paxos_twisted.consensus.primary_backup import messages as backup
-from paxos_twisted.observability.trace_templates import SENTENCES, slots
+from paxos_twisted.observability.trace_templates import MESSAGE_TEMPLATES, format_slots
 
-FAMILY: Final[Mapping[type, str]] = {
-    **dict.fromkeys((paxos.AskFollow, paxos.WouldFollow, paxos.Resign, paxos.Reject), "election"),
+MESSAGE_FAMILIES: Final[Mapping[type, str]] = {
+    **dict.fromkeys((paxos.PreVote, paxos.PreVoteReply, paxos.Resign, paxos.Reject), "election"),
     **dict.fromkeys((paxos.Prepare, paxos.Promise), "phase 1"),
     **dict.fromkeys((paxos.Accept, paxos.Learn, paxos.Decided), "phase 2"),
     **dict.fromkeys((epaxos.Prepare, epaxos.PrepareReply, epaxos.Validate, epaxos.ValidateReply), "phase 1"),
     **dict.fromkeys((epaxos.PreAccept, epaxos.PreAcceptReply), "phase 2"),
     **dict.fromkeys((epaxos.Accept, epaxos.AcceptReply, epaxos.Commit), "phase 2"),
-    **dict.fromkeys((backup.Canvass, backup.Support, backup.NewView, backup.Deposed, backup.Resign), "election"),
-    **dict.fromkeys((backup.ViewWanted, backup.ViewTold, backup.ViewDecided), "election"),
+    **dict.fromkeys(
+        (backup.ViewPreVote, backup.ViewPreVoteReply, backup.NewView, backup.Deposed, backup.Resign), "election"
+    ),
+    **dict.fromkeys((backup.ViewChangeRequest, backup.ViewSnapshot, backup.ViewDecided), "election"),
     **dict.fromkeys((backup.Update, backup.Ack, backup.Commit), "phase 2"),
     **dict.fromkeys((paxos.HeartbeatRequest, paxos.HeartbeatReply), "heartbeat"),
-    **dict.fromkeys((epaxos.Heartbeat, epaxos.HeartbeatReply, backup.Standing), "heartbeat"),
+    **dict.fromkeys((epaxos.Heartbeat, epaxos.HeartbeatReply, backup.Heartbeat), "heartbeat"),
 }
-"""What can be hidden together. All others are about catching up."""
+"""The family of each message type, by which the player filters. Unlisted types belong to "catch-up"."""
 
-LEADS_TO: Final[Mapping[type, tuple[type, ...]]] = {
-    paxos.WouldFollow: (paxos.AskFollow,),
-    paxos.Prepare: (paxos.WouldFollow,),
+MESSAGE_CAUSES: Final[Mapping[type, tuple[type, ...]]] = {
+    paxos.PreVoteReply: (paxos.PreVote,),
+    paxos.Prepare: (paxos.PreVoteReply,),
     paxos.Promise: (paxos.Prepare,),
     paxos.Accept: (paxos.Promise,),
     paxos.Learn: (paxos.Accept,),
     paxos.Decided: (paxos.Learn,),
     catch_up.CatchUpReply: (catch_up.CatchUpRequest,),
 }
-"""What a node must have heard before it says this."""
+"""For each message type, the types whose receipt causes it to be sent."""
 
-HEARTBEAT: Final = "I am here."
+HEARTBEAT_TEXT: Final = "reports that it is alive"
 
-NUMBERED: Final = ("phase 2", "heartbeat")
-"""Families whose messages come often. Numbers tell what they say, so that words need not be made for each."""
+COMPACT_FAMILIES: Final = ("phase 2", "heartbeat")
+"""High-volume families, whose messages are recorded as numeric fields and formatted only on display."""
 
-_NUMBERS: Final = {
-    ", {after}": "",
+_PLACEHOLDER_REPLACEMENTS: Final = {
+    ", {deps}": "",
     ", seq {m.seq}": "",
     "{instance}": "{a}.{slot}",
     "{m.slot}": "{slot}",
@@ -53,51 +55,66 @@ _NUMBERS: Final = {
 }
 
 
-class Kind(msgspec.Struct, array_like=True, frozen=True):
-    """A kind of message, as films have it."""
+class MessageKind(msgspec.Struct, array_like=True, frozen=True):
+    """The description of a message type in a recording."""
 
     name: str
     family: str
-    says: str
-    """With places for numbers. "{a}": each message brings its own words."""
-    follows: tuple[str, ...] = ()
-    """Its sender has heard one of these before."""
+    template: str
+    """Format string for the description. It is "{a}" if each message carries its own text."""
+    causes: tuple[str, ...] = ()
+    """Names of the message types that can cause this one."""
     is_vote: bool = False
-    """Its sender has voted, or has stored it. (A leader's own vote reaches its disk while the others are asked.)"""
-    numbers: tuple[str, ...] = ("a",)
-    """What stands in a row of a live film for each message: slot, count, rnd, and `a`: another number, or words."""
+    """Whether the message implies that its sender has voted. A leader persists its vote in parallel with sending."""
+    fields: tuple[str, ...] = ("a",)
+    """The fields recorded per message: any of `slot`, `count`, `rnd` and `a` (an auxiliary number or the text)."""
 
 
-def told_by_numbers(kind: Kind, numbers: Mapping[str, int | str]) -> str:
-    """What a message says. `numbers`: by the names in `Kind.numbers`."""
-    count, slot = numbers.get("count", 1), numbers.get("slot", -1)
-    what = "a command" if count == 1 else f"{count} commands"
-    return kind.says.format(**{**numbers, "what": what, "slots": slots(int(slot), int(count))})
+def format_recorded_message(kind: MessageKind, fields: Mapping[str, int | str]) -> str:
+    """Describe a recorded message, given the values of the fields in `MessageKind.fields`."""
+    count, slot = fields.get("count", 1), fields.get("slot", -1)
+    commands = "a command" if count == 1 else f"{count} commands"
+    return kind.template.format(**{**fields, "commands": commands, "slots": format_slots(int(slot), int(count))})
 
 
-_FIELDS: Final = {"slot": ("slot",), "count": ("count",), "rnd": ("rnd", "epoch"), "a": ("adu", "replica", "stamp")}
-"""Where the numbers of a film are found in messages; the last one counts. A stamp tells one heartbeat from the next."""
+_FIELDS: Final = {
+    "slot": ("slot",),
+    "count": ("count",),
+    "rnd": ("rnd", "view_number"),
+    "a": ("adu", "replica", "stamp"),
+}
+"""The message attributes that can supply each recorded field. The last one present wins.
+
+The stamp distinguishes one heartbeat from the next.
+"""
 
 
-def fields_of(kind: type) -> dict[str, str]:
-    """The numbers of a kind that is told by numbers, and how the message calls them."""
-    have = kind.__struct_fields__  # type: ignore[attr-defined]
-    return {name: field for name, fields in _FIELDS.items() for field in fields if field in have}
+def get_recorded_fields(message_type: type) -> dict[str, str]:
+    """Map each recorded field of a message type to the attribute that supplies it."""
+    available = message_type.__struct_fields__  # type: ignore[attr-defined]
+    return {name: field for name, fields in _FIELDS.items() for field in fields if field in available}
 
 
 @cache
-def kind_of(kind: type) -> Kind:
-    """What films say of a type of messages."""
-    family = FAMILY.get(kind, "catch-up")
-    words = "{a}"
+def get_message_kind(message_type: type) -> MessageKind:
+    """Return the recording metadata for a message type."""
+    family = MESSAGE_FAMILIES.get(message_type, "catch-up")
+    template = "{a}"
     if family == "heartbeat":
-        words = HEARTBEAT
-    elif family in NUMBERED:
-        sentence = SENTENCES[kind]
-        assert isinstance(sentence, str)
-        words = sentence
-        for ours, films in _NUMBERS.items():
-            words = words.replace(ours, films)
-    follows = tuple(before.__name__ for before in LEADS_TO.get(kind, ()))
-    numbers = tuple(fields_of(kind)) if family in NUMBERED else ("a",)
-    return Kind(kind.__name__, family, words, follows, kind in (paxos.Accept, paxos.Learn, backup.Update), numbers)
+        template = HEARTBEAT_TEXT
+    elif family in COMPACT_FAMILIES:
+        trace_template = MESSAGE_TEMPLATES[message_type]
+        assert isinstance(trace_template, str)
+        template = trace_template
+        for placeholder, replacement in _PLACEHOLDER_REPLACEMENTS.items():
+            template = template.replace(placeholder, replacement)
+    causes = tuple(cause.__name__ for cause in MESSAGE_CAUSES.get(message_type, ()))
+    fields = tuple(get_recorded_fields(message_type)) if family in COMPACT_FAMILIES else ("a",)
+    return MessageKind(
+        message_type.__name__,
+        family,
+        template,
+        causes,
+        message_type in (paxos.Accept, paxos.Learn, backup.Update),
+        fields,
+    )

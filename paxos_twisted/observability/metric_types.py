@@ -1,13 +1,15 @@
-"""How a metric is declared once and stored as plain numbers.
+"""Declarative metrics that are stored as plain Python values.
 
-    class BankMetrics(Group):
+For example::
+
+    class BankMetrics(MetricGroup):
         transfers: int = counter("bank_transfers_total", "Transfers executed.")
-        errors: dict[str, int] = counter("bank_errors_total", "Refused operations.", op=OPS)
+        errors: dict[str, int] = counter("bank_errors_total", "Rejected operations.", op=OPS)
 
-On the class, `transfers` is the `Family` (name, type, help, labels). On an instance it is the number itself, so that
-hot paths write `metrics.transfers += 1`, `metrics.errors["deposit"] += 1`, `metrics.duration.observe(0.003)`. A family
-with several labels has tuples as keys, in the order of declaration. `Collector` shows the numbers to prometheus_client.
-Every combination of label values is there from the start.
+On the class, `transfers` is a `MetricFamily` (name, type, help and labels). On an instance it is the value itself, so
+hot paths can write `metrics.transfers += 1`, `metrics.errors["deposit"] += 1` or `metrics.duration.observe(0.003)`. A
+family with several labels is keyed by tuples, in declaration order. Every label combination is initialized to zero.
+`Collector` exposes the values to prometheus_client.
 """
 
 from __future__ import annotations
@@ -22,35 +24,35 @@ import msgspec
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-Values = tuple[str, ...]
+LabelValues = tuple[str, ...]
 
 
-class Source(msgspec.Struct, frozen=True):
-    """Label values that are known only when the node starts, by name."""
+class LabelSource(msgspec.Struct, frozen=True):
+    """A placeholder for label values that are known only at startup. `name` is a field of `NodeLabels`."""
 
     name: str
-    meaning: str
+    description: str
 
 
-PEERS: Final = Source("peers", "ids of the other nodes")
-ENGINE: Final = Source("engine", "multipaxos, epaxos or primary-backup")
-APP: Final = Source("app", "the application, such as bank")
-OPS: Final = Source("ops", "the application's operations, and unknown")
-MESSAGES: Final = Source("messages", "message types of the engine and of state transfer")
+PEERS: Final = LabelSource("peers", "IDs of the other nodes")
+ENGINE: Final = LabelSource("engine", "multipaxos, epaxos or primary-backup")
+APP: Final = LabelSource("app", "the application, such as bank")
+OPS: Final = LabelSource("ops", "the application's operations, and unknown")
+MESSAGES: Final = LabelSource("messages", "message types of the engine and of state transfer")
 
 
-class Labels(msgspec.Struct, frozen=True, kw_only=True):
-    """What the sources stand for on this node."""
+class NodeLabels(msgspec.Struct, frozen=True, kw_only=True):
+    """This node's values for each `LabelSource`."""
 
-    peers: Values = ()
+    peers: LabelValues = ()
     engine: str = ""
     app: str = ""
-    ops: Values = ()
-    messages: Values = ()
+    ops: LabelValues = ()
+    messages: LabelValues = ()
 
 
-class Counts(dict[Any, int]):
-    """Numbers by label value. A value that was not declared starts at 0 too: a metric must never stop the node."""
+class LabeledCounts(dict[Any, int]):
+    """Counts by label value. Undeclared values default to 0, so that updating a metric cannot crash the node."""
 
     __slots__ = ()
 
@@ -59,25 +61,25 @@ class Counts(dict[Any, int]):
 
 
 class Histogram:
-    """How many observations fell below each bound, and their sum. A plain list: 0.2 us an observation."""
+    """A histogram backed by a plain list. An observation costs about 0.2 µs."""
 
     __slots__ = ("bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self.bounds = tuple(bounds)
-        """Ascending upper bounds, inclusive; the last bucket (+Inf) has none."""
+        """Inclusive upper bounds in ascending order, without the final +Inf."""
         self.counts = [0] * (len(self.bounds) + 1)
-        """Observations of each bucket alone, not accumulated."""
+        """The non-cumulative number of observations in each bucket."""
         self.sum = 0.0
 
     def observe(self, value: float, count: int = 1) -> None:
-        """Add `count` observations of `value` (seconds, if the name says so). Times below 0 count as 0."""
+        """Record `count` observations of `value`. Negative values count as 0."""
         self.counts[bisect_left(self.bounds, value)] += count
         if value > 0.0:
             self.sum += value * count
 
-    def accumulated(self) -> list[tuple[str, float]]:
-        """(bound as text, observations at or below it), as Prometheus wants them."""
+    def get_cumulative_buckets(self) -> list[tuple[str, float]]:
+        """Return (upper bound, cumulative count) pairs in the form that Prometheus expects."""
         total = 0
         buckets: list[tuple[str, float]] = []
         for bound, count in zip([*map(repr, self.bounds), "+Inf"], self.counts, strict=True):
@@ -86,153 +88,157 @@ class Histogram:
         return buckets
 
 
-class Family(msgspec.Struct, frozen=True, kw_only=True):
+class MetricFamily(msgspec.Struct, frozen=True, kw_only=True):
     """The declaration of one metric."""
 
     name: str
     type: str
-    """counter, gauge, histogram, or info: a gauge that is 1 and tells its labels."""
+    """One of "counter", "gauge", "histogram" or "info" (a constant gauge whose labels carry the data)."""
     help: str
-    labels: dict[str, Values | Source] = {}
+    labels: dict[str, LabelValues | LabelSource] = {}
     bounds: tuple[float, ...] = ()
     attribute: str = ""
 
-    def storage(self, labels: Labels) -> Any:
-        """The numbers of this family: 0, a dictionary of zeros, a histogram or a dictionary of histograms."""
-        make: Callable[[], Any] = int if self.type != "histogram" else lambda: Histogram(self.bounds)
+    def make_storage(self, labels: NodeLabels) -> Any:
+        """Create the family's initial value: zero or an empty histogram, or a dict of these if it has key labels."""
+        factory: Callable[[], Any] = int if self.type != "histogram" else lambda: Histogram(self.bounds)
         if self.type == "info":
             return {}
-        if not self.variable:
-            return make()
-        keys = [self._values(label, labels) for label in self.variable]
+        if not self.key_labels:
+            return factory()
+        keys = [self._resolve_label_values(label, labels) for label in self.key_labels]
         combinations: Iterable[Any] = keys[0] if len(keys) == 1 else product(*keys)
-        zeros = {key: make() for key in combinations}
-        return zeros if self.type == "histogram" else Counts(zeros)
+        zeros = {key: factory() for key in combinations}
+        return zeros if self.type == "histogram" else LabeledCounts(zeros)
 
     @property
-    def variable(self) -> list[str]:
-        """Labels that are part of the key. The others have one value on a node, e.g. `app`."""
+    def key_labels(self) -> list[str]:
+        """The labels that form the storage key. The others, such as `app`, are constant on a node."""
         return [name for name, values in self.labels.items() if values not in (ENGINE, APP)]
 
-    def metric(self, stored: Any, labels: Labels) -> Metric:
-        """The numbers as prometheus_client wants them."""
+    def to_metric(self, stored: Any, labels: NodeLabels) -> Metric:
+        """Convert the stored values to a prometheus_client metric."""
         if self.type == "info":
             info = GaugeMetricFamily(self.name, self.help, labels=list(stored))
             info.add_metric(list(stored.values()), 1)
             return info
-        kinds = {"counter": CounterMetricFamily, "gauge": GaugeMetricFamily, "histogram": HistogramMetricFamily}
-        metric: Any = kinds[self.type](self.name, self.help, labels=list(self.labels))
-        variable = self.variable
-        rows = stored.items() if variable else [((), stored)]
+        metric_classes = {
+            "counter": CounterMetricFamily,
+            "gauge": GaugeMetricFamily,
+            "histogram": HistogramMetricFamily,
+        }
+        metric: Any = metric_classes[self.type](self.name, self.help, labels=list(self.labels))
+        key_labels = self.key_labels
+        rows = stored.items() if key_labels else [((), stored)]
         for key, value in rows:
-            keys = iter(key if len(variable) != 1 else (key,))
+            keys = iter(key if len(key_labels) != 1 else (key,))
             row = [
                 labels.engine if values == ENGINE else labels.app if values == APP else next(keys)
                 for values in self.labels.values()
             ]
             if isinstance(value, Histogram):
-                metric.add_metric(row, value.accumulated(), value.sum)
+                metric.add_metric(row, value.get_cumulative_buckets(), value.sum)
             else:
                 metric.add_metric(row, value)
         assert isinstance(metric, Metric)
         return metric
 
-    def _values(self, label: str, labels: Labels) -> Values:
+    def _resolve_label_values(self, label: str, labels: NodeLabels) -> LabelValues:
         values = self.labels[label]
-        return getattr(labels, values.name) if isinstance(values, Source) else values
+        return getattr(labels, values.name) if isinstance(values, LabelSource) else values
 
 
-# The four functions are typed Any because the type on instances stands at the declaration: an int (or float, or
-# Histogram) without labels, a dict[str, int] with one, a dict[tuple[str, …], int] with several. Labels that have one
-# value on a node (ENGINE, APP) are no part of the key.
+# The four declaration functions return Any so that each attribute can be annotated with its instance type: int, float
+# or Histogram without labels, dict[str, int] with one label, and dict[tuple[str, ...], int] with several. Labels that
+# are constant on a node (ENGINE, APP) are not part of the key.
 
 
-def counter(name: str, help: str, **labels: Values | Source) -> Any:
-    """Numbers that only grow."""
-    return Family(name=name, type="counter", help=help, labels=dict(labels))
+def counter(name: str, help: str, **labels: LabelValues | LabelSource) -> Any:
+    """Declare a counter."""
+    return MetricFamily(name=name, type="counter", help=help, labels=dict(labels))
 
 
-def gauge(name: str, help: str, **labels: Values | Source) -> Any:
-    """Numbers that go up and down."""
-    return Family(name=name, type="gauge", help=help, labels=dict(labels))
+def gauge(name: str, help: str, **labels: LabelValues | LabelSource) -> Any:
+    """Declare a gauge."""
+    return MetricFamily(name=name, type="gauge", help=help, labels=dict(labels))
 
 
-def histogram(name: str, help: str, bounds: tuple[float, ...], **labels: Values | Source) -> Any:
-    """Distributions over buckets with these upper bounds."""
-    return Family(name=name, type="histogram", help=help, bounds=bounds, labels=dict(labels))
+def histogram(name: str, help: str, bounds: tuple[float, ...], **labels: LabelValues | LabelSource) -> Any:
+    """Declare a histogram with the given upper bucket bounds."""
+    return MetricFamily(name=name, type="histogram", help=help, bounds=bounds, labels=dict(labels))
 
 
 def info(name: str, help: str, *labels: str) -> Any:
-    """A gauge that is 1; its labels say what does not change. Stored as a dictionary, filled at start."""
-    return Family(name=name, type="info", help=help, labels=dict.fromkeys(labels, ()))
+    """Declare an info metric, stored as a dict of label values that is filled in at startup."""
+    return MetricFamily(name=name, type="info", help=help, labels=dict.fromkeys(labels, ()))
 
 
-class Group:
-    """Families that one part of the node contributes. Subclasses declare them, see the top of this file."""
+class MetricGroup:
+    """A set of related metric families, which subclasses declare as class attributes."""
 
-    declared: ClassVar[tuple[Family, ...]] = ()
-    """The families of this class and its bases, in the order of the source."""
+    families: ClassVar[tuple[MetricFamily, ...]] = ()
+    """The families of this class and its bases, in declaration order."""
 
     def __init_subclass__(cls) -> None:
-        cls.declared = tuple(
+        cls.families = tuple(
             msgspec.structs.replace(value, attribute=attribute)
-            for kind in cls.__mro__
-            for attribute, value in vars(kind).items()
-            if isinstance(value, Family)
+            for base in cls.__mro__
+            for attribute, value in vars(base).items()
+            if isinstance(value, MetricFamily)
         )
 
-    def __init__(self, labels: Labels) -> None:
+    def __init__(self, labels: NodeLabels) -> None:
         self.labels = labels
-        for family in self.declared:
-            setattr(self, family.attribute, family.storage(labels))
+        for family in self.families:
+            setattr(self, family.attribute, family.make_storage(labels))
 
-    def set_peers(self, peers: Values) -> None:
-        """The members have changed. Numbers of those that stay go on."""
+    def set_peers(self, peers: LabelValues) -> None:
+        """Update the peer labels after a membership change, keeping the values of the remaining peers."""
         self.labels = msgspec.structs.replace(self.labels, peers=peers)
-        for family in self.declared:
+        for family in self.families:
             if PEERS in family.labels.values():
-                old, new = getattr(self, family.attribute), family.storage(self.labels)
+                old, new = getattr(self, family.attribute), family.make_storage(self.labels)
                 new.update({key: value for key, value in old.items() if key in new})
                 setattr(self, family.attribute, new)
 
     def collect(self) -> Iterator[Metric]:
-        """The numbers of all families."""
-        for family in self.declared:
-            yield family.metric(getattr(self, family.attribute), self.labels)
+        """Yield the current value of each family."""
+        for family in self.families:
+            yield family.to_metric(getattr(self, family.attribute), self.labels)
 
 
 class Collector:
-    """Shows groups to a prometheus_client registry. Called on the reactor's thread only."""
+    """Adapter that exposes metric groups to a prometheus_client registry. Use it only on the reactor thread."""
 
-    def __init__(self, *groups: Group) -> None:
+    def __init__(self, *groups: MetricGroup) -> None:
         self.groups = list(groups)
-        self.before: list[Callable[[], None]] = []
-        """Called before each scrape, to set gauges that are cheaper to ask for than to keep."""
+        self.before_scrape: list[Callable[[], None]] = []
+        """Callbacks that run before each scrape, to set gauges that are cheaper to compute on demand."""
 
     def collect(self) -> Iterator[Metric]:
-        """All families of all groups."""
-        for refresh in self.before:
+        """Run the pre-scrape callbacks, then yield the metrics of every group."""
+        for refresh in self.before_scrape:
             refresh()
-        for group in list(self.groups):  # the members may change during a scrape, and the groups with them
+        for group in list(self.groups):  # Copy, because a membership change during a scrape modifies the list.
             yield from group.collect()
 
     def describe(self) -> Iterator[Metric]:
-        """The families without numbers, so that a registry can see two of the same name."""
+        """Yield the families without samples, so that the registry can detect duplicate names."""
         for group in self.groups:
-            for family in group.declared:
+            for family in group.families:
                 yield Metric(family.name.removesuffix("_total"), family.help, family.type.replace("info", "gauge"))
 
 
-def exposition(registry: CollectorRegistry) -> Iterator[bytes]:
-    """The page for Prometheus in its text format, one family at a time. The whole takes 10 to 20 ms."""
+def render_exposition(registry: CollectorRegistry) -> Iterator[bytes]:
+    """Yield the Prometheus text format one family at a time, because a full scrape takes 10 to 20 ms."""
     for metric in registry.collect():
-        yield generate_latest(SimpleNamespace(collect=lambda one=metric: [one]))
+        yield generate_latest(SimpleNamespace(collect=lambda family=metric: [family]))
 
 
-def spell_labels(labels: Mapping[str, Values | Source]) -> str:
-    """Labels and their values for the documentation."""
+def format_labels(labels: Mapping[str, LabelValues | LabelSource]) -> str:
+    """Format labels and their possible values as Markdown."""
     parts = []
     for name, values in labels.items():
-        meaning = values.meaning if isinstance(values, Source) else ", ".join(values)
-        parts.append(f"`{name}`" + (f" ({meaning})" if meaning else ""))
+        description = values.description if isinstance(values, LabelSource) else ", ".join(values)
+        parts.append(f"`{name}`" + (f" ({description})" if description else ""))
     return "; ".join(parts) or "none"

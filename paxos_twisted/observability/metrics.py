@@ -1,8 +1,7 @@
-"""The catalogue of the node's metrics. `python -m paxos_twisted.observability.metrics > docs/metrics.md` writes its
-page.
+"""The catalog of node metrics. Running this module prints their reference documentation.
 
-Names are promises to dashboards and alerts. Base units; `_total` on counters only; no label ever carries a client, a
-sequence number, a slot, a key or a round. [conventions, section 5.1]
+Dashboards and alerts depend on these names. Metrics use base units, only counters end in `_total_weight`, and no label
+has unbounded cardinality (such as a client, sequence number, slot, key or round).
 """
 
 import platform
@@ -16,9 +15,9 @@ from prometheus_client import (
 
 import paxos_twisted
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.observability.application_metrics import group_of
+from paxos_twisted.observability.application_metrics import make_application_group
 from paxos_twisted.observability.buckets import COMMIT_BOUNDS, GAP_BOUNDS
-from paxos_twisted.observability.engine_metrics import InstanceState, ViewState
+from paxos_twisted.observability.engine_metrics import EPaxosMetrics, PrimaryBackupMetrics
 from paxos_twisted.observability.metric_types import (
     APP,
     ENGINE,
@@ -26,238 +25,265 @@ from paxos_twisted.observability.metric_types import (
     OPS,
     PEERS,
     Collector,
-    Family,
-    Group,
     Histogram,
-    Labels,
+    MetricFamily,
+    MetricGroup,
+    NodeLabels,
     counter,
+    format_labels,
     gauge,
     histogram,
     info,
-    spell_labels,
 )
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S
 
 FSYNC_BOUNDS: Final = COMMIT_BUCKETS_S
-"""Durable writes, seconds."""
+"""Bucket bounds for fsync latency, in seconds."""
 LAG_BOUNDS: Final = (0.001, 0.002, 0.004, 0.01, 0.016, 0.032, 0.064, 0.1, 0.256, 0.512, 1.0, 2.0, 4.0)
-"""How late the reactor calls what was due, seconds."""
+"""Bucket bounds for reactor scheduling lag, in seconds."""
 
-THRESHOLDS: Final = (0.01, 0.1, 1.0)
-"""Seconds that alerts compare quantiles with."""
+ALERT_THRESHOLDS_S: Final = (0.01, 0.1, 1.0)
+"""The latency thresholds that alerts use, in seconds."""
 
 OUTCOMES: Final = (
     "ok", "rejected", "duplicate", "redirected", "no_leader", "overloaded", "disk_full", "refused", "unknown", "error",
 )  # fmt: skip
 LEADER_CAUSES: Final = ("start", "suspect", "restore", "handover", "round", "quorum")
-REJECTIONS: Final = (
+REJECTION_REASONS: Final = (
     "version", "cluster", "application", "node", "settings", "full", "timeout", "frame",
     "slow", "memory", "certificate",
 )  # fmt: skip
 
 
-class Identity(Group):
-    """What does not change while the node runs."""
+class InfoMetrics(MetricGroup):
+    """Static information about the node."""
 
     build: dict[str, str] = info(
-        "paxos_build_info", "Versions of this node.", "version", "revision", "python", "twisted"
+        "paxos_build_info", "Software versions that this node runs.", "version", "revision", "python", "twisted"
     )
     node: dict[str, str] = info(
-        "paxos_node_info", "What this node is.", "node", "engine", "app", "durability", "policy"
+        "paxos_node_info", "Identity and configuration of this node.", "node", "engine", "app", "durability", "policy"
     )
 
 
-class Security(Group):
-    """How the node proves who it is."""
+class SecurityMetrics(MetricGroup):
+    """The node's TLS certificate."""
 
-    certificate_end: float = gauge(
-        "paxos_certificate_end_timestamp_seconds",
-        "When the node's certificate ends; 0 if it has none, as connections are not encrypted.",
+    certificate_expiry: float = gauge(
+        "paxos_certificate_expiry_timestamp_seconds",
+        "Unix time at which the node's certificate expires, or 0 if TLS is disabled.",
     )
 
 
-class Leadership(Group):
-    """Who leads, who is suspected, and what a change of leader costs."""
+class LeadershipMetrics(MetricGroup):
+    """Leader election, failure detection and failover timing."""
 
-    is_leader: int = gauge("paxos_is_leader", "1 if this node leads, else 0.", engine=ENGINE)
+    is_leader: int = gauge("paxos_is_leader", "1 if this node is the leader, otherwise 0.", engine=ENGINE)
     known_leader_id: int = gauge(
-        "paxos_known_leader_id", "Id of the node that this node follows; -1 if none.", engine=ENGINE
+        "paxos_known_leader_id", "ID of the leader known to this node, or -1 if there is none.", engine=ENGINE
     )
     round: int = gauge("paxos_round", "Highest round that this node has promised.", engine=ENGINE)
     leader_changes: dict[str, int] = counter(
-        "paxos_leader_changes_total", "Times that this node began to follow another leader.", cause=LEADER_CAUSES
+        "paxos_leader_changes_total", "Total leader changes seen by this node.", cause=LEADER_CAUSES
     )
     suspicions: dict[str, int] = counter(
-        "paxos_suspicions_total", "Times that the failure detector suspected a peer.", peer=PEERS
+        "paxos_suspicions_total", "Total times the failure detector suspected the peer.", peer=PEERS
     )
-    restorations: dict[str, int] = counter(
-        "paxos_restorations_total", "Times that a suspected peer was heard again.", peer=PEERS
+    suspicions_cleared: dict[str, int] = counter(
+        "paxos_suspicions_cleared_total", "Total times a suspected peer became responsive again.", peer=PEERS
     )
     phase1_attempts: dict[str, int] = counter(
-        "paxos_phase1_attempts_total", "Phases 1 that this node began.", outcome=("quorum", "timeout", "preempted")
+        "paxos_phase1_attempts_total",
+        "Total phase 1 attempts by this node, by outcome.",
+        outcome=("quorum", "timeout", "preempted"),
     )
     phase1_duration: Histogram = histogram(
-        "paxos_phase1_duration_seconds", "From the first Prepare to a majority of promises.", COMMIT_BOUNDS
+        "paxos_phase1_duration_seconds", "Time from the first Prepare to the end of phase 1.", COMMIT_BOUNDS
     )
     failover_phase: dict[str, float] = gauge(
         "paxos_failover_phase_seconds",
-        "How long each phase of the last failover took at this node; the phases of clients are their own metrics.",
+        "Duration of each phase of the last failover on this node, excluding client-side phases.",
         phase=("detect", "elect", "phase1", "fill", "first_commit"),
     )
     failover_phase_start: dict[str, float] = gauge(
         "paxos_failover_phase_start_timestamp_seconds",
-        "When each phase of the last failover began at this node; 0 if there was none.",
+        "Unix time at which each phase of the last failover started on this node, or 0 if it did not occur.",
         phase=("detect", "elect", "phase1", "fill", "first_commit"),
     )
 
 
-class Log(Group):
-    """Deciding and applying."""
+class LogMetrics(MetricGroup):
+    """Progress of the replicated log and the state machine."""
 
-    decided_slot: int = gauge("paxos_decided_slot", "Every slot up to here is decided; -1 before the first.")
-    applied_slot: int = gauge("paxos_applied_slot", "Every slot up to here is applied; -1 before the first.")
-    buffered_decisions: int = gauge("paxos_buffered_decisions", "Slots decided above a hole, waiting for it.")
-    first_slot: int = gauge("paxos_log_first_slot", "First slot that the log still holds.")
+    decided_slot: int = gauge("paxos_decided_slot", "Highest slot up to which all slots are decided, or -1 if none is.")
+    applied_slot: int = gauge("paxos_applied_slot", "Highest applied slot, or -1 if none is applied.")
+    buffered_decisions: int = gauge(
+        "paxos_buffered_decisions", "Decided slots that are waiting for an earlier gap to be filled."
+    )
+    first_slot: int = gauge("paxos_log_first_slot", "First slot that has not been compacted.")
     slots_decided: dict[str, int] = counter(
-        "paxos_slots_decided_total", "Slots applied, by what was in them.", kind=("command", "noop", "internal")
+        "paxos_slots_decided_total", "Total slots applied, by kind of content.", kind=("command", "noop", "internal")
     )
     commit_duration: Histogram = histogram(
         "paxos_commit_duration_seconds",
-        "From a command's arrival at the leader to its decision.",
+        "Time from a command's arrival at the leader to its decision.",
         COMMIT_BOUNDS,
         app=APP,
     )
     apply_duration: Histogram = histogram(
         "paxos_apply_duration_seconds", "Time to apply one run of commands.", COMMIT_BOUNDS, app=APP
     )
-    proposals_open: int = gauge(
-        "paxos_proposals_open", "Commands that wait here or are proposed and not decided; clients pause at 50 000."
+    proposals_pending: int = gauge(
+        "paxos_proposals_pending",
+        "Commands that are queued or proposed but not yet decided. The node stops reading requests at 50,000.",
     )
     sessions: int = gauge("paxos_sessions", "Client sessions in the replicated state.")
     state_hash_mismatches: int = counter(
-        "paxos_state_hash_mismatches_total", "Times that a peer had another state than this node after the same slot."
+        "paxos_state_hash_mismatches_total",
+        "Total times a peer's state hash differed from this node's at the same slot.",
     )
     application_failures: dict[str, int] = counter(
         "paxos_application_failures_total",
-        "Exceptions that the application has raised, by what it was doing. With apply an operation was refused for it, "
-        "at all replicas; the log has the operation.",
-        kind=("apply", "propose", "read", "feed", "log", "answer", "metrics"),
+        "Total exceptions raised by the application, by activity. An exception during apply rejects the "
+        "operation on all replicas and logs it.",
+        kind=("apply", "propose", "read", "subscription", "log", "reply", "metrics"),
     )
 
 
-class Clients(Group):
-    """What clients ask and get."""
+class ClientMetrics(MetricGroup):
+    """Client requests and connections."""
 
     client_requests: dict[tuple[str, str], int] = counter(
-        "paxos_client_requests_total", "Requests of clients, by how they ended here.", app=APP, op=OPS, outcome=OUTCOMES
+        "paxos_client_requests_total",
+        "Total client requests, by outcome on this node.",
+        app=APP,
+        op=OPS,
+        outcome=OUTCOMES,
     )
     client_request_duration: dict[str, Histogram] = histogram(
         "paxos_client_request_duration_seconds",
-        "From a request's arrival to its answer, at the node that answered.",
+        "Time from a request's arrival to its reply, measured on the replying node.",
         COMMIT_BOUNDS,
         app=APP,
         op=OPS,
     )
     client_redirects: dict[str, int] = counter(
-        "paxos_client_redirects_total", "Clients sent to the leader.", when=("connect", "request")
+        "paxos_client_redirects_total", "Total client redirects to the leader.", when=("connect", "request")
     )
-    client_connections: int = gauge("paxos_client_connections", "Open connections of clients.")
+    client_connections: int = gauge("paxos_client_connections", "Number of open client connections.")
     connections_rejected: dict[tuple[str, str], int] = counter(
         "paxos_connections_rejected_total",
-        "Connections closed because of what came over them, or because it did not come.",
+        "Total connections closed for a protocol error, timeout or resource limit.",
         side=("client", "peer", "http"),
-        reason=REJECTIONS,
+        reason=REJECTION_REASONS,
     )
 
 
-class Feeds(Group):
-    """Topics that clients follow: rooms of the chat, auctions."""
+class SubscriptionMetrics(MetricGroup):
+    """Client subscriptions to topics such as chat rooms and auctions."""
 
-    feed_followers: int = gauge("paxos_feed_followers", "Topics that clients follow at this node, one for each client.")
-    feed_events: int = counter("paxos_feed_events_total", "Events sent to followers.")
+    subscriptions: int = gauge("paxos_subscriptions", "Active subscriptions on this node, one per client and topic.")
+    subscription_events: int = counter("paxos_subscription_events_total", "Total events sent to subscribers.")
 
 
-class Peers(Group):
-    """Links between nodes. Each node tells its own view."""
+class PeerMetrics(MetricGroup):
+    """Peer connections and traffic, as seen by this node."""
 
     messages_sent: dict[tuple[str, str], int] = counter(
-        "paxos_messages_sent_total", "Messages sent.", peer=PEERS, type=MESSAGES
+        "paxos_messages_sent_total", "Total messages sent to the peer.", peer=PEERS, type=MESSAGES
     )
     messages_received: dict[tuple[str, str], int] = counter(
-        "paxos_messages_received_total", "Messages received.", peer=PEERS, type=MESSAGES
+        "paxos_messages_received_total", "Total messages received from the peer.", peer=PEERS, type=MESSAGES
     )
     network_bytes: dict[tuple[str, str], int] = counter(
-        "paxos_network_bytes_total", "Bytes of messages between nodes.", peer=PEERS, direction=("sent", "received")
+        "paxos_network_bytes_total",
+        "Total bytes of messages exchanged with the peer.",
+        peer=PEERS,
+        direction=("sent", "received"),
     )
     messages_dropped: dict[str, int] = counter(
         "paxos_messages_dropped_total",
-        "Messages not sent on: by the fault layer, because the peer does not read, because it is not connected, or "
-        "of another version.",
+        "Total peer messages dropped: by fault injection, on send buffer overflow, while disconnected, "
+        "or for a version mismatch.",
         reason=("injected", "overflow", "unconnected", "version"),
     )
-    peer_up: dict[str, int] = gauge("paxos_peer_up", "1 if this node's link to the peer is up, else 0.", peer=PEERS)
+    peer_up: dict[str, int] = gauge(
+        "paxos_peer_up", "1 if this node's link to the peer is up, otherwise 0.", peer=PEERS
+    )
     peer_reconnects: dict[str, int] = counter(
-        "paxos_peer_reconnects_total", "Times that the link to a peer came up again.", peer=PEERS
+        "paxos_peer_reconnects_total", "Total times the link to the peer was reestablished.", peer=PEERS
     )
     peer_rtt: dict[str, Histogram] = histogram(
-        "paxos_peer_rtt_seconds", "Round trips to the peer, as TCP measures them (smoothed).", COMMIT_BOUNDS, peer=PEERS
+        "paxos_peer_rtt_seconds", "Smoothed TCP round-trip time to the peer.", COMMIT_BOUNDS, peer=PEERS
     )
 
 
-class Disk(Group):
-    """The log on disk and its snapshots."""
+class DiskMetrics(MetricGroup):
+    """The write-ahead log and snapshots."""
 
     fsync_duration: Histogram = histogram(
-        "paxos_wal_fsync_duration_seconds", "Durable commits of the log (a group of writes each).", FSYNC_BOUNDS
+        "paxos_wal_fsync_duration_seconds", "Duration of each group commit to the write-ahead log.", FSYNC_BOUNDS
     )
     wal_size: int = gauge("paxos_wal_size_bytes", "Size of the log and its snapshots on disk.")
-    write_queue: int = gauge("paxos_write_queue_bytes", "Records that SQLite does not have yet.")
-    wal_errors: int = counter("paxos_wal_errors_total", "Writes that failed. A failed write stops the node.")
+    write_queue: int = gauge("paxos_write_queue_bytes", "Size of the records that are waiting to be written to SQLite.")
+    wal_errors: int = counter("paxos_wal_errors_total", "Total failed log writes. A failed write stops the node.")
     snapshot_duration: Histogram = histogram(
-        "paxos_snapshot_duration_seconds", "From the beginning of a snapshot until it is durable.", GAP_BOUNDS
+        "paxos_snapshot_duration_seconds", "Time from the start of a snapshot until it is durable.", GAP_BOUNDS
     )
-    snapshot_slot: int = gauge("paxos_snapshot_slot", "Slot of the newest durable snapshot; -1 if there is none.")
-    disk_free: int = gauge("paxos_disk_free_bytes", "Space left where the data directory is.")
+    snapshot_slot: int = gauge("paxos_snapshot_slot", "Slot of the latest durable snapshot, or -1 if there is none.")
+    disk_free: int = gauge("paxos_disk_free_bytes", "Free space on the file system of the data directory.")
 
 
-class Process(Group):
-    """The event loop. Beside these stand the process_*, python_gc_* and python_info families of prometheus_client."""
+class ProcessMetrics(MetricGroup):
+    """Event loop health. Nodes also export the standard `process_*`, `python_gc_*` and `python_info` metrics."""
 
     reactor_lag: Histogram = histogram(
-        "paxos_reactor_lag_seconds", "How late the reactor calls what was due.", LAG_BOUNDS
+        "paxos_reactor_lag_seconds", "Delay between the scheduled and actual time of a reactor call.", LAG_BOUNDS
     )
     heartbeat_lateness: Histogram = histogram(
-        "paxos_heartbeat_lateness_seconds", "How late this node sent its heartbeats.", LAG_BOUNDS
+        "paxos_heartbeat_lateness_seconds", "Delay between the scheduled and actual time of a heartbeat.", LAG_BOUNDS
     )
     log_lines_dropped: int = counter(
-        "paxos_log_lines_dropped_total", "Lines of the log that are lost because nobody took them."
+        "paxos_log_lines_dropped_total", "Total log lines dropped because the output was blocked."
     )
 
 
 _applications = [app.state_machine() for app in APPLICATIONS.values()]
 
-GROUPS: tuple[type[Group], ...] = (
-    Identity,
-    Security,
-    Leadership,
-    Log,
-    Clients,
-    Feeds,
-    Peers,
-    Disk,
-    Process,
-    ViewState,
-    InstanceState,
-    *(group_of(application) for application in _applications if application.numbers),
+GROUPS: tuple[type[MetricGroup], ...] = (
+    InfoMetrics,
+    SecurityMetrics,
+    LeadershipMetrics,
+    LogMetrics,
+    ClientMetrics,
+    SubscriptionMetrics,
+    PeerMetrics,
+    DiskMetrics,
+    ProcessMetrics,
+    PrimaryBackupMetrics,
+    EPaxosMetrics,
+    *(make_application_group(application) for application in _applications if application.metrics),
 )
-"""Everything that docs/metrics.md lists. An engine or application that measures something of its own adds its group."""
+"""All groups in the metrics reference, including those of engines and applications."""
 
 
-class Metrics(Identity, Security, Leadership, Log, Clients, Feeds, Peers, Disk, Process):
-    """The numbers of a node, whichever engine and application it runs, registered. Attributes are plain integers,
-    dictionaries and `Histogram`s."""
+class Metrics(
+    InfoMetrics,
+    SecurityMetrics,
+    LeadershipMetrics,
+    LogMetrics,
+    ClientMetrics,
+    SubscriptionMetrics,
+    PeerMetrics,
+    DiskMetrics,
+    ProcessMetrics,
+):
+    """The metrics that every node exports, whatever its engine and application.
 
-    def __init__(self, registry: CollectorRegistry, labels: Labels, *, revision: str = "") -> None:
+    Creating an instance registers it. Its attributes are plain numbers, dicts and `Histogram` objects.
+    """
+
+    def __init__(self, registry: CollectorRegistry, labels: NodeLabels, *, revision: str = "") -> None:
         super().__init__(labels)
         self.known_leader_id = self.decided_slot = self.applied_slot = self.snapshot_slot = self.round = -1
         self.build.update(
@@ -267,40 +293,41 @@ class Metrics(Identity, Security, Leadership, Log, Clients, Feeds, Peers, Disk, 
             twisted=twisted.__version__,
         )
         self.collector = Collector(self)
-        """Parts of the node append their groups, and what is to be called before a scrape."""
+        """The registered collector, to which components add their own groups and pre-scrape callbacks."""
         registry.register(self.collector)
 
 
-def catalogue() -> list[Family]:
-    """Every family of every group, in the order of the documentation."""
-    return [family for group in GROUPS for family in group.declared]
+def list_families() -> list[MetricFamily]:
+    """Return every metric family, in documentation order."""
+    return [family for group in GROUPS for family in group.families]
 
 
-def document() -> str:
-    """docs/metrics.md."""
+def render_reference() -> str:
+    """Render the metrics reference as Markdown."""
     lines = [
         "# Metrics",
         "",
-        "Every node answers `GET /metrics` on its HTTP port. This page is generated from the code; do not edit it:",
+        "Every node serves `GET /metrics` on its HTTP port. Do not edit this page; it is generated by",
         "`python -m paxos_twisted.observability.metrics > docs/metrics.md`.",
         "",
-        "Times are seconds, sizes are bytes. Every combination of labels is there from the start, with 0. Gauges of",
-        "slots belong to one node: compare them with `max` and `min`, never add them up.",
+        "Durations are in seconds and sizes in bytes. Every label combination is initialized to 0. Slot gauges",
+        "describe a single node: aggregate them with `max` or `min`, never with `sum`.",
     ]
     for group in GROUPS:
-        lines += ["", f"## {group.__name__}", "", group.__doc__ or "", "", "| metric | type | labels | meaning |"]
+        title = group.__name__.removesuffix("Metrics")
+        lines += ["", f"## {title}", "", group.__doc__ or "", "", "| Metric | Type | Labels | Description |"]
         lines += ["| --- | --- | --- | --- |"]
-        for family in group.declared:
+        for family in group.families:
             kind = "gauge, always 1" if family.type == "info" else family.type
-            lines.append(f"| `{family.name}` | {kind} | {spell_labels(family.labels)} | {family.help} |")
+            lines.append(f"| `{family.name}` | {kind} | {format_labels(family.labels)} | {family.help} |")
     lines += ["", "## Buckets", ""]
-    lines += ["Thresholds of alerts (10 ms, 100 ms, 1 s) are bounds, so that quantiles near them are measured.", ""]
-    lines += ["| histogram | upper bounds in seconds |", "| --- | --- |"]
-    for family in catalogue():
+    lines += ["The alert thresholds (10 ms, 100 ms, 1 s) are bucket bounds, so comparisons with them are exact.", ""]
+    lines += ["| Histogram | Upper bounds |", "| --- | --- |"]
+    for family in list_families():
         if family.bounds:
             lines.append(f"| `{family.name}` | {', '.join(f'{bound:g}' for bound in family.bounds)} |")
     return "\n".join([*lines, ""])
 
 
 if __name__ == "__main__":
-    sys.stdout.write(document())
+    sys.stdout.write(render_reference())

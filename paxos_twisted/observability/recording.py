@@ -1,7 +1,7 @@
-"""A film: what happened in a cluster, message by message, as one page that plays it, forwards and backwards.
+"""Message-level recordings of a cluster, rendered as self-contained HTML pages that replay them.
 
-The page (its sources are in `webui/`) knows no engine: a film brings its own sentences. Times are milliseconds. Columns
-stand instead of rows, and most numbers as differences: 10,000 messages need 100 KB when they are compressed.
+The player (see `webui/`) is engine-agnostic, so a recording includes its own message descriptions. Times are in
+milliseconds. Data is stored in columns, with delta-encoded timestamps: 10,000 messages compress to about 100 KB.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -14,19 +14,19 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.registry import ENGINES
 
-COLUMNS: Final = ("sent", "took", "src", "dst", "kind", "slot", "count", "rnd", "a", "cause", "lost")
+COLUMNS: Final = ("sent", "latency", "src", "dst", "kind", "slot", "count", "rnd", "a", "cause", "lost")
 
-CLIENT: Final = 100
-"""Number of the first client, where clients and nodes are numbered together."""
+FIRST_CLIENT_ID: Final = 100
+"""The ID of the first client in the ID space that clients share with nodes."""
 
-LIVE_POLICY: Final = (
+LIVE_UI_CSP: Final = (
     "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; font-src data:; connect-src 'self'"
 )
-"""What a browser lets the live page do."""
+"""The Content-Security-Policy of the live web UI."""
 
 
-class Message(msgspec.Struct):
-    """One message to one node."""
+class RecordedMessage(msgspec.Struct):
+    """A message from one sender to one receiver."""
 
     sent_ms: int
     src: int
@@ -34,19 +34,19 @@ class Message(msgspec.Struct):
     kind: str
     family: str
     text: str
-    """What it says."""
+    """The human-readable description."""
     slot: int = -1
     count: int = 0
     rnd: int = -1
     cause: int = -1
-    """Number of the message that led to it."""
-    took_ms: int = -1
-    """On its way; -1: it never came."""
+    """Index of the message that caused this one, or -1."""
+    latency_ms: int = -1
+    """Time in transit, or -1 if the message never arrived."""
     is_lost: bool = True
 
 
-class Vote(msgspec.Struct):
-    """A node has a vote on its disk."""
+class RecordedVote(msgspec.Struct):
+    """A durable vote by one node for a run of slots."""
 
     time_ms: int
     node: int
@@ -55,8 +55,8 @@ class Vote(msgspec.Struct):
     rnd: int
 
 
-class State(msgspec.Struct, array_like=True):
-    """A node, from this moment on."""
+class RecordedState(msgspec.Struct, array_like=True):
+    """A node's role and progress from `time_ms` until its next state."""
 
     time_ms: int
     node: int
@@ -67,38 +67,40 @@ class State(msgspec.Struct, array_like=True):
     applied: int
 
 
-class Event(msgspec.Struct):
-    """A sentence of the story. `kind`: "fault", "return", or anything."""
+class RecordedEvent(msgspec.Struct, omit_defaults=True):
+    """An entry in the event list. The player highlights the kinds "fault" and "recovery"."""
 
     t: int
     node: int
     kind: str
     text: str
+    status: str = ""
+    """For a live fault or recovery, the node's new status: "down", "unresponsive", "reachable" or "started"."""
 
 
-class Call(msgspec.Struct):
-    """A request of a client."""
+class RecordedCall(msgspec.Struct):
+    """A client request. `ended_ms` is None if it received no reply."""
 
     client: int
     seq: int
-    what: str
-    begun_ms: int
+    description: str
+    started_ms: int
     ended_ms: int | None
     slot: int
 
 
-class Asked(msgspec.Struct):
-    """A call whose answer is part of a proof."""
+class EvidenceCall(msgspec.Struct):
+    """A client request and its reply, shown as evidence for a checker's verdict."""
 
     t: int
     to: int | None
     node: int
-    what: str
-    answer: str
+    description: str
+    reply: str
 
 
-class Film(msgspec.Struct):
-    """Everything, in the order of time."""
+class Recording(msgspec.Struct):
+    """The messages, votes, states, events and requests of a cluster, each in chronological order."""
 
     title: str
     engine: str
@@ -107,42 +109,42 @@ class Film(msgspec.Struct):
     clients: int
     start_ms: int = 0
     end_ms: int = 0
-    messages: list[Message] = []
-    votes: list[Vote] = []
-    states: list[State] = []
-    events: list[Event] = []
-    calls: list[Call] = []
+    messages: list[RecordedMessage] = []
+    votes: list[RecordedVote] = []
+    states: list[RecordedState] = []
+    events: list[RecordedEvent] = []
+    calls: list[RecordedCall] = []
     links: list[tuple[int, int, int, bool]] = []
-    """From which moment on a node hears a peer, or does not."""
-    claim: str = ""
-    """Of programs that are judged: what became of it. Then nobody knows who leads, and there is no log."""
-    proof: list[Asked] = []
+    """Link changes, as (time, node, peer, whether the node receives from the peer)."""
+    verdict: str = ""
+    """The checker's verdict on an external program. Such recordings contain no roles and no log."""
+    evidence: list[EvidenceCall] = []
     names: dict[int, str] = {}
-    """What nodes, services and clients are called, where that is not their number. Clients begin with `CLIENT`."""
+    """Display names of nodes, services and clients, by ID. Client IDs start at `FIRST_CLIENT_ID`."""
 
-    def page(self) -> str:
-        """The page with this film in it: one file that needs no other, and asks nobody."""
-        return page_with(self.packed())
+    def render_html(self) -> str:
+        """Render a self-contained HTML page that replays this recording offline."""
+        return render_player(self.pack())
 
-    def live_page(self, nodes: Mapping[NodeId, str], *, has_buttons: bool = False) -> str:
-        """The page for a film that goes on. `nodes`: where to ask each of them for what is new."""
-        return page_with({**self.packed(), "live": nodes, "buttons": has_buttons})
+    def render_live_html(self, nodes: Mapping[NodeId, str], *, has_buttons: bool = False) -> str:
+        """Render a player that polls each node for updates at its URL in `nodes`."""
+        return render_player({**self.pack(), "live": nodes, "buttons": has_buttons})
 
-    def packed(self) -> dict[str, Any]:
-        """As the page reads it."""
+    def pack(self) -> dict[str, Any]:
+        """Convert the recording to the columnar format that the player reads."""
         texts: dict[str, int] = {}
         kinds: dict[str, int] = {}
         families: list[tuple[str, str, str]] = []
         rows = []
         sent_ms = 0
-        for number, message in enumerate(self.messages):
+        for index, message in enumerate(self.messages):
             if message.kind not in kinds:
                 kinds[message.kind] = len(kinds)
                 families.append((message.kind, message.family, "{a}"))
             rows.append(
                 (
                     message.sent_ms - sent_ms,
-                    message.took_ms,
+                    message.latency_ms,
                     message.src,
                     message.dst,
                     kinds[message.kind],
@@ -150,7 +152,7 @@ class Film(msgspec.Struct):
                     message.count,
                     message.rnd,
                     texts.setdefault(message.text, len(texts)),
-                    number - message.cause if message.cause >= 0 else 0,
+                    index - message.cause if message.cause >= 0 else 0,
                     int(message.is_lost),
                 )
             )
@@ -163,55 +165,61 @@ class Film(msgspec.Struct):
             "nodes": self.nodes,
             "clients": self.clients,
             "quorum": len(self.nodes) // 2 + 1,
-            "leaderless": self.engine in ENGINES and not ENGINES[self.engine].is_ordered,
+            "leaderless": self.engine in ENGINES and not ENGINES[self.engine].is_totally_ordered,
             "start": self.start_ms,
             "end": self.end_ms,
             "kinds": families,
             "texts": list(texts),
             "roles": roles,
-            "messages": dict(zip(COLUMNS, _columns(rows, len(COLUMNS)), strict=True)),
+            "messages": dict(zip(COLUMNS, _transpose(rows, len(COLUMNS)), strict=True)),
             "votes": [
-                _differences(vote.time_ms for vote in self.votes),
-                *_columns([(vote.node, vote.slot, vote.count, vote.rnd) for vote in self.votes], 4),
+                _delta_encode(vote.time_ms for vote in self.votes),
+                *_transpose([(vote.node, vote.slot, vote.count, vote.rnd) for vote in self.votes], 4),
             ],
             "states": [msgspec.structs.replace(state, role=roles.index(state.role)) for state in self.states],
             "events": self.events,
             "links": self.links,
-            **({"claim": self.claim, "proof": self.proof, "names": self.names} if self.claim else {}),
+            **({"verdict": self.verdict, "evidence": self.evidence, "names": self.names} if self.verdict else {}),
             "calls": [
                 {
-                    "client": call.client, "seq": call.seq, "what": call.what, "t": call.begun_ms,
+                    "client": call.client, "seq": call.seq, "description": call.description, "t": call.started_ms,
                     "to": call.ended_ms, "slot": call.slot,
                 }
                 for call in self.calls
             ],
         }  # fmt: skip
 
-    def recorded_page(self, told: Mapping[NodeId, Any], gone: Iterable[NodeId] = ()) -> str:
-        """The page for what the nodes have told once: by node, how many microseconds its clock is ahead, and its
-        `Reels`. Those that are `gone` have told it before they died."""
-        return page_with({**self.packed(), "live": dict.fromkeys(self.nodes, ""), "told": told, "gone": list(gone)})
+    def render_captured_html(self, updates: Mapping[NodeId, Any], down_nodes: Iterable[NodeId] = ()) -> str:
+        """Render a player for flight recorder data collected from real nodes.
+
+        Args:
+            updates: For each node, its clock offset in microseconds and its `RecordingUpdate`.
+            down_nodes: Nodes that went down after their data was collected.
+        """
+        return render_player(
+            {**self.pack(), "live": dict.fromkeys(self.nodes, ""), "updates": updates, "down": list(down_nodes)}
+        )
 
 
-def role_of(engine: Engine, node: NodeId) -> str:
-    """What a film calls it: leader, candidate or follower."""
+def get_role(engine: Engine, node: NodeId) -> str:
+    """Return the node's role as shown in recordings: leader, candidate or follower."""
     role = "leader" if engine.leader == node else str(getattr(engine, "role", ""))
     return role if role in ("leader", "candidate") else "follower"
 
 
-def page_with(film: Any) -> str:
-    """The page with this inside, for the script that runs there."""
+def render_player(data: Any) -> str:
+    """Render the player with `data` embedded as JSON."""
     template = resources.files(__package__).joinpath("player.html").read_text(encoding="utf-8")
-    return template.replace("{}", msgspec.json.encode(film).decode().replace("</", "<\\/"), 1)
+    return template.replace("{}", msgspec.json.encode(data).decode().replace("</", "<\\/"), 1)
 
 
-def _columns(rows: Sequence[Sequence[int]], width: int) -> list[list[int]]:
+def _transpose(rows: Sequence[Sequence[int]], width: int) -> list[list[int]]:
     return [list(column) for column in zip(*rows, strict=True)] or [[] for _ in range(width)]
 
 
-def _differences(times: Iterable[int]) -> list[int]:
-    steps, before = [], 0
+def _delta_encode(times: Iterable[int]) -> list[int]:
+    deltas, previous = [], 0
     for time in times:
-        steps.append(time - before)
-        before = time
-    return steps
+        deltas.append(time - previous)
+        previous = time
+    return deltas

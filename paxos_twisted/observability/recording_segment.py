@@ -1,50 +1,54 @@
-"""What a node tells of its last messages, events and calls: the film of one node, see
-`paxos_twisted.server.flight_recorder`."""
+"""The format in which `paxos_twisted.server.flight_recorder` exports recent messages, events and requests."""
 
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.message_metadata import Kind
-from paxos_twisted.observability.recording import Event
+from paxos_twisted.observability.message_metadata import MessageKind
+from paxos_twisted.observability.recording import RecordedEvent
 
 
-class Reel(msgspec.Struct, frozen=True):
-    """What a node has noted in a while. Times are microseconds: of `start` and `end` since 1970, of all others since
-    `start`."""
+class RecordingSegment(msgspec.Struct, frozen=True):
+    """The activity of one node during an interval.
+
+    Times are in microseconds. `start` and `end` are Unix times; all others are relative to `start`.
+    """
 
     node: int
     start: int
     end: int
-    kinds: list[Kind]
+    kinds: list[MessageKind]
     messages: list[tuple[int | str | tuple[NodeId, ...], ...]]
-    """(time, receivers or sender, index of the kind, then its numbers)."""
+    """Rows of (time, receivers or sender, index into `kinds`), followed by that kind's fields."""
     roles: list[tuple[int, str, int, int]]
-    """(time, role, leader, round): how it was at `start`, and each change."""
+    """Rows of (time, role, leader, round): the state at `start`, then each change."""
     decided: list[tuple[int, int]]
-    """(time, adu), whenever it had grown."""
-    events: list[Event]
+    """Rows of (time, adu), one for each advance of the decided prefix."""
+    events: list[RecordedEvent]
     calls: list[tuple[int, str, int, int | None]]
-    """(time, client, seq, slot), of some clients. Without a slot: they ask. With one: they are answered, and NO_SLOT
-    means that it took none. Seq -1: they have only connected."""
+    """Rows of (time, client, seq, slot) for a sample of clients.
+
+    The slot is None for a request and set for a reply, where `NO_SLOT` means that the request bypassed the log. A seq
+    of -1 marks a new connection.
+    """
     waiting: list[str]
-    """Those of them that are connected here and wait."""
-    answers: int
-    """That clients have got here since the node was started."""
+    """The sampled clients that are connected to this node and awaiting a reply."""
+    replies: int
+    """Total replies sent to clients since the node started."""
     clients: int
-    """That are connected here."""
+    """The number of connected clients."""
     gaps: list[tuple[int, int]] = []
-    """(from, to): only in a sample. Messages and quick calls of these times are left out."""
+    """In a downsampled recording, the (start, end) intervals whose messages and fast requests are omitted."""
 
 
-class Reels(msgspec.Struct, frozen=True):
-    """What GET /reels answers."""
+class RecordingUpdate(msgspec.Struct, frozen=True):
+    """A flight recorder's response to a poll."""
 
     now: int
-    """Microseconds since 1970."""
-    told: int
-    """Everything before is told."""
-    reels: list[Reel]
-    trouble: str = ""
-    """What was done to the messages of this node: see `paxos_twisted.admin.ui_actions`."""
-    story: list[Event] = []
-    """All events that the node remembers, with dates: microseconds since 1970."""
+    """The node's current Unix time, in microseconds."""
+    complete_until: int
+    """The Unix time, in microseconds, up to which all activity has been reported."""
+    segments: list[RecordingSegment]
+    fault: str = ""
+    """The message fault injected on this node, or "". See `paxos_twisted.admin.ui_actions`."""
+    event_history: list[RecordedEvent] = []
+    """All events that the node retains, with Unix timestamps in microseconds."""

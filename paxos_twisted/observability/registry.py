@@ -14,9 +14,11 @@ from prometheus_client import (
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 
-class OwnProcess(ProcessCollector):
-    """CPU, memory and descriptors of this process, also where /proc shows processes only (`ProcSubset=pid` in the unit
-    of a deployed node). The original reads there when the machine was started, and without that it shows nothing."""
+class SandboxedProcessCollector(ProcessCollector):
+    """A process collector that also works under systemd's `ProcSubset=pid`.
+
+    The base class reads the boot time from /proc/stat, and exports nothing if that file is hidden.
+    """
 
     def _boot_time(self) -> float:
         return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -43,11 +45,11 @@ class PortableProcessCollector:
 
 
 def new_registry(proc: str = "/proc") -> CollectorRegistry:
-    """A registry with the metrics of the process, of garbage collection and of the platform."""
+    """Create a registry with the process, garbage collector and platform metrics."""
     disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     if hasattr(time, "CLOCK_BOOTTIME"):
-        OwnProcess(proc=proc, registry=registry)
+        SandboxedProcessCollector(proc=proc, registry=registry)
     else:
         registry.register(PortableProcessCollector())
     GCCollector(registry=registry)

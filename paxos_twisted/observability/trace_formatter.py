@@ -1,4 +1,4 @@
-"""What a node says, decides and goes through, line by line, for people who watch: at a live node or a simulated one."""
+"""Human-readable traces of the messages, decisions and events of a live or simulated node."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
@@ -6,124 +6,151 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NO_NODE, NodeId, Slot
-from paxos_twisted.consensus.multipaxos.messages import Prepare, Promise
-from paxos_twisted.consensus.primary_backup.messages import ViewPart
-from paxos_twisted.observability.event_log import Happening
-from paxos_twisted.observability.trace_templates import DAILY, SAID_ANYWAY, event_sentence, sentence, slots
-from paxos_twisted.observability.trace_types import DECIDED, Line
-from paxos_twisted.protocol.command import Command, Series, array_of
+from paxos_twisted.consensus.multipaxos.messages import Prepare, PreVote, PreVoteReply, Promise
+from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
+from paxos_twisted.observability.event_log import NodeEvent
+from paxos_twisted.observability.trace_templates import (
+    REDUNDANT_EVENTS,
+    ROUTINE_MESSAGES,
+    describe_event,
+    describe_message,
+    format_slots,
+)
+from paxos_twisted.observability.trace_types import DECIDED, TraceLine, Transition
+from paxos_twisted.protocol.command import Command, OpBatch, wrap_in_array
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
-COMMANDS_READ_MAX: Final = 100
-"""Of a longer run only the number is told."""
+DECODED_COMMANDS_MAX: Final = 100
+"""Maximum run length to decode. Longer runs are described only by their command count."""
 
-WORD_MAX: Final = 24
-"""Letters of a value that are shown."""
+VALUE_LENGTH_MAX: Final = 24
+"""Maximum number of characters shown for each operation field."""
 
-AnyCommand = Command[Any] | Series[Any] | None
+AnyCommand = Command[Any] | OpBatch[Any] | None
 
 
-class Narrator:
-    """Tells the story of one node.
+class TraceFormatter:
+    """Converter of one node's activity into trace lines.
 
     Args:
-        now_ns: the time of a line.
-        tell: takes the lines.
+        node: The traced node.
+        state: Supplies the command decoder and the application that describes operations.
+        now_ns: Returns the timestamp for a line.
+        emit: Receives each line.
     """
 
     def __init__(
-        self, node: NodeId, state: ReplicatedState, now_ns: Callable[[], int], tell: Callable[[Line], object]
+        self, node: NodeId, state: ReplicatedState, now_ns: Callable[[], int], emit: Callable[[TraceLine], object]
     ) -> None:
         self._node = node
         self._state = state
         self._now_ns = now_ns
-        self._tell = tell
+        self._emit = emit
 
-    def sent(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """A message leaves."""
-        is_about_views = type(message) is ViewPart
-        if is_about_views:  # Multi-Paxos, deciding who is primary
+    def on_send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
+        """Trace an outgoing message, unless it is routine traffic such as a heartbeat."""
+        is_view_message = type(message) is ViewLogMessage
+        if is_view_message:  # Unwrap the Multi-Paxos message of the view service.
             message = message.message
-        if isinstance(message, DAILY):
+        if isinstance(message, ROUTINE_MESSAGES):
             return
-        commands = () if is_about_views else self._commands(message)
+        commands = () if is_view_message else self._decode_commands(message)
         count = getattr(message, "count", 1)
-        what = "the next view" if is_about_views else in_words(self._state.application, commands, count)
+        description = (
+            "the next view" if is_view_message else describe_commands(self._state.application, commands, count)
+        )
         is_promise = type(message) is Promise
-        self._add(
+        self._emit_line(
             type(message).__name__,
-            sentence(message, what),
+            describe_message(message, description),
             to=receivers,
             replica=getattr(message, "replica", -1),
             slot=0 if is_promise else getattr(message, "slot", -1),
             count=count,
-            is_open=is_promise or type(message) is Prepare,
-            clients=_clients(commands),
+            is_open_ended=is_promise or type(message) is Prepare,
+            rnd=-1
+            if isinstance(message, PreVote | PreVoteReply)
+            else getattr(message, "rnd", getattr(message, "crnd", -1)),
+            vote_rounds=tuple(sorted({vote.vrnd for vote in message.votes})) if is_promise else (),
+            clients=_abbreviate_clients(commands),
         )
 
-    def applied(self, slot: Slot, commands: Sequence[AnyCommand]) -> None:
-        """Commands were decided, and are applied."""
-        what = in_words(self._state.application, commands, len(commands))
-        text = f"{slots(slot, len(commands))}: {what}"
-        self._add(DECIDED, text, slot=slot, count=len(commands), clients=_clients(commands))
+    def on_applied(self, slot: Slot, commands: Sequence[AnyCommand]) -> None:
+        """Trace commands that were decided and applied."""
+        description = describe_commands(self._state.application, commands, len(commands))
+        text = f"{format_slots(slot, len(commands))}: {description}"
+        self._emit_line(DECIDED, text, slot=slot, count=len(commands), clients=_abbreviate_clients(commands))
 
-    def happened(self, happening: Happening) -> None:
-        """Something happened to the node."""
-        if happening.event in SAID_ANYWAY or (happening.peer == NO_NODE and happening.event == "leader"):
+    def on_event(self, event: NodeEvent) -> None:
+        """Trace a node event, unless other lines already convey it."""
+        if event.event in REDUNDANT_EVENTS or (event.peer == NO_NODE and event.event == "leader"):
             return
-        if happening.event == "suspected" and happening.cause == "link":
-            return  # the link was refused
-        self._add(happening.event, event_sentence(happening, self._node))
+        if event.event == "suspected" and event.cause == "link":
+            return  # The refused connection has its own line.
+        transition = None
+        if event.event == "leader" and event.peer == self._node:
+            transition = Transition.ELECTED
+        elif event.event == "fenced":
+            transition = Transition.FENCED
+        self._emit_line(
+            event.event,
+            describe_event(event, self._node),
+            rnd=-1 if event.rnd is None else event.rnd,
+            peer=-1 if event.peer is None else event.peer,
+            transition=transition,
+        )
 
-    def _add(self, kind: str, text: str, **about: Any) -> None:
-        self._tell(Line(self._now_ns(), self._node, kind, visible(text), **about))
+    def _emit_line(self, kind: str, text: str, **fields: Any) -> None:
+        self._emit(TraceLine(self._now_ns(), self._node, kind, escape_control_chars(text), **fields))
 
-    def _commands(self, message: Any) -> Sequence[AnyCommand]:
+    def _decode_commands(self, message: Any) -> Sequence[AnyCommand]:
         body = getattr(message, "values", None) or getattr(message, "body", None)
-        if not body or message.count > COMMANDS_READ_MAX:
+        if not body or message.count > DECODED_COMMANDS_MAX:
             return ()
-        return self._state.decoder.decode(array_of(body, message.count))
+        return self._state.decoder.decode(wrap_in_array(body, message.count))
 
 
-def in_words(application: Application, commands: Sequence[AnyCommand], count: int) -> str:
-    """The first command as people say it, and how many more there are."""
+def describe_commands(application: Application, commands: Sequence[AnyCommand], count: int) -> str:
+    """Describe a run by its first command and the number of further commands."""
     if not commands:
         return f"{count} commands"
-    more = f" and {count - 1} more" if count > 1 else ""
-    return f'"{_command(application, commands[0])}"{more}'
+    suffix = f" and {count - 1} more" if count > 1 else ""
+    return f'"{_describe_command(application, commands[0])}"{suffix}'
 
 
-def _command(application: Application, command: AnyCommand) -> str:
+def _describe_command(application: Application, command: AnyCommand) -> str:
     if command is None:
-        return "do nothing"
-    if type(command) is Series:
-        return f"a series of {len(command.ops)}"
+        return "no-op"
+    if type(command) is OpBatch:
+        return f"a batch of {len(command.ops)}"
     if command.op is None:
         return "a barrier"
-    if said := application.in_words(command.op):
-        return said
-    words = [application.op_name(command.op), *_values(command.op)]
-    return " ".join(word if len(word) <= WORD_MAX else f"{word[: WORD_MAX - 1]}…" for word in words)
+    if description := application.describe(command.op):
+        return description
+    tokens = [application.op_name(command.op), *_format_fields(command.op)]
+    return " ".join(
+        token if len(token) <= VALUE_LENGTH_MAX else f"{token[: VALUE_LENGTH_MAX - 1]}…" for token in tokens
+    )
 
 
-def _values(op: msgspec.Struct) -> Iterable[str]:
-    """What an operation is about, without what only programs need, and without defaults."""
-    for field in _fields(type(op)):
+def _format_fields(op: msgspec.Struct) -> Iterable[str]:
+    """Yield an operation's field values, omitting internal fields and defaults."""
+    for field in _get_fields(type(op)):
         value = getattr(op, field.name)
-        if field.name in _TECHNICAL or value is None or (not field.required and value == field.default):
+        if field.name in _INTERNAL_FIELDS or value is None or (not field.required and value == field.default):
             continue
         yield value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
 
-_fields: Final = cache(msgspec.structs.fields)
-"""It reads annotations each time."""
+_get_fields: Final = cache(msgspec.structs.fields)
+"""Cached because `msgspec.structs.fields` evaluates annotations on every call."""
 
-_TECHNICAL: Final = frozenset({"kind", "id", "at"})
+_INTERNAL_FIELDS: Final = frozenset({"kind", "id", "timestamp_ms"})
 
 
-def _clients(commands: Sequence[AnyCommand]) -> tuple[str, ...]:
-    """The first digits of their ids: enough to tell them apart."""
+def _abbreviate_clients(commands: Sequence[AnyCommand]) -> tuple[str, ...]:
+    """Return the distinct client IDs of the commands, abbreviated to four hex digits."""
     return tuple(dict.fromkeys(f"{command.client:016x}"[:4] for command in commands if command and command.client >= 0))

@@ -1,6 +1,6 @@
-"""What nodes say to each other and what happens to them, in sentences for people: for live clusters and simulated ones.
+"""Templates that describe peer messages and node events in live and simulated traces.
 
-A message is said in the first person, as its sender would say it to the receiver.
+Each description is a verb phrase whose implied subject is the sending or observing node.
 """
 
 from collections.abc import Callable
@@ -9,192 +9,191 @@ from typing import Any, Final, Protocol, get_args
 from paxos_twisted.consensus import read_index, state_transfer
 from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.multipaxos import messages as paxos
-from paxos_twisted.consensus.node_metadata import Introduction
+from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.primary_backup import messages as backup
 
-UNSEEN: Final = (state_transfer.Progress, Introduction, *get_args(read_index.ReadingMessage))
-"""Messages that come all the time, and say nothing that anybody wants to see. Films do not have them."""
+UNRECORDED_MESSAGES: Final = (state_transfer.ProgressReport, JoinHandshake, *get_args(read_index.ReadIndexMessage))
+"""Housekeeping messages that are omitted from both traces and recordings."""
 
-DAILY: Final = (
+ROUTINE_MESSAGES: Final = (
     paxos.HeartbeatRequest,
     paxos.HeartbeatReply,
     epaxos.Heartbeat,
     epaxos.HeartbeatReply,
-    backup.Standing,
-    *UNSEEN,
+    backup.Heartbeat,
+    *UNRECORDED_MESSAGES,
 )
-"""Messages that come all the time, whether anything happens or not. Nobody wants to read them."""
+"""Messages that are too frequent to trace: heartbeats and housekeeping."""
 
 
-def slots(first: int, count: int) -> str:
-    """A run of slots."""
+def format_slots(first: int, count: int) -> str:
+    """Format a run of slots as "slot 4" or "slots 4 to 7"."""
     return f"slot {first}" if count <= 1 else f"slots {first} to {first + count - 1}"
 
 
-def instance(message: Any) -> str:
-    """An instance of EPaxos: the place of its owner among the nodes, and its number there."""
+def format_instance(message: Any) -> str:
+    """Format an EPaxos instance as "replica.slot", where replica is the index of its command leader."""
     return f"{message.replica}.{message.slot}"
 
 
-def _after(message: Any) -> str:
-    """What an instance of EPaxos depends on: of each replica the last one that comes before it."""
-    last = [f"{replica}.{slot}" for replica, slot in enumerate(message.deps) if slot >= 0]
-    return "after " + (", ".join(last) or "nothing")
+def _format_deps(message: Any) -> str:
+    """Format the dependencies of an EPaxos instance, listing the highest instance of each replica."""
+    deps = [f"{replica}.{slot}" for replica, slot in enumerate(message.deps) if slot >= 0]
+    return f"deps [{', '.join(deps)}]"
 
 
-def _view(message: Any) -> str:
+def _format_view(message: Any) -> str:
     view = message.view
-    queue = ", ".join(map(str, view.queue)) or "none"
-    return f"view {view.epoch}, primary {view.primary}, backups {queue}"
+    backups = ", ".join(map(str, view.backups)) or "none"
+    return f"view {view.number} (primary {view.primary}, backups {backups})"
 
 
-def _promise(message: paxos.Promise) -> str:
+def _describe_promise(message: paxos.Promise) -> str:
     runs: list[tuple[int, int, int]] = []
     for vote in message.votes:
         if runs and runs[-1][0] + runs[-1][1] == vote.slot and runs[-1][2] == vote.vrnd:
             runs[-1] = runs[-1][0], runs[-1][1] + vote.count, vote.vrnd
         else:
             runs.append((vote.slot, vote.count, vote.vrnd))
-    voted = [f"{slots(first, count)} in round {rnd}" for first, count, rnd in runs]
-    if len(voted) > 3:
-        voted[2:] = [f"{len(voted) - 2} other runs"]
-    return f"I promise round {message.rnd}. I have {'voted for ' + ', '.join(voted) if voted else 'no votes there'}."
+    votes = [f"{format_slots(first, count)} in round {rnd}" for first, count, rnd in runs]
+    if len(votes) > 3:
+        votes[2:] = [f"{len(votes) - 2} other runs"]
+    return f"promises round {message.rnd} and reports {'votes for ' + ', '.join(votes) if votes else 'no votes'}"
 
 
-def _would_follow(message: paxos.WouldFollow) -> str:
+def _describe_pre_vote_reply(message: paxos.PreVoteReply) -> str:
     if message.granted:
-        return "Yes, I would follow you."
-    return f"No, I follow node {message.leader}." if message.leader > 0 else "No, not you."
+        return "grants the pre-vote"
+    return "denies the pre-vote" + (f" (following node {message.leader})" if message.leader > 0 else "")
 
 
-def _known(message: epaxos.PrepareReply) -> str:
-    known = ("have never seen it", "keep it", "have voted for it", "know that it is decided")[message.status]
-    return f"About {instance(message)}: I {known}."
+def _describe_prepare_reply(message: epaxos.PrepareReply) -> str:
+    status = ("unknown", "pre-accepted", "accepted", "committed")[message.status]
+    return f"reports instance {format_instance(message)} as {status}"
 
 
-def _decided(message: paxos.CatchUpReply) -> str:
+def _describe_catch_up_reply(message: paxos.CatchUpReply) -> str:
+    return f"sends decided {format_slots(message.slot, message.count)}" if message.count else "has no newer decisions"
+
+
+MESSAGE_TEMPLATES: Final[dict[type, str | Callable[[Any], str]]] = {
+    # Multi-Paxos
+    paxos.PreVote: "requests a pre-vote",
+    paxos.PreVoteReply: _describe_pre_vote_reply,
+    paxos.Prepare: "requests promises for round {m.crnd} from slot {m.slot}",
+    paxos.Promise: _describe_promise,
+    paxos.Accept: "proposes {commands} in {slots}, round {m.rnd}",
+    paxos.Learn: "votes in {slots}, round {m.rnd}",
+    paxos.Decided: "announces decisions up to slot {m.adu}",
+    paxos.Reject: "rejects the request (promised round {m.rnd}, decided up to slot {m.adu})",
+    paxos.CatchUpRequest: "requests decisions from slot {m.slot}",
+    paxos.CatchUpReply: _describe_catch_up_reply,
+    paxos.Resign: "resigns as leader",
+    # EPaxos
+    epaxos.PreAccept: "proposes {commands} as instance {instance}, {deps}, seq {m.seq}",
+    epaxos.PreAcceptReply: "pre-accepts instance {instance}, {deps}, seq {m.seq}",
+    epaxos.Accept: "requests votes for instance {instance}, {deps}, seq {m.seq}",
+    epaxos.AcceptReply: "accepts instance {instance}",
+    epaxos.Commit: "commits instance {instance}, {deps}, seq {m.seq}",
+    epaxos.Prepare: "starts recovery of instance {instance}",
+    epaxos.PrepareReply: _describe_prepare_reply,
+    epaxos.Validate: "checks for conflicts with instance {instance}, {deps}",
+    epaxos.ValidateReply: lambda m: f"reports {len(m.conflicts) or 'no'} conflicts with instance {format_instance(m)}",
+    epaxos.Waiting: "defers recovery of instance {instance} until its conflicts are resolved",
+    epaxos.Preempted: "reports a higher ballot for instance {instance}",
+    epaxos.FetchCommits: "requests missing commits",
+    epaxos.Compacted: "reports that instance {instance} is compacted",
+    epaxos.HighestInstanceQuery: "requests the highest known instances",
+    epaxos.HighestInstanceReply: "reports instances up to {m.highest}",
+    # Primary-backup
+    backup.ViewPreVote: lambda m: (
+        f"requests a pre-vote to become primary after view {m.view_number}"
+        if m.is_takeover
+        else f"requests a pre-vote to change the backups of view {m.view_number}"
+    ),
+    backup.ViewPreVoteReply: lambda m: "grants the pre-vote" if m.granted else "denies the pre-vote",
+    backup.ViewChangeRequest: "requests a view change",
+    backup.ViewSnapshot: "reports the current {view}",
+    backup.ViewDecided: "announces the decision for {view}",
+    backup.NewView: "starts {view}",
+    backup.Deposed: "reports that the primary is deposed by {view}",
+    backup.Update: "replicates {commands} in {slots}",
+    backup.Ack: "acknowledges the log up to slot {m.slot}",
+    backup.Commit: "commits the log up to slot {m.slot}",
+    backup.Resign: "resigns as primary",
+    # Snapshots
+    state_transfer.SnapshotOffer: "offers its snapshot at slot {m.slot} in place of the compacted log",
+    state_transfer.SnapshotRequest: "requests snapshot chunk {m.index}",
+    state_transfer.SnapshotData: "sends snapshot chunk {m.index}",
+    state_transfer.SnapshotUnavailable: "reports that its snapshot is unavailable",
+    state_transfer.Throttle: "requests throttling while it catches up",
+}
+"""A format string or formatting function for each message type. In format strings, `m` is the message."""
+
+
+_FIELD_FORMATTERS: Final[dict[str, Callable[[Any], str]]] = {
+    "slots": lambda m: format_slots(m.slot, m.count),
+    "instance": format_instance,
+    "deps": _format_deps,
+    "view": _format_view,
+}
+
+
+class _LazyFields(dict[str, Any]):
+    """Template arguments that are computed only when a template uses them."""
+
+    def __missing__(self, name: str) -> str:
+        return _FIELD_FORMATTERS[name](self["m"])
+
+
+def describe_message(message: Any, commands: str = "") -> str:
+    """Describe a peer message, given a description of the commands that it carries."""
+    template = MESSAGE_TEMPLATES.get(type(message), type(message).__name__)
     return (
-        f"Here {'is' if message.count == 1 else 'are'} {slots(message.slot, message.count)}."
-        if message.count
-        else "I know no more than you."
+        template.format_map(_LazyFields(m=message, commands=commands))
+        if isinstance(template, str)
+        else template(message)
     )
 
 
-SENTENCES: Final[dict[type, str | Callable[[Any], str]]] = {
-    # Multi-Paxos
-    paxos.AskFollow: "Would you follow me?",
-    paxos.WouldFollow: _would_follow,
-    paxos.Prepare: "Promise me round {m.crnd}. What have you voted for from slot {m.slot} on?",
-    paxos.Promise: _promise,
-    paxos.Accept: "Vote for {what} in {slots}, round {m.rnd}.",
-    paxos.Learn: "I have voted in {slots}, round {m.rnd}.",
-    paxos.Decided: "Everything up to slot {m.adu} is decided.",
-    paxos.Reject: "No. I have promised round {m.rnd}, and know what is decided up to slot {m.adu}.",
-    paxos.CatchUpRequest: "What was decided from slot {m.slot} on?",
-    paxos.CatchUpReply: _decided,
-    paxos.Resign: "I no longer lead. Somebody else should.",
-    # EPaxos
-    epaxos.PreAccept: "Keep {what} as {instance}, {after}, seq {m.seq}.",
-    epaxos.PreAcceptReply: "I keep {instance}, {after}, seq {m.seq}.",
-    epaxos.Accept: "Vote for {instance}, {after}, seq {m.seq}.",
-    epaxos.AcceptReply: "I have voted for {instance}.",
-    epaxos.Commit: "{instance} is decided, {after}, seq {m.seq}.",
-    epaxos.Prepare: "I finish {instance} for its owner. What do you know of it?",
-    epaxos.PrepareReply: _known,
-    epaxos.Validate: "Does anything speak against {instance}, {after}?",
-    epaxos.ValidateReply: lambda m: f"{len(m.conflicts) or 'No'} others speak against {instance(m)}.",
-    epaxos.Waiting: "I cannot finish {instance} yet: it waits for others.",
-    epaxos.Preempted: "Somebody else finishes {instance}.",
-    epaxos.Ask: "Tell me the decisions that I lack.",
-    epaxos.Collected: "{instance} is done, and forgotten here. Take a snapshot.",
-    epaxos.Census: "Which instances have you heard of?",
-    epaxos.CensusReply: "I have heard of instances up to {m.highest}.",
-    # Primary-backup
-    backup.Canvass: lambda m: (
-        f"May I become primary, after view {m.epoch}?"
-        if m.takes_over
-        else f"May I change the backups of view {m.epoch}?"
-    ),
-    backup.Support: lambda m: "Yes." if m.granted else "No: I hear the primary, or know a later view.",
-    backup.ViewWanted: "Please propose this change of the view.",
-    backup.ViewTold: "This is the view: {view}.",
-    backup.ViewDecided: "It is decided: {view}.",
-    backup.NewView: "I am the primary of {view}.",
-    backup.Deposed: "You are no longer primary: now it is {view}.",
-    backup.Update: "Store {what} in {slots}.",
-    backup.Ack: "I have stored everything up to slot {m.slot}.",
-    backup.Commit: "Everything up to slot {m.slot} is committed.",
-    backup.Resign: "I am no longer primary. The next one should be.",
-    # Snapshots
-    state_transfer.SnapshotOffer: "My log no longer has that. Take my snapshot of slot {m.slot}.",
-    state_transfer.SnapshotRequest: "Send me piece {m.index} of your snapshot.",
-    state_transfer.SnapshotData: "Here is piece {m.index}.",
-    state_transfer.SnapshotGone: "I cannot read my snapshot now. Ask somebody else.",
-    state_transfer.SlowDown: "Take less from clients: I cannot follow.",
-}
-"""What each kind of message says. `m` is the message."""
-
-
-_PARTS: Final[dict[str, Callable[[Any], str]]] = {
-    "slots": lambda m: slots(m.slot, m.count),
-    "instance": instance,
-    "after": _after,
-    "view": _view,
-}
-
-
-class _Parts(dict[str, Any]):
-    """The parts of a sentence, made when it has them."""
-
-    def __missing__(self, name: str) -> str:
-        return _PARTS[name](self["m"])
-
-
-def sentence(message: Any, what: str = "") -> str:
-    """What a message between nodes says. `what`: the commands that it carries, in words."""
-    words = SENTENCES.get(type(message), type(message).__name__)
-    return words.format_map(_Parts(m=message, what=what)) if isinstance(words, str) else words(message)
-
-
-EVENTS: Final = {
-    "started": "takes part from now on",
-    "link_up": "has a link to node {peer}",
-    "link_lost": "has lost the link to node {peer}",
-    "link_refused": "finds nobody at node {peer}: its process is dead",
+EVENT_TEMPLATES: Final = {
+    "started": "starts participating",
+    "link_up": "connects to node {peer}",
+    "link_lost": "loses the connection to node {peer}",
+    "link_refused": "cannot connect to node {peer} (connection refused)",
     "suspected": "suspects node {peer} ({cause})",
-    "restored": "hears node {peer} again",
-    "campaign": "asks who would follow it",
-    "phase1": "wants to lead in round {rnd}, and asks for promises",
-    "phase1_failed": "gives round {rnd} up ({cause})",
-    "promised": "has a majority of promises for round {rnd}",
-    "filled": "has decided whatever the leader before had left open",
-    "first_commit": "serves clients: their first command is decided",
-    "stepped_down": "no longer leads round {rnd} ({cause})",
-    "view_asked": "asks for view {rnd}, with itself as primary",
-    "view": "goes over to view {rnd}: node {peer} is primary",
-    "joined": "may take part: all others have said so",
-    "sealed": "goes on to the next epoch: the members or the format change",
-    "refused": "does not speak with node {peer}, which has forgotten something",
-    "forgotten": "has forgotten something, and never takes part again",
-    "diverged": "finds that node {peer} has ANOTHER STATE",
+    "restored": "no longer suspects node {peer}",
+    "campaign": "starts a pre-vote",
+    "phase1": "starts phase 1 in round {rnd}",
+    "phase1_failed": "abandons round {rnd} ({cause})",
+    "promised": "has a quorum of promises for round {rnd}",
+    "filled": "has decided all slots recovered in phase 1",
+    "first_commit": "commits its first client command",
+    "stepped_down": "steps down as leader of round {rnd} ({cause})",
+    "view_asked": "requests view {rnd} as primary",
+    "view": "enters view {rnd} with node {peer} as primary",
+    "joined": "joins the cluster, confirmed by all peers",
+    "reconfigured": "enters the next epoch after a reconfiguration",
+    "refused": "rejects node {peer}, which has lost durable state",
+    "fenced": "is fenced because it has lost durable state",
+    "diverged": "detects a STATE MISMATCH with node {peer}",
 }
-"""What happens to a node, by the words of /events; `leader` has three forms."""
+"""Templates by event name, as used in /events. `describe_event` handles "leader" separately."""
 
 
-CAUSES: Final = {
-    "quorum": "it hears no majority",
-    "round": "there is a higher one",
-    "preempted": "there is a higher one",
-    "timeout": "no answer in time",
+CAUSE_DESCRIPTIONS: Final = {
+    "quorum": "quorum lost",
+    "round": "higher round seen",
+    "preempted": "higher round seen",
 }
-"""Those that are hard to read as the engines call them."""
+"""Descriptions of the cause codes that are not self-explanatory."""
 
-SAID_ANYWAY: Final = frozenset({"campaign", "phase1", "filled", "first_commit"})
-"""Events that the messages around them tell as well."""
+REDUNDANT_EVENTS: Final = frozenset({"campaign", "phase1", "filled", "first_commit"})
+"""Events that are omitted from traces because the surrounding messages imply them."""
 
 
-class Happened(Protocol):
-    """An event of a node, see `paxos_twisted.observability.event_log.Happening`."""
+class EventLike(Protocol):
+    """The fields of a `NodeEvent` that its description needs."""
 
     @property
     def event(self) -> str: ...
@@ -206,11 +205,11 @@ class Happened(Protocol):
     def cause(self) -> str: ...
 
 
-def event_sentence(event: Happened, node: int) -> str:
-    """What happened to a node. The node is the subject, and left out."""
+def describe_event(event: EventLike, node: int) -> str:
+    """Describe an event as a verb phrase whose implied subject is `node`."""
     if event.event == "leader":
         if event.peer == node:
-            return f"leads, in round {event.rnd}"
-        return f"knows no leader ({event.cause})" if event.peer == -1 else f"follows node {event.peer}"
-    cause = CAUSES.get(event.cause, event.cause)
-    return EVENTS.get(event.event, event.event).format(peer=event.peer, rnd=event.rnd, cause=cause)
+            return f"becomes leader in round {event.rnd}"
+        return f"has no leader ({event.cause})" if event.peer == -1 else f"follows node {event.peer}"
+    cause = CAUSE_DESCRIPTIONS.get(event.cause, event.cause)
+    return EVENT_TEMPLATES.get(event.event, event.event).format(peer=event.peer, rnd=event.rnd, cause=cause)

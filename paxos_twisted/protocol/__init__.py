@@ -1,1 +1,1 @@
-"""The wire: frames, the handshake, and the messages between clients and nodes."""
+"""The wire protocol: framing, the handshake, and messages between clients and nodes."""

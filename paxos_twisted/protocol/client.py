@@ -1,6 +1,7 @@
-"""What clients and nodes say to each other, after the handshake. `docs/wire.md` describes it byte by byte.
+"""Messages exchanged by clients and nodes after the handshake.
 
-A request is a `paxos_twisted.protocol.command.Command` of the cluster's application. Everything else is here.
+Requests that go into the log are defined in `paxos_twisted.protocol.command`. The wire protocol reference describes the
+encoding byte by byte.
 """
 
 from collections.abc import Sequence
@@ -9,212 +10,235 @@ from typing import Annotated, Any, Final, Generic, TypeVar, cast
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.common.limits import BUNDLE_MAX, FEED_TOPIC_CHARACTERS_MAX, LIMITS, NODE_ID_MAX, NODES_MAX
+from paxos_twisted.common.limits import LIMITS, NODE_ID_MAX, NODES_MAX, REQUEST_BATCH_MAX, TOPIC_CHARACTERS_MAX
 from paxos_twisted.common.types import ClientId, NodeId
-from paxos_twisted.protocol.command import Command, Refusal, Run, Series, array_of
+from paxos_twisted.protocol.command import Command, OpBatch, Rejection, Run, wrap_in_array
 
 Op = TypeVar("Op")
 Result = TypeVar("Result")
-Told = TypeVar("Told")
+CompactResult = TypeVar("CompactResult")
 Event = TypeVar("Event")
 
-Key = Annotated[ClientId, Meta(ge=0)]
+WireClientId = Annotated[ClientId, Meta(ge=0)]
 
 
-class Answer(msgspec.Struct, Generic[Result], array_like=True, tag=2, frozen=True, gc=False):
-    """The command was decided and applied; this is its result (also when the result says "not enough funds")."""
+class OpReply(msgspec.Struct, Generic[Result], array_like=True, tag=2, frozen=True, gc=False):
+    """The result of a decided and applied command, including application errors such as insufficient funds."""
 
-    client: Key
+    client: WireClientId
     seq: int
     result: Result
-    """The application's result, e.g. `paxos_twisted.apps.bank.state_machine.BankResult`."""
+    """The application's result, of type `Application.result_type`."""
 
 
-class Answers(msgspec.Struct, Generic[Told], array_like=True, tag=12, frozen=True, gc=False):
-    """The same for a series: what there is to say of each of its operations, in their order."""
+class OpBatchReply(msgspec.Struct, Generic[CompactResult], array_like=True, tag=12, frozen=True, gc=False):
+    """The results of an `OpBatch`, in operation order."""
 
-    client: Key
+    client: WireClientId
     seq: int
-    result: tuple[Told, ...]
-    """See `paxos_twisted.statemachine.application.Packed.results`."""
+    result: tuple[CompactResult, ...]
+    """One compact result per operation. See `PackedOps.expand_results`."""
 
 
-class Refused(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """This request was not applied. `reason` says whether repeating it makes sense."""
+class RequestRejected(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
+    """A reply stating that the request was not applied."""
 
-    client: Key
+    client: WireClientId
     seq: int
     reason: str
-    """One word: overloaded, disk-full (repeat later, same seq); one of FINAL_REFUSALS."""
+    """Error code: "overloaded" or "disk-full" (retry later with the same `seq`), or one of `FINAL_REJECTIONS`."""
     text: str
-    """The same for people."""
+    """Human-readable explanation."""
 
 
 class Redirect(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """Another node leads. Not applied by us; repeat it there with the same seq. seq 0: said on connecting. After a
-    change of members it may be the same node."""
+    """An instruction to retry the request at the leader, with the same `seq`.
 
-    client: Key
+    This node did not apply the request. A redirect with `seq` 0 is sent on connecting. After a membership change, a
+    node may redirect to itself.
+    """
+
+    client: WireClientId
     seq: int
     leader: NodeId
     address: str
-    """host:port of that node."""
+    """The leader's `host:port`."""
 
 
 class NoLeader(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
-    """No leader is known now (an election runs, or no majority is up). Try again, here or elsewhere, after a while."""
+    """A reply sent during an election or without a quorum. The client should retry at any node after a delay."""
 
-    client: Key
+    client: WireClientId
     seq: int
     retry_after_ms: int
     text: str
 
 
-class Unknown(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
-    """The leader was deposed after proposing this request: it may or may not be applied. Repeat it, same seq."""
+class OutcomeUnknown(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
+    """A reply sent when the leader was deposed after proposing the request.
 
-    client: Key
+    The request may or may not be applied. The client should retry it with the same `seq`.
+    """
+
+    client: WireClientId
     seq: int
     text: str
 
 
 class ProtocolError(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
-    """What was wrong with the last frame. The connection is closed behind it."""
+    """A report that the last frame was invalid. The node closes the connection after sending it."""
 
     text: str
 
 
-Reply = Answer[Any] | Answers[Any] | Refused | Redirect | NoLeader | Unknown
+Reply = OpReply[Any] | OpBatchReply[Any] | RequestRejected | Redirect | NoLeader | OutcomeUnknown
 
-REFUSALS: Final = {
-    "invalid": "the request acknowledges its own answer",
-    "expired": "the session has expired; take a new client id",
-    "stale": "the request was acknowledged before; its answer is forgotten",
-    "window": f"the request is {LIMITS.session_window} or more ahead of the oldest unanswered one, "
-    "or a series behind it",
-    "reused": "the number of the request was used for another operation before",
-    "quota": "there is no room for more: the state is full, or your part of it; delete something",
-    "failed": "the application has failed at this operation; nothing was changed",
-    "forbidden": "you may not do this",
+REJECTION_MESSAGES: Final = {
+    "invalid": "the request acknowledges its own reply",
+    "expired": "the session has expired; use a new client ID",
+    "stale": "the request was already acknowledged and its result has been discarded",
+    "window": (
+        f"the request is {LIMITS.session_window} or more ahead of the oldest unacknowledged request, or is an "
+        "operation batch with an unacknowledged predecessor"
+    ),
+    "reused": "the sequence number was already used for a different operation",
+    "quota": "quota exceeded for the cluster or for this user; delete data to free space",
+    "failed": "the application raised an exception; nothing was changed",
+    "forbidden": "permission denied",
 }
-"""What `paxos_twisted.protocol.command.Refusal` means. The replicated state holds no sentences."""
+"""Human-readable message for each `Rejection.reason`. The replicated state stores only the codes."""
 
-FINAL_REFUSALS = frozenset(REFUSALS)
-"""Reasons of `Refused` for which repeating the request cannot help."""
+FINAL_REJECTIONS = frozenset(REJECTION_MESSAGES)
+"""Values of `RequestRejected.reason` for which a retry cannot succeed."""
 
 
-class Follow(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
-    """Tell me the events of a topic from position `start` on, now and as they come; sent by clients.
+class Subscribe(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
+    """A client's request for the past and future events of a topic, from position `start`.
 
-    It is answered by at least one `Events`, so it also asks whether the node is still there. The topic is followed
-    until the connection ends; following it again only moves the position.
+    The node replies with at least one `Events` message, so this also works as a liveness probe. The subscription ends
+    with the connection. Subscribing again only changes the position.
     """
 
-    topic: Annotated[str, Meta(max_length=FEED_TOPIC_CHARACTERS_MAX)]
+    topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
     start: int
-    """Negative: counted from the end; -10 are the last ten and what comes behind them."""
+    """Position of the first event. Negative values count from the end: -10 starts with the last ten."""
 
 
-class Unfollow(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
-    """No more of this topic; sent by clients. Events that are on their way still arrive."""
+class Unsubscribe(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
+    """A client's request to cancel a subscription. Events already in flight still arrive."""
 
-    topic: Annotated[str, Meta(max_length=FEED_TOPIC_CHARACTERS_MAX)]
+    topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
 
 
 class Events(msgspec.Struct, Generic[Event], array_like=True, tag=10, frozen=True):
-    """The next events of a topic that is followed over this connection."""
+    """Consecutive events of a subscribed topic."""
 
     topic: str
     first: int
-    """Position of the first one."""
-    kept: int
-    """Position of the oldest event that the node still has. Beyond what was to come: what is between is forgotten."""
+    """Position of the first event in this message."""
+    oldest_retained: int
+    """Position of the oldest retained event. If it is past the expected position, the subscriber missed events."""
     events: tuple[Event, ...]
-    """Empty when there are none yet behind `first`."""
+    """The events, or an empty tuple if there are none from `first` onward."""
 
 
-class Bundle(msgspec.Struct, Generic[Op], array_like=True, tag=13, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Several commands in one frame, of any sessions; sent by clients. Each is decided and answered for itself: a frame
-    and a decoder's call for each would only cost both sides time."""
+class RequestBatch(
+    msgspec.Struct, Generic[Op], array_like=True, tag=13, frozen=True, gc=False, forbid_unknown_fields=True
+):
+    """Commands from any number of sessions, sent in one frame to reduce framing and decoding overhead.
 
-    commands: Annotated[tuple[Command[Op], ...], Meta(min_length=1, max_length=BUNDLE_MAX)]
+    Each command is decided and answered independently.
+    """
+
+    commands: Annotated[tuple[Command[Op], ...], Meta(min_length=1, max_length=REQUEST_BATCH_MAX)]
 
 
-class Read(msgspec.Struct, Generic[Op], array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
-    """A question that changes nothing, so it may come again at will. `seq` only tells a client's answers apart."""
+class ReadRequest(msgspec.Struct, Generic[Op], array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
+    """A read-only operation, which is always safe to retry. `seq` only matches the reply to the request."""
 
-    client: Key
+    client: WireClientId
     seq: int
     op: Op
 
 
-ANY_AGE: Final = -1
-AT_LEADER: Final = -2
+ANY_STALENESS: Final = -1
+LEADER_ONLY: Final = -2
 
 
-class Reads(msgspec.Struct, Generic[Op], array_like=True, tag=15, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Reads that take no slot of the log; sent by clients to any node. Each is answered for itself."""
+class ReadRequestBatch(
+    msgspec.Struct, Generic[Op], array_like=True, tag=15, frozen=True, gc=False, forbid_unknown_fields=True
+):
+    """Reads that bypass the log. They can be sent to any node, and each is answered independently."""
 
-    age_ms: Annotated[int, Meta(ge=AT_LEADER)]
-    """0: the answer has everything that was answered to anybody before. Otherwise it may lack what is younger than
-    this; ANY_AGE: whatever the node has. AT_LEADER: as 0, but a node that does not lead sends the client on."""
-    reads: Annotated[tuple[Read[Op], ...], Meta(min_length=1, max_length=BUNDLE_MAX)]
+    max_staleness_ms: Annotated[int, Meta(ge=LEADER_ONLY)]
+    """Maximum staleness in milliseconds, or 0 for linearizable reads.
 
-
-class AnswerBundle(msgspec.Struct, Generic[Result], array_like=True, tag=14, frozen=True, gc=False):
-    """Several answers in one frame, for who has sent a `Bundle`. Without any, for whoever waits for long: what was
-    asked here is being worked on, there is no need to ask again."""
-
-    answers: tuple[Answer[Result], ...]
+    `ANY_STALENESS` accepts the node's current state. `LEADER_ONLY` is linearizable and makes a follower redirect the
+    client.
+    """
+    reads: Annotated[tuple[ReadRequest[Op], ...], Meta(min_length=1, max_length=REQUEST_BATCH_MAX)]
 
 
-class Members(msgspec.Struct, array_like=True, tag=16, frozen=True, gc=False):
-    """Where the cluster is, once its members have changed: said behind the welcome, and at each change."""
+class ReplyBatch(msgspec.Struct, Generic[Result], array_like=True, tag=14, frozen=True, gc=False):
+    """Several replies in one frame, for a client that has sent a `RequestBatch`.
+
+    An empty batch is a busy keepalive: the node is still processing the client's requests, so no retry is needed.
+    """
+
+    replies: tuple[OpReply[Result], ...]
+
+
+class MembershipUpdate(msgspec.Struct, array_like=True, tag=16, frozen=True, gc=False):
+    """The current membership, sent at each change and, once there has been a change, after the handshake."""
 
     addresses: Annotated[tuple[str, ...], Meta(max_length=NODES_MAX)]
-    """host:port of each member."""
+    """The `host:port` of each member."""
     revoked: tuple[Annotated[int, Meta(ge=1, le=NODE_ID_MAX)], ...] = ()
-    """The nodes whose certificates were taken back: believe them no more, once two nodes have said so."""
+    """Nodes with revoked certificates. A client stops trusting a node once two nodes have listed it."""
 
 
-_BUNDLE = b"\x92\x0d"
-_LIST_HEADS = {0xDC: 3, 0xDD: 5}
+_REQUEST_BATCH_PREFIX = b"\x92\x0d"
+_ARRAY_HEADER_SIZES = {0xDC: 3, 0xDD: 5}
 
 
-def body_of(payload: bytes) -> Run:
-    """The commands of an encoded `Bundle`, one behind the other.
+def extract_run(payload: bytes) -> Run:
+    """Return the concatenated commands of an encoded `RequestBatch`.
 
     Raises:
-        ValueError: it begins with other bytes than `docs/wire.md` says, though they mean the same.
+        ValueError: The batch's header is not in the canonical msgpack encoding.
     """
-    if payload[:2] != _BUNDLE:
-        raise ValueError("a Bundle must begin with the bytes 92 0d")
-    return payload[2 + _LIST_HEADS.get(payload[2], 1) :]
+    if payload[:2] != _REQUEST_BATCH_PREFIX:
+        raise ValueError("a RequestBatch must begin with the bytes 92 0d")
+    return payload[2 + _ARRAY_HEADER_SIZES.get(payload[2], 1) :]
 
 
-def bundle_of(raws: Sequence[bytes]) -> bytes:
-    """A `Bundle` of encoded commands."""
-    return _BUNDLE + array_of(b"".join(raws), len(raws))
+def encode_request_batch(encoded_requests: Sequence[bytes]) -> bytes:
+    """Encode a `RequestBatch` from already encoded commands."""
+    return _REQUEST_BATCH_PREFIX + wrap_in_array(b"".join(encoded_requests), len(encoded_requests))
 
 
-def reads_of(age_ms: int, raws: Sequence[bytes]) -> bytes:
-    """`Reads` of encoded ones."""
-    return b"\x93\x0f" + msgspec.msgpack.encode(age_ms) + array_of(b"".join(raws), len(raws))
+def encode_read_batch(max_staleness_ms: int, encoded_requests: Sequence[bytes]) -> bytes:
+    """Encode a `ReadRequestBatch` from already encoded reads."""
+    return (
+        b"\x93\x0f"
+        + msgspec.msgpack.encode(max_staleness_ms)
+        + wrap_in_array(b"".join(encoded_requests), len(encoded_requests))
+    )
 
 
-def refused(client: ClientId, seq: int, refusal: Refusal) -> Refused:
-    """The reply that tells a refusal by the replicated state."""
-    text = REFUSALS[refusal.reason]
-    if refusal.rights:
-        text += f": it needs the right {' and '.join(map(repr, refusal.rights))}"
-    return Refused(client, seq, refusal.reason, text)
+def make_rejection_reply(client: ClientId, seq: int, rejection: Rejection) -> RequestRejected:
+    """Build the reply for a command that the state machine rejected."""
+    text = REJECTION_MESSAGES[rejection.reason]
+    if rejection.permissions:
+        text += f": requires {' and '.join(map(repr, rejection.permissions))}"
+    return RequestRejected(client, seq, rejection.reason, text)
 
 
-def reply_to(command: Command[Any] | Series[Any], result: Any) -> Reply:
-    """The reply that tells the result of a command that was applied, see `ReplicatedState.apply`."""
+def make_reply(command: Command[Any] | OpBatch[Any], result: Any) -> Reply:
+    """Build the reply for a result returned by `ReplicatedState.apply`."""
     client, seq = command.client, command.seq
-    if type(result) is Refusal:
-        return refused(client, seq, result)
-    if type(command) is Series:
-        return Answers(client, seq, cast(Any, msgspec.Raw(result)))
-    return Answer(client, seq, result)
+    if type(result) is Rejection:
+        return make_rejection_reply(client, seq, result)
+    if type(command) is OpBatch:
+        return OpBatchReply(client, seq, cast(Any, msgspec.Raw(result)))
+    return OpReply(client, seq, result)

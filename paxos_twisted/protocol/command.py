@@ -1,106 +1,111 @@
-"""What a client asks for, and how runs of such commands are kept as the bytes in which they came."""
+"""Log commands, and helpers that handle runs of commands without re-encoding them."""
 
 from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar, final
 
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 
 Op = TypeVar("Op")
 Ops = TypeVar("Ops")
 
 CLIENT_ID_MAX = 2**63 - 1
-"""Of the operator's sessions. Those of other users lie above, see `paxos_twisted.statemachine.users`."""
+"""Highest session ID of the operator. Other users have higher IDs; see `paxos_twisted.statemachine.users`."""
 
 
 class Command(msgspec.Struct, Generic[Op], array_like=True, tag=1, frozen=True, gc=False, forbid_unknown_fields=True):
-    """One operation of one client session. It travels, is stored and is applied as these bytes."""
+    """One operation of a client session. The same encoding is used on the wire and in the log."""
 
     client: Annotated[ClientId, Meta(ge=0)]
-    birth: Annotated[int, Meta(ge=-1)]
-    """A log position that some node had applied when the client chose its id. It tells a session that was never
-    opened from one that has expired, see `paxos_twisted.statemachine.sessions`."""
+    session_start: Annotated[int, Meta(ge=-1)]
+    """A log position that some node had applied when the client chose its ID.
+
+    It distinguishes a new session from an expired one. See `paxos_twisted.statemachine.sessions`.
+    """
     seq: Annotated[int, Meta(ge=1)]
-    """Numbers the requests of this client, from 1. A repeated request keeps its number."""
+    """Per-session sequence number, starting at 1. A retry uses the same number."""
     ack: Annotated[int, Meta(ge=1)]
-    """Every request below this number has been answered: its outcome need not be kept."""
+    """Lowest sequence number still awaiting a reply. Cached results below it can be discarded."""
     op: Op
     """The application's operation."""
 
 
 @final
-class Series(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Several operations of one client session as one request: applied in order, nothing between them, answered in one
-    reply, exactly once as a whole.
+class OpBatch(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True, gc=False, forbid_unknown_fields=True):
+    """Several operations of one session in one request, applied consecutively and exactly once.
 
-    Each operation takes a slot, but all of them stand in the first one; the others hold a no-op (see `as_run`). So one
-    decision decides the whole series: no crash and no change of leader, however it cuts runs, can leave half of it.
+    The batch occupies one slot per operation, but is stored entirely in the first; the rest are no-ops (see
+    `pad_op_batch`). A single decision therefore covers it, and no crash or leader change can leave it partially
+    applied.
     """
 
     client: Annotated[ClientId, Meta(ge=0)]
-    birth: Annotated[int, Meta(ge=-1)]
+    session_start: Annotated[int, Meta(ge=-1)]
     seq: Annotated[int, Meta(ge=1)]
-    """The series has one number, whatever its length."""
+    """Sequence number of the whole batch."""
     ack: Annotated[int, Meta(ge=1)]
-    """Equal to `seq`: its session has no older request without an answer, so it keeps the results of one series."""
+    """Always equal to `seq`, so that a session caches the results of at most one batch."""
     ops: Ops
-    """1 to SERIES_MAX operations, as the application packs them: see
-    `paxos_twisted.statemachine.application.Packed`."""
+    """Between 1 and `OP_BATCH_MAX` operations in the application's `PackedOps` encoding."""
 
 
-def request_type(op_type: Any, series_type: Any) -> Any:
-    """The type of what clients ask of an application, for a decoder. `series_type` is None when it takes no series."""
-    return Command[op_type] if series_type is None else Command[op_type] | Series[series_type]
+def make_request_type(op_type: Any, op_batch_type: Any) -> Any:
+    """Return the type for decoding an application's requests. `op_batch_type` is None without batch support."""
+    return Command[op_type] if op_batch_type is None else Command[op_type] | OpBatch[op_batch_type]
 
 
 NOOP = b"\xc0"
-"""The command that does nothing (msgpack nil). Only proposers make it; a client that sends it is refused."""
+"""The no-op command (msgpack nil). Only proposers create it; it is rejected from clients."""
 
 
 class Barrier(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
-    """The command that ends a generation of sessions, where no single order of all commands gives one to count by. Only
-    replicas make it. It looks like a command that no client waits for."""
+    """An internal command that ends a session generation.
+
+    Engines without a total order cannot measure session age in slots, so they count barriers instead.
+    """
 
     client: ClassVar[int] = -1
     seq: ClassVar[int] = 0
     op: ClassVar[None] = None
 
-    oldest: int = 0
-    """Sessions that have been silent since before this generation expire."""
+    oldest_generation: int = 0
+    """Oldest generation to keep. Sessions that have been idle since before it expire."""
 
 
-BARRIER_HEAD = msgspec.msgpack.encode(Barrier())[:2]
-"""What its bytes begin with."""
+BARRIER_PREFIX = msgspec.msgpack.encode(Barrier())[:2]
+"""Common prefix of all encoded barriers."""
 
 
-class Seat(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
-    """One member of a cluster: who it is, and where."""
+class MemberInfo(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
+    """The identity and addresses of a cluster member."""
 
     node: NodeId
     address: str
-    """host:port for clients and peers."""
+    """The `host:port` for clients and peers."""
     http: str
-    """host:port for HTTP; empty: it answers none."""
-    identity: str
-    """Random name of its data directory. A node that has lost its disk has another one, and is not this member."""
+    """The `host:port` for HTTP, or "" if HTTP is disabled."""
+    storage_id: str
+    """Random ID of the data directory. A node that loses its disk gets a new one and is no longer this member."""
 
 
-class Seal(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
-    """The last command of an epoch: the state after it goes to other members. Whatever is decided behind it in the same
-    epoch is void, at every replica. Only replicas propose it. [docs/engines.md, "How members change"]"""
+class Reconfiguration(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
+    """An internal command that ends an epoch and transfers the state to the next membership.
+
+    Every replica ignores commands that are decided after it in the same epoch.
+    """
 
     epoch: int
-    """The epoch that it ends. At any other place it means nothing."""
-    members: tuple[Seat, ...]
-    """Those of the next epoch. Their order must be kept: primary-backup takes its first view from it."""
+    """The epoch to end. The command has no effect in any other epoch."""
+    members: tuple[MemberInfo, ...]
+    """Members of the next epoch. The order matters, because primary-backup derives its first view from it."""
     position: Slot
-    """Where replicas count their commands, and not alike: the next epoch counts from here on."""
-    format: int = NEWEST
-    """That of the next epoch, see `paxos_twisted.common.format_version`."""
+    """Starting position of the next epoch, for engines whose replicas number commands differently."""
+    format: int = LATEST_FORMAT
+    """Cluster format version of the next epoch."""
     leader: NodeId = NO_NODE
-    """Who leads first there, without an election."""
+    """Node that leads the next epoch without an election, or `NO_NODE`."""
 
     client: ClassVar[int] = -1
     seq: ClassVar[int] = 0
@@ -108,100 +113,100 @@ class Seal(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid
 
 
 class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Changes who may do what, see `paxos_twisted.statemachine.users`. Only replicas propose it, from format 4 on."""
+    """An internal command that modifies the user table. See `paxos_twisted.statemachine.users`."""
 
-    word: str
-    """A random one, by which whoever has ordered it hears that it is done."""
+    nonce: str
+    """Random value that matches the outcome to the waiting admin request."""
     time_ms: int
-    """When it was ordered, since 1970."""
-    kind: Literal["set", "remove", "log-out", "password", "token", "limit", "weigh"]
+    """Time of the request in Unix milliseconds."""
+    kind: Literal["set", "delete", "revoke", "password", "token", "quota", "usage"]
     name: str
-    rights: tuple[str, ...] = ()
-    """With "set": all that the user has from now on."""
-    key: str = ""
-    """With "password" and "token": the SHA-256 of what lets the user in, …"""
-    ends_ms: int = 0
-    """… and with "token" until when, since 1970."""
-    bytes_max: int = 0
-    """With "limit": what the user may have in the application's state; 0: half of it."""
+    permissions: tuple[str, ...] = ()
+    """For "set": the user's complete new permissions."""
+    token_hash: str = ""
+    """For "password" and "token": the SHA-256 hash of the credential."""
+    expires_ms: int = 0
+    """For "token": the expiry time in Unix milliseconds."""
+    quota_bytes: int = 0
+    """For "quota": the user's quota, or 0 for half of the state quota."""
     issued_ms: tuple[int, ...] = ()
-    """With "log-out" and "remove": the dates of the user's certificates, as far as they are known. Those before
-    `time_ms` end anyway, but a clock may have been ahead."""
+    """For "revoke" and "delete": the known issue times of the user's certificates.
+
+    All certificates issued before `time_ms` are revoked. This list also covers those postdated by a fast clock.
+    """
 
     client: ClassVar[int] = -1
     seq: ClassVar[int] = 0
     op: ClassVar[None] = None
 
 
-WEIGH = msgspec.msgpack.encode(UserChange("", 0, "weigh", ""))
-"""Changes nothing by itself, but all replicas look there at what users have: see
-`paxos_twisted.statemachine.quotas`."""
+RECOMPUTE_USAGE = msgspec.msgpack.encode(UserChange("", 0, "usage", ""))
+"""Encoded command that makes all replicas recompute quota usage at the same point."""
 
-Own = Barrier | Seal | UserChange
-"""What replicas propose by themselves. Each of them interferes with everything."""
+InternalCommand = Barrier | Reconfiguration | UserChange
+"""Commands that replicas propose themselves. Each interferes with every other command."""
 
 
 Run = bytes
-"""Encoded commands of consecutive slots, one behind the other."""
+"""Concatenated encoded commands of consecutive slots."""
 
-_split = msgspec.msgpack.Decoder(list[msgspec.Raw])
-
-
-def as_run(raw: bytes, series: "Series[Any]") -> Run:
-    """The run of a series whose bytes are `raw`: one slot for each operation."""
-    return raw + NOOP * (len(series.ops) - 1)
+_raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
-def array_of(body: Run, count: int) -> bytes:
-    """Return the run as one msgpack array, so that one call decodes it."""
+def pad_op_batch(raw: bytes, op_batch: "OpBatch[Any]") -> Run:
+    """Pad the encoded batch `raw` with no-ops to a run of one slot per operation."""
+    return raw + NOOP * (len(op_batch.ops) - 1)
+
+
+def wrap_in_array(body: Run, count: int) -> bytes:
+    """Wrap a run in a msgpack array, so that it can be decoded in one call."""
     return b"\xdd" + count.to_bytes(4, "big") + body
 
 
 def split_run(body: Run, count: int) -> list[bytes]:
-    """Return the commands of a run one by one.
+    """Split a run into its encoded commands.
 
     Raises:
-        msgspec.DecodeError: `body` does not hold exactly `count` commands.
+        msgspec.DecodeError: `body` does not contain exactly `count` commands.
     """
-    return [bytes(raw) for raw in _split.decode(array_of(body, count))]
+    return [bytes(raw) for raw in _raw_decoder.decode(wrap_in_array(body, count))]
 
 
-def is_run(body: Run, count: int) -> bool:
-    """Whether `body` holds exactly `count` commands (or at least things that msgpack can tell apart)."""
+def is_valid_run(body: Run, count: int) -> bool:
+    """Return whether `body` contains exactly `count` msgpack values."""
     if count > len(body):
         return False
     commands = body.rstrip(NOOP)
     noops = len(body) - len(commands)
-    if 1 < noops < count and is_run(commands, count - noops):
-        return True  # a series: the no-ops behind it need no decoder
+    if 1 < noops < count and is_valid_run(commands, count - noops):
+        return True  # Fast path for an `OpBatch`: its padding need not be decoded.
     try:
-        _split.decode(array_of(body, count))
+        _raw_decoder.decode(wrap_in_array(body, count))
     except (msgspec.DecodeError, RecursionError):
         return False
     return True
 
 
-def cut_run(body: Run, count: int, at: int) -> tuple[Run, Run]:
-    """Cut a run before its command number `at` (0 < at < count) and return both parts."""
-    assert 0 < at < count
+def cut_run(body: Run, count: int, index: int) -> tuple[Run, Run]:
+    """Split a run in two before the command at `index`, where `0 < index < count`."""
+    assert 0 < index < count
     parts = split_run(body, count)
-    head = b"".join(parts[:at])
+    head = b"".join(parts[:index])
     return head, body[len(head) :]
 
 
 def slice_run(body: Run, count: int, start: int, length: int) -> Run:
-    """Return the `length` commands from command number `start` of a run of `count` on."""
+    """Return `length` commands of a run, beginning at index `start`."""
     assert 0 <= start < start + length <= count
     if length == count:
         return body
     return b"".join(split_run(body, count)[start : start + length])
 
 
-class Refusal(msgspec.Struct, frozen=True, gc=False):
-    """This command was not applied, or changed nothing. The same on every replica."""
+class Rejection(msgspec.Struct, frozen=True, gc=False):
+    """The deterministic outcome of a command that the state machine did not apply or rolled back."""
 
     reason: str
-    """One word: invalid, expired, stale, window, reused, failed, quota, forbidden. `paxos_twisted.protocol.client` has
-    sentences."""
-    rights: tuple[str, ...] = ()
-    """What the operation needs, if it is forbidden."""
+    """Error code: a key of `paxos_twisted.protocol.client.REJECTION_MESSAGES`."""
+    permissions: tuple[str, ...] = ()
+    """The permissions that the operation requires, if the reason is "forbidden"."""

@@ -1,4 +1,4 @@
-"""Length-prefixed frames: four bytes, big-endian, then that many bytes of msgpack."""
+"""Length-prefixed framing: a four-byte big-endian length followed by a msgpack payload."""
 
 import struct
 from collections.abc import Iterator
@@ -7,83 +7,93 @@ from typing import Final
 _LENGTH = struct.Struct(">I")
 HEADER_BYTES = _LENGTH.size
 
-CHUNK_BYTES = 1024
-CHUNKED_BYTES = 64 * 1024
-"""When what has come of a frame is more than this, or as many chunks, they have CHUNK_BYTES each at least, on average:
-a byte that is kept by itself takes fifty."""
+AVERAGE_CHUNK_BYTES_MIN = 1024
+COALESCE_THRESHOLD_BYTES = 64 * 1024
+"""Threshold for coalescing the buffered chunks of a partial frame.
 
-TLS: Final = b"\x16\x03"
-"""Whoever wants an encrypted connection begins with this."""
+Each chunk has about 50 bytes of overhead. Once there are more than `COALESCE_THRESHOLD_BYTES //
+AVERAGE_CHUNK_BYTES_MIN` chunks, they are joined whenever their average size is below `AVERAGE_CHUNK_BYTES_MIN`.
+"""
+
+TLS_PREFIX: Final = b"\x16\x03"
+"""First bytes of a TLS handshake."""
 
 
 class FrameError(Exception):
-    """The byte stream is not a sequence of frames of an allowed size. The connection cannot go on."""
+    """The stream contains a malformed or oversized frame, so the connection must be closed."""
 
 
-def frame(payload: bytes) -> bytes:
-    """Return `payload` as one frame."""
+def encode_frame(payload: bytes) -> bytes:
+    """Prefix `payload` with its length."""
     return _LENGTH.pack(len(payload)) + payload
 
 
 class FrameReader:
-    """Cut a byte stream into frames. Holds at most one incomplete frame and the chunk that ended in it."""
+    """Incremental frame parser that buffers at most one partial frame and the last chunk received."""
 
-    __slots__ = ("_chunks", "_held", "_wanted", "bytes_max")
+    __slots__ = ("_buffered_bytes", "_chunks", "_needed_bytes", "bytes_max")
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        self._chunks: list[bytes] = []  # joined once, when `_wanted` bytes are there: a large frame is copied once
-        self._held = 0
-        self._wanted = 0
+        self._chunks: list[bytes] = []  # Joined when the frame is complete, to avoid repeated copying.
+        self._buffered_bytes = 0
+        self._needed_bytes = 0
 
     @property
-    def held_bytes(self) -> int:
-        """How much is kept: of a frame that is not complete, and of those that nobody has taken yet."""
-        return self._held
+    def buffered_bytes(self) -> int:
+        """Size of the partial frame and of complete frames that have not been consumed."""
+        return self._buffered_bytes
 
-    def forget(self) -> None:
-        """Nothing more will come: let go of what is held."""
+    def clear(self) -> None:
+        """Discard buffered data after the stream has ended."""
         self._chunks.clear()
-        self._held = 0
+        self._buffered_bytes = 0
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The payloads that `data` completes. They are cut off as they are taken: drain one iterator before the next.
+        """Return a lazy iterator over the payloads that `data` completes.
+
+        Exhaust the iterator before calling this method again.
 
         Raises:
-            FrameError: a frame is empty or longer than `bytes_max`; told by the iterator, before the frame has arrived.
+            FrameError: A frame is empty or exceeds `bytes_max`. The iterator raises this as soon as it reads the
+                header.
         """
         length = len(data) - HEADER_BYTES
-        if not self._held and 0 < length <= self.bytes_max and int.from_bytes(data[:HEADER_BYTES], "big") == length:
-            return iter((data[HEADER_BYTES:],))  # nearly always
-        return self._cut(data)
+        if (
+            not self._buffered_bytes
+            and 0 < length <= self.bytes_max
+            and int.from_bytes(data[:HEADER_BYTES], "big") == length
+        ):
+            return iter((data[HEADER_BYTES:],))  # Fast path: exactly one frame.
+        return self._parse_frames(data)
 
-    def _cut(self, data: bytes) -> Iterator[bytes]:
-        if self._held:
+    def _parse_frames(self, data: bytes) -> Iterator[bytes]:
+        if self._buffered_bytes:
             self._chunks.append(data)
-            self._held += len(data)
-            if self._held < self._wanted:
-                if len(self._chunks) * CHUNK_BYTES > max(self._held, CHUNKED_BYTES):
+            self._buffered_bytes += len(data)
+            if self._buffered_bytes < self._needed_bytes:
+                if len(self._chunks) * AVERAGE_CHUNK_BYTES_MIN > max(self._buffered_bytes, COALESCE_THRESHOLD_BYTES):
                     self._chunks = [b"".join(self._chunks)]
                 return
             data = b"".join(self._chunks)
             self._chunks.clear()
-            self._held = 0
+            self._buffered_bytes = 0
         start, end = 0, len(data)
-        self._wanted = HEADER_BYTES
+        self._needed_bytes = HEADER_BYTES
         while end - start >= HEADER_BYTES:
             (length,) = _LENGTH.unpack_from(data, start)
             if not 0 < length <= self.bytes_max:
-                if data.startswith(TLS, start):
-                    raise FrameError("the beginning of TLS, but connections are in clear text here (security: clear)")
-                said = data[start : start + 30].decode(errors="replace")  # tells people what it was instead
-                raise FrameError(f"a frame of {length} bytes ({said!r}); 1 to {self.bytes_max} are allowed")
-            stop = start + HEADER_BYTES + length
-            if stop > end:
-                self._wanted = HEADER_BYTES + length
+                if data.startswith(TLS_PREFIX, start):
+                    raise FrameError("received a TLS handshake, but TLS is disabled (security: plaintext)")
+                preview = data[start : start + 30].decode(errors="replace")  # Helps identify the other protocol.
+                raise FrameError(f"invalid frame of {length} bytes ({preview!r}); expected 1 to {self.bytes_max}")
+            frame_end = start + HEADER_BYTES + length
+            if frame_end > end:
+                self._needed_bytes = HEADER_BYTES + length
                 break
-            self._held = end - stop
-            yield data[start + HEADER_BYTES : stop]
-            start = stop
+            self._buffered_bytes = end - frame_end
+            yield data[start + HEADER_BYTES : frame_end]
+            start = frame_end
         if start < end:
             self._chunks.append(data[start:])
-            self._held = end - start
+            self._buffered_bytes = end - start

@@ -1,4 +1,4 @@
-"""The first frame in each direction: who speaks, to which cluster, in which version."""
+"""Handshake messages, which identify the sender, the cluster and the protocol version."""
 
 from typing import Annotated
 
@@ -8,77 +8,80 @@ from msgspec import Meta
 from paxos_twisted.common.types import NodeId
 
 PROTOCOL_VERSION = 2
-"""What clients and nodes say to each other. Nodes speak the format of their cluster with each other."""
+"""Version of the client protocol. Peers use the cluster format version instead."""
 
 Name = Annotated[str, Meta(max_length=128)]
 
 
 class ClientHello(msgspec.Struct, array_like=True, tag=100, frozen=True):
-    """A client opens its connection. Many sessions may share it: each request names its own."""
+    """The first message from a client. Many sessions may share the connection."""
 
     version: int
     cluster: Name
     application: Name
     client: Annotated[int, Meta(ge=0)]
-    """The session that connects; others may follow on the same connection."""
+    """ID of the first session to use the connection."""
     token: Annotated[str, Meta(max_length=256)] = ""
-    """Of a user without a certificate."""
+    """Authentication token of a user without a certificate."""
 
 
 class ClientWelcome(msgspec.Struct, array_like=True, tag=101, frozen=True):
-    """The node accepts the connection. `Redirect` or `NoLeader` with seq 0 follows when it does not lead."""
+    """The reply that accepts a client. A node that is not the leader then sends `Redirect` or `NoLeader` with seq 0."""
 
     version: int
     cluster: Name
     node: NodeId
     applied: int
-    """Last applied slot: the `birth` of a session whose id is chosen now."""
+    """Last applied slot, to be used as `session_start` by sessions created now."""
     window: int
-    """Requests of one session that may be unanswered."""
-    reads: bool = False
-    """Reads need no slot here: they may come as `paxos_twisted.protocol.client.Reads`."""
+    """Maximum number of unacknowledged requests per session."""
+    supports_read_index: bool = False
+    """Whether reads may bypass the log, in a `ReadRequestBatch`."""
 
 
 class UserWelcome(ClientWelcome, array_like=True, tag=105, frozen=True):
-    """The same for somebody else than the operator."""
+    """A `ClientWelcome` for a user other than the operator."""
 
     user: int = 0
-    """His number. It is part of the ids of his sessions, see `paxos_twisted.statemachine.users`."""
+    """User ID, which the client must embed in its session IDs. See `paxos_twisted.statemachine.users`."""
 
 
 class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):
-    """A node opens its stream to a peer. The stream carries messages in this direction only."""
+    """The first message on a peer connection. After the handshake, only the dialing node sends."""
 
     version: int
-    """The format of the cluster, see `paxos_twisted.common.format_version`."""
+    """Cluster format version."""
     cluster: Name
     sender: NodeId
     receiver: NodeId
     settings: Name
-    """Digest of the settings that must be equal on all nodes (engine, application, alpha, members …)."""
+    """Digest of the settings that must match on all nodes, such as the engine, application, alpha and members."""
     epoch: int = 0
-    """How often the members have changed."""
-    rescue: Name = ""
-    """Which rescue the cluster has come from: see `paxos_twisted.consensus.node_metadata.Standing`."""
+    """Number of reconfigurations so far."""
+    forced_recovery_id: Name = ""
+    """ID of the forced recovery that created this cluster, or "" if there was none."""
 
 
 class PeerWelcome(msgspec.Struct, array_like=True, tag=103, frozen=True):
-    """The peer accepts the stream."""
+    """The reply that accepts a peer connection."""
 
     version: int
-    """As in `PeerHello`."""
+    """Cluster format version."""
     receiver: NodeId
 
 
-class Rejected(msgspec.Struct, array_like=True, tag=104, frozen=True):
-    """The handshake failed, and why. The connection is closed behind it."""
+class HandshakeRejected(msgspec.Struct, array_like=True, tag=104, frozen=True):
+    """The reply to a failed handshake. The node closes the connection after sending it."""
 
     reason: Name
-    """One word: version, cluster, application, node, settings, certificate, security, epoch, rescue, full,
-    port, frame."""
+    """Error code.
+
+    It is one of version, cluster, application, node, settings, certificate, security, epoch, forced-recovery, full,
+    port or frame.
+    """
     text: str
 
 
 Hello = ClientHello | PeerHello
-ClientGreeting = ClientWelcome | UserWelcome | Rejected
-PeerGreeting = PeerWelcome | Rejected
+ClientHandshakeReply = ClientWelcome | UserWelcome | HandshakeRejected
+PeerHandshakeReply = PeerWelcome | HandshakeRejected

@@ -1,8 +1,10 @@
-"""The messages of clients as lines of JSON, for languages without msgpack, and for people who look.
+"""A JSON Lines encoding of the client protocol, for debugging and for languages without msgpack.
 
-    [100, 2, "local", "kv", 7]      a ClientHello
+A client selects it by sending its `ClientHello` as a line::
 
-Who begins a connection like this gets lines, too. Bytes are written in base64, as msgspec does it.
+    [100, 2, "local", "kv", 7]
+
+The node then replies in lines too. Byte strings are base64-encoded, as in msgspec.
 """
 
 from collections.abc import Callable, Iterator
@@ -13,53 +15,52 @@ import msgspec
 from paxos_twisted.protocol.frames import FrameError, FrameReader
 from paxos_twisted.protocol.handshake import ClientHello
 
-BEGIN: Final = b"["
-"""No frame begins with it: it would have more than a gigabyte."""
+JSON_LINES_PREFIX: Final = b"["
+"""First byte of a JSON Lines connection. As a frame header, it would imply a length above 1 GB."""
 
 
-def line_of(payload: bytes) -> bytes:
-    """The line that says the same as the payload of a frame."""
+def to_json_line(payload: bytes) -> bytes:
+    """Convert a msgpack payload to a line of JSON."""
     return msgspec.json.encode(msgspec.msgpack.decode(payload)) + b"\n"
 
 
-class LineReader(FrameReader):
-    """Cut a byte stream into lines, and turn each into the payload of a frame."""
+class JsonLineReader(FrameReader):
+    """Incremental parser that converts JSON lines to msgpack payloads."""
 
-    __slots__ = ("_line", "decode")
+    __slots__ = ("_partial_line", "decode")
 
     def __init__(self, bytes_max: int) -> None:
         super().__init__(bytes_max)
         self.decode: Callable[[bytes], Any] = msgspec.json.Decoder(ClientHello).decode
-        """What may come now."""
-        self._line = bytearray()  # the beginning of the next one
+        """Decoder for the message types that are valid in the connection's current state."""
+        self._partial_line = bytearray()
 
-    def forget(self) -> None:
-        """Nothing more will come: let go of what is held."""
-        self._line.clear()
-        self._held = 0
+    def clear(self) -> None:
+        self._partial_line.clear()
+        self._buffered_bytes = 0
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The payloads of the lines that `data` completes, see `FrameReader.feed`.
+        """Yield the msgpack payload of each line that `data` completes.
 
         Raises:
-            FrameError: a line is too long, or is no message that may come now.
+            FrameError: A line is too long, is malformed, or has an unexpected message type.
         """
-        self._line += data
+        self._partial_line += data
         lines = []
         if b"\n" in data:
-            *lines, rest = bytes(self._line).split(b"\n")
-            self._line = bytearray(rest)
-        self._held = len(self._line) + sum(map(len, lines))
+            *lines, rest = bytes(self._partial_line).split(b"\n")
+            self._partial_line = bytearray(rest)
+        self._buffered_bytes = len(self._partial_line) + sum(map(len, lines))
         for line in lines:
-            self._check(line)
-            self._held -= len(line)
+            self._check_length(line)
+            self._buffered_bytes -= len(line)
             try:
                 payload = msgspec.msgpack.encode(self.decode(line))
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError) as error:
-                raise FrameError(f"this line is no message that may come now: {error}") from None
+                raise FrameError(f"invalid or unexpected JSON message: {error}") from None
             yield payload
-        self._check(self._line)
+        self._check_length(self._partial_line)
 
-    def _check(self, line: bytes | bytearray) -> None:
+    def _check_length(self, line: bytes | bytearray) -> None:
         if len(line) > self.bytes_max:
-            raise FrameError(f"a line of more than {self.bytes_max} bytes")
+            raise FrameError(f"line exceeds {self.bytes_max} bytes")

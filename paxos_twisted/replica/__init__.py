@@ -1,1 +1,1 @@
-"""One member of a cluster without sockets, files and clocks: the driver of an engine, and its helpers."""
+"""The I/O-free core of a node: the driver that connects an engine to the state machine, and its helpers."""

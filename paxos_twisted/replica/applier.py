@@ -1,10 +1,10 @@
-"""Decided commands get into the state, and their results to clients and followers."""
+"""Application of decided commands to the state, and delivery of their results."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from paxos_twisted.common.types import Slot
-from paxos_twisted.replica.interfaces import Feeds, Meter
+from paxos_twisted.replica.interfaces import EventPublisher, LatencyRecorder
 from paxos_twisted.replica.proposal_queue import Entry
 
 if TYPE_CHECKING:
@@ -12,54 +12,65 @@ if TYPE_CHECKING:
 
 
 class Applier:
-    """Applies in each turn no more than others can wait for."""
+    """Executor that applies decided commands within a per-turn cost budget."""
 
-    def __init__(self, driver: "Driver", feeds: Feeds | None, meter: Meter | None, clock: Callable[[], float]) -> None:
-        self.price_left = 0
-        """Of what may be applied in this turn."""
-        self.feeds = feeds
+    def __init__(
+        self,
+        driver: "Driver",
+        subscriptions: EventPublisher | None,
+        metrics: LatencyRecorder | None,
+        clock: Callable[[], float],
+    ) -> None:
+        self.remaining_budget = 0
+        """Cost that may still be applied in this reactor turn."""
+        self.subscriptions = subscriptions
         self._driver = driver
-        self._meter = meter
+        self._metrics = metrics
         self._clock = clock
 
     def apply(self) -> None:
-        """Apply what is decided, as far as its price allows in this turn, or its bytes would fill the memory."""
+        """Apply queued commands until the budget is spent and the queue is within its memory limit."""
         driver = self._driver
-        backlog, meter = driver.backlog, self._meter
-        if driver.state.seal is not None:
-            backlog.clear()
-        while backlog.commands and (self.price_left > 0 or backlog.bytes > driver.limits.log_kept_bytes):
+        apply_queue, metrics = driver.apply_queue, self._metrics
+        if driver.state.reconfiguration is not None:
+            apply_queue.clear()
+        while apply_queue.command_count and (
+            self.remaining_budget > 0 or apply_queue.size_bytes > driver.limits.log_retention_bytes
+        ):
             start = self._clock()
-            is_first = self.price_left == driver.limits.price_at_once or backlog.bytes > driver.limits.log_kept_bytes
-            slot, commands, price = backlog.take(max(self.price_left, 1), is_first=is_first)
+            is_first = (
+                self.remaining_budget == driver.limits.apply_cost_per_turn
+                or apply_queue.size_bytes > driver.limits.log_retention_bytes
+            )
+            slot, commands, cost = apply_queue.dequeue(max(self.remaining_budget, 1), is_first=is_first)
             if not commands:
                 return
-            self.price_left -= price
+            self.remaining_budget -= cost
             results = driver.state.apply(slot, commands)
-            if meter is not None:
-                meter.on_apply(self._clock() - start)
-            self._tell_applied(slot, commands[: len(results)], results)
-            if driver.state.seal is not None:
-                backlog.clear()  # all that is void; clients will repeat it
-                driver.end_epoch(driver.state.seal)
+            if metrics is not None:
+                metrics.on_apply(self._clock() - start)
+            self._notify_applied(slot, commands[: len(results)], results)
+            if driver.state.reconfiguration is not None:
+                apply_queue.clear()  # Commands after a reconfiguration are ignored; clients retry them.
+                driver.end_epoch(driver.state.reconfiguration)
                 return
-            backlog.due()
+            apply_queue.run_callbacks()
 
-    def _tell_applied(self, slot: Slot, commands: Sequence[Entry], results: Sequence[Any]) -> None:
-        """Tell whoever wants to know what was applied. Whatever goes wrong there, clients get their answers."""
+    def _notify_applied(self, slot: Slot, commands: Sequence[Entry], results: Sequence[Any]) -> None:
+        """Notify observers, subscribers and clients. A failing observer does not prevent the replies."""
         driver = self._driver
-        self.tell_failures()
+        self.report_failures()
         if driver.on_applied is not None:
-            driver.contain("log", driver.on_applied, slot, commands)
-        if self.feeds is not None and self.feeds.is_followed:
-            driver.contain("feed", self.feeds.on_applied, commands, results)
-        driver.clients.answer(commands, results)
+            driver.call_guarded("log", driver.on_applied, slot, commands)
+        if self.subscriptions is not None and self.subscriptions.has_subscribers:
+            driver.call_guarded("subscription", self.subscriptions.on_applied, commands, results)
+        driver.clients.send_results(commands, results)
 
-    def tell_failures(self) -> None:
-        """Those that the state has contained."""
+    def report_failures(self) -> None:
+        """Emit an event for each application exception that the state machine has caught."""
         driver = self._driver
         failures = driver.state.failures
         if failures:
             for failure in failures:
-                driver.shell.on_event(failure)
+                driver.host.on_event(failure)
             failures.clear()

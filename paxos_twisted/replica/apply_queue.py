@@ -1,98 +1,106 @@
-"""What is decided and not yet applied: given out in portions of a bounded price, so that a turn never takes long.
+"""Queue of decided commands, dequeued in batches of bounded cost to keep reactor turns short.
 
-A run may hold thousands of commands that each take a millisecond, and after a restart there are thousands of runs. The
-order is all that matters to the state; when a command is applied is this node's own business.
+A run can contain thousands of commands that take a millisecond each, and a restart can replay thousands of runs.
+Deferring them is safe because the state depends only on their order.
 """
 
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from paxos_twisted.common.limits import SERIES_PER_PRICE
+from paxos_twisted.common.limits import BATCH_OPS_PER_COST_UNIT
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.protocol.command import Command, Series
-from paxos_twisted.statemachine.application import Application, pricing
+from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.statemachine.application import Application, get_cost_function
 
-Commands = Sequence[Command[Any] | Series[Any] | None]
-
-
-def series_price(series: Series[Any]) -> int:
-    """What a series costs."""
-    return 1 + len(series.ops) // SERIES_PER_PRICE
+Commands = Sequence[Command[Any] | OpBatch[Any] | None]
 
 
-class Backlog:
-    """Decided runs in the order of their slots, without gaps."""
+def compute_op_batch_cost(op_batch: OpBatch[Any]) -> int:
+    """Return the cost of applying an operation batch."""
+    return 1 + len(op_batch.ops) // BATCH_OPS_PER_COST_UNIT
+
+
+class ApplyQueue:
+    """Decided but unapplied runs, in slot order and without gaps."""
 
     def __init__(self, application: Application, decode: Callable[[DecidedRun], Commands]) -> None:
-        self.commands = 0
-        """How many are here."""
-        self.bytes = 0
-        """The same in bytes. Those of a run count until all of it is given out."""
-        self._price = pricing(application)
+        self.command_count = 0
+        """Number of queued commands."""
+        self.size_bytes = 0
+        """Total size of the queued runs. A run counts in full until its last command is dequeued."""
+        self._cost_function = get_cost_function(application)
         self._decode = decode
         self._runs: deque[tuple[DecidedRun, Commands | None]] = deque()
-        self._rest: tuple[Slot, Commands] | None = None  # of the first run, of which a part was given out
-        self._marks: deque[tuple[int, Callable[[], None]]] = deque()  # (commands given out before, what to do then)
-        self._taken = 0
+        self._remainder: tuple[Slot, Commands] | None = None  # Remainder of a partially dequeued run.
+        self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()  # (dequeued count, callback)
+        self._dequeued_count = 0
 
     def add(self, run: DecidedRun, commands: Commands | None) -> None:
-        """The next run; with its commands, if somebody has decoded them."""
+        """Append a run, with its decoded commands if they are available."""
         self._runs.append((run, commands))
-        self.commands += run.count
-        self.bytes += len(run.body)
+        self.command_count += run.count
+        self.size_bytes += len(run.body)
 
-    def take(self, price_max: int, *, is_first: bool = True) -> tuple[Slot, Commands, int]:
-        """The next commands of one run, their first slot, and their price: at most `price_max`. The first one in a turn
-        is given out whatever it costs; a later one that costs more waits, so that those before it are answered."""
-        if self._rest is None:
-            run, known = self._runs[0]
-            slot, commands = run.slot, self._decode(run) if known is None else known
+    def dequeue(self, max_cost: int, *, is_first: bool = True) -> tuple[Slot, Commands, int]:
+        """Dequeue commands from the first run, up to a total cost of `max_cost`.
+
+        Args:
+            max_cost: The remaining budget.
+            is_first: Whether this is the turn's first batch. If so, one command is returned even if it exceeds the
+                budget. Otherwise it waits, so that earlier replies are sent first.
+
+        Returns:
+            The first slot, the commands and their total cost.
+        """
+        if self._remainder is None:
+            run, decoded = self._runs[0]
+            slot, commands = run.slot, self._decode(run) if decoded is None else decoded
         else:
-            slot, commands = self._rest
-        count, price = self._cut(commands, price_max, is_first)
+            slot, commands = self._remainder
+        count, cost = self._fit_prefix(commands, max_cost, is_first)
         if count == len(commands):
-            self._rest = None
-            self.bytes -= len(self._runs.popleft()[0].body)
+            self._remainder = None
+            self.size_bytes -= len(self._runs.popleft()[0].body)
         else:
-            self._rest = Slot(slot + count), commands[count:]
+            self._remainder = Slot(slot + count), commands[count:]
             commands = commands[:count]
-        self.commands -= count
-        self._taken += count
-        return slot, commands, price
+        self.command_count -= count
+        self._dequeued_count += count
+        return slot, commands, cost
 
-    def once_applied(self, action: Callable[[], None]) -> None:
-        """Do `action` when what is here now is applied, before anything else is."""
-        self._marks.append((self._taken + self.commands, action))
-        self.due()
+    def call_when_applied(self, callback: Callable[[], None]) -> None:
+        """Call `callback` after the currently queued commands are applied, and before any later command."""
+        self._callbacks.append((self._dequeued_count + self.command_count, callback))
+        self.run_callbacks()
 
-    def due(self) -> None:
-        """Do what has waited for what was given out. To be called when that is applied."""
-        while self._marks and self._marks[0][0] <= self._taken:
-            self._marks.popleft()[1]()
+    def run_callbacks(self) -> None:
+        """Run the callbacks that are due. Call this after applying the dequeued commands."""
+        while self._callbacks and self._callbacks[0][0] <= self._dequeued_count:
+            self._callbacks.popleft()[1]()
 
     def clear(self) -> None:
-        """The state was replaced by one that has all this."""
+        """Discard all queued runs and callbacks."""
         self._runs.clear()
-        self._marks.clear()
-        self._rest = None
-        self.commands = self.bytes = 0
+        self._callbacks.clear()
+        self._remainder = None
+        self.command_count = self.size_bytes = 0
 
-    def _cut(self, commands: Commands, price_max: int, is_first: bool) -> tuple[int, int]:
-        """How many of the commands may be applied at once, and what they cost."""
-        price_of = self._price
-        if price_of is None and len(commands) <= price_max:
+    def _fit_prefix(self, commands: Commands, max_cost: int, is_first: bool) -> tuple[int, int]:
+        """Return the length and cost of the longest prefix that may be applied now."""
+        cost_function = self._cost_function
+        if cost_function is None and len(commands) <= max_cost:
             return len(commands), len(commands)
         total = 0
         for count, command in enumerate(commands):
             if command is None or command.client < 0:
-                price = 0
-            elif type(command) is Series:
-                price = series_price(command)
+                cost = 0
+            elif type(command) is OpBatch:
+                cost = compute_op_batch_cost(command)
             else:
-                price = 1 if price_of is None else price_of(command.op)
-            if price and total + price > price_max and not (is_first and total == 0):
+                cost = 1 if cost_function is None else cost_function(command.op)
+            if cost and total + cost > max_cost and not (is_first and total == 0):
                 return count, total
-            total += price
+            total += cost
         return len(commands), total

@@ -1,84 +1,91 @@
-"""Peers that come back from far behind. While they fetch the snapshot and the log behind it, both stay here; and if
-clients write faster than a peer can follow, they wait a little.
+"""Backpressure that lets a lagging peer catch up.
 
-    given   |-- pieces of the snapshot --|-- the log since then --|      the peer is there
-    written     |------ at most `log_kept_bytes`, and half as much as was given ------|
+While a peer fetches the snapshot and the log after it, this node retains both. If clients write faster than the peer
+can fetch, they are throttled::
 
-Why the peer arrives: 1. The snapshot has N bytes. When it is there, at most `log_kept_bytes` + N / 2 were written.
-2. While the peer fetches those, clients write half of them; then half of that; and so on. Why the log is bounded: in
-the end twice `log_kept_bytes`, and N.
+    sent      |---- snapshot chunks ----|---- log after the snapshot ----|   peer has caught up
+    written     |---- at most log_retention_bytes + half the bytes sent ----|
 
-Nobody waits for a peer that takes less than `slowest_bytes` in HELP_MS: it gets what there is, as long as it is there.
+Catch-up terminates: by the time a snapshot of N bytes is transferred, clients have written at most
+`log_retention_bytes` + N / 2. While the peer fetches that, they write half as much again, and so on. The sum bounds the
+log at 2 * `log_retention_bytes` + N.
+
+A peer that fetches less than `min_transfer_bytes` per `TRANSFER_WINDOW_MS` is served on a best-effort basis, without
+throttling.
 """
 
 from paxos_twisted.common.limits import Limits
 
-HELP_MS = 2000
-"""A peer that has asked for nothing for so long needs no more help."""
+TRANSFER_WINDOW_MS = 2000
+"""Window for measuring the transfer rate. A peer that requests nothing for this long counts as idle."""
 
 
-class Laggards:
-    """How much was given to them. Times are the driver's, in milliseconds."""
+class CatchUpThrottle:
+    """Tracker of catch-up traffic that decides when to retain the log and throttle clients."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._given_bytes = 0  # since the newest snapshot is there; what is given twice counts once
-        self._pieces = 0  # of that snapshot, given so far
-        self._told_bytes = 0  # of the log, by the engine, since the start
-        self._asked_ms: int | None = None
-        self._fetched_ms: int | None = None  # the same for pieces
-        self._since: tuple[int, int] = (0, 0)  # (time, given bytes) when their pace was looked at last
-        self._is_swift = False
-        self._is_lost = False  # a piece of the newest snapshot cannot be read
+        self._sent_bytes = 0  # Since the latest snapshot. Resent chunks count once.
+        self._chunks_sent = 0
+        self._catch_up_bytes = 0  # Last observed value of the engine's cumulative counter.
+        self._last_request_ms: int | None = None
+        self._last_chunk_ms: int | None = None
+        self._window_start: tuple[int, int] = (0, 0)  # (time, bytes sent) at the start of the rate window.
+        self._is_fast_enough = False
+        self._is_snapshot_unreadable = False
 
     def on_snapshot(self) -> None:
-        """There is a newer snapshot to give."""
-        self._given_bytes = self._pieces = 0
-        self._since = self._since[0], 0
-        self._is_lost = False
+        """Reset the counters after a new snapshot becomes available."""
+        self._sent_bytes = self._chunks_sent = 0
+        self._window_start = self._window_start[0], 0
+        self._is_snapshot_unreadable = False
 
-    def on_loss(self) -> None:
-        """A piece of the newest snapshot could not be read: nobody gets anywhere with the others."""
-        self._is_lost = True
+    def on_chunk_unreadable(self) -> None:
+        """Record that a chunk is unreadable, which makes the latest snapshot useless to peers."""
+        self._is_snapshot_unreadable = True
 
-    def on_piece(self, index: int, size: int, now_ms: int) -> None:
-        """A piece of the newest snapshot was given."""
-        self._ask(now_ms)
-        self._fetched_ms = now_ms
-        if index == self._pieces:
-            self._pieces += 1
-            self._given_bytes += size
+    def on_chunk_sent(self, index: int, size: int, now_ms: int) -> None:
+        """Record that a chunk of the latest snapshot was sent."""
+        self._record_request(now_ms)
+        self._last_chunk_ms = now_ms
+        if index == self._chunks_sent:
+            self._chunks_sent += 1
+            self._sent_bytes += size
 
-    def on_tick(self, told_bytes: int, now_ms: int) -> None:
-        """`told_bytes`: see `Engine.told_bytes`."""
-        if told_bytes != self._told_bytes:
-            self._ask(now_ms)
-            self._given_bytes += told_bytes - self._told_bytes
-            self._told_bytes = told_bytes
-        if self._asked_ms is not None and now_ms - self._asked_ms >= HELP_MS:
-            self._asked_ms = None
-        if self._fetched_ms is not None and now_ms - self._fetched_ms >= HELP_MS:
-            self._fetched_ms = None
-        since_ms, given_bytes = self._since
-        if now_ms - since_ms >= HELP_MS:
-            self._is_swift = self._given_bytes - given_bytes >= self._limits.slowest_bytes
-            self._since = now_ms, self._given_bytes
+    def on_tick(self, catch_up_bytes: int, now_ms: int) -> None:
+        """Update the transfer rate, given the total catch-up bytes that the engine has sent."""
+        if catch_up_bytes != self._catch_up_bytes:
+            self._record_request(now_ms)
+            self._sent_bytes += catch_up_bytes - self._catch_up_bytes
+            self._catch_up_bytes = catch_up_bytes
+        if self._last_request_ms is not None and now_ms - self._last_request_ms >= TRANSFER_WINDOW_MS:
+            self._last_request_ms = None
+        if self._last_chunk_ms is not None and now_ms - self._last_chunk_ms >= TRANSFER_WINDOW_MS:
+            self._last_chunk_ms = None
+        start_ms, start_bytes = self._window_start
+        if now_ms - start_ms >= TRANSFER_WINDOW_MS:
+            self._is_fast_enough = self._sent_bytes - start_bytes >= self._limits.min_transfer_bytes
+            self._window_start = now_ms, self._sent_bytes
 
-    def _ask(self, now_ms: int) -> None:
-        if self._asked_ms is None:
-            self._is_swift = True  # as long as nobody knows better
-            self._since = now_ms, self._given_bytes
-        self._asked_ms = now_ms
+    def _record_request(self, now_ms: int) -> None:
+        if self._last_request_ms is None:
+            self._is_fast_enough = True  # Assumed until the first measurement.
+            self._window_start = now_ms, self._sent_bytes
+        self._last_request_ms = now_ms
 
     @property
-    def are_fetching(self) -> bool:
-        """Whether somebody needs the snapshot itself."""
-        return self._fetched_ms is not None and not self._is_lost
+    def is_snapshot_in_use(self) -> bool:
+        """Whether a peer is downloading the latest snapshot and can still complete it."""
+        return self._last_chunk_ms is not None and not self._is_snapshot_unreadable
 
-    def need_log(self, log_bytes: int) -> bool:
-        """Whether snapshot and log must stay as they are. `log_bytes`: of the log since the newest snapshot."""
-        return self._asked_ms is not None and (log_bytes < self._limits.log_kept_bytes or self._is_swift)
+    def should_retain_log(self, log_bytes: int) -> bool:
+        """Return whether to postpone compaction, given the log size since the latest snapshot."""
+        return self._last_request_ms is not None and (
+            log_bytes < self._limits.log_retention_bytes or self._is_fast_enough
+        )
 
-    def are_outrun(self, log_bytes: int) -> bool:
-        """Whether clients write too fast for them."""
-        return self.need_log(log_bytes) and log_bytes >= self._limits.log_kept_bytes + self._given_bytes // 2
+    def should_throttle(self, log_bytes: int) -> bool:
+        """Return whether clients are writing faster than lagging peers can catch up."""
+        return (
+            self.should_retain_log(log_bytes) and log_bytes >= self._limits.log_retention_bytes + self._sent_bytes // 2
+        )

@@ -1,8 +1,7 @@
-"""What date it is, as most nodes believe. `paxos_twisted.replica.proposer_time` writes it into the log, where it stays.
+"""Wall-clock time that tolerates faulty clocks, for timestamps that are written to the log.
 
-A clock on the wall may be wrong, and somebody may set it while we run. So a node believes its own for as long as it
-agrees with the monotonic clock, and what it believes is one voice among those of all nodes: the one in the middle
-counts. A single clock, or all of them for a moment, may be a year ahead: no stamp is.
+Each node trusts its wall clock only while it advances with the monotonic clock. The cluster time is the median of the
+nodes' estimates. Timestamps therefore stay correct if one clock is a year ahead, or if all are briefly.
 """
 
 from collections.abc import Callable, Collection
@@ -10,72 +9,77 @@ from typing import Final
 
 from paxos_twisted.common.types import NodeId
 
-STEP_MS: Final = 1000
-"""A clock on the wall that moves by less against the monotonic one is followed: it is being corrected."""
+STEP_TOLERANCE_MS: Final = 1000
+"""Largest wall-clock step that is accepted immediately as a routine correction."""
 
-SETTLED_MS: Final = 60_000
-"""After a larger step it is believed again once it has gone on evenly for so long, or at once when the others agree."""
+SETTLE_TIME_MS: Final = 60_000
+"""Time for which a clock must be steady after a larger step to be trusted again, unless peers confirm it."""
 
-PATIENCE_MS: Final = 5000
-"""Whoever has started waits for so long, at most, until others have said what date it is, before it writes it down."""
+SYNC_TIMEOUT_MS: Final = 5000
+"""Maximum time that a starting node waits for its peers' clock readings before issuing timestamps."""
 
 
-class AgreedTime:
-    """The date at one node.
+class ClusterClock:
+    """One node's estimate of the cluster's wall-clock time.
 
     Args:
-        wall_ms: the clock on the wall, Unix milliseconds.
-        monotonic_ms: a clock that nobody can set.
-        members: how many nodes there are.
+        wall_ms: Returns the local wall-clock time in Unix milliseconds.
+        monotonic_ms: Returns monotonic time in milliseconds.
+        members: The cluster size.
     """
 
     def __init__(self, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int], members: int = 1) -> None:
         self._wall_ms = wall_ms
         self._monotonic_ms = monotonic_ms
-        self._offset = wall_ms() - monotonic_ms()  # what is believed of the two
-        self._stepped = self._offset  # what they say since `_stepped_ms`
-        self._stepped_ms = 0
-        self._patience_ms = monotonic_ms() + PATIENCE_MS
-        self._members = members
-        self._others: dict[NodeId, int] = {}  # node -> its date less our monotonic clock
+        self._offset = wall_ms() - monotonic_ms()  # Trusted offset between the clocks.
+        self._step_offset = self._offset  # Offset observed since the last step.
+        self._last_step_ms = 0
+        self._sync_deadline_ms = monotonic_ms() + SYNC_TIMEOUT_MS
+        self._cluster_size = members
+        self._peer_offsets: dict[NodeId, int] = {}  # Each peer's time minus the local monotonic time.
 
     @property
-    def own_ms(self) -> int:
-        """What this node believes by itself: its voice, for the others."""
+    def local_time_ms(self) -> int:
+        """The local wall-clock time without unconfirmed steps, as reported to peers."""
         now = self._monotonic_ms()
         offset = self._wall_ms() - now
-        if abs(offset - self._offset) > STEP_MS and not self._is_shared(offset):
-            if abs(offset - self._stepped) > STEP_MS:
-                self._stepped, self._stepped_ms = offset, now
-            if now - self._stepped_ms < SETTLED_MS:
+        if abs(offset - self._offset) > STEP_TOLERANCE_MS and not self._is_confirmed_by_peers(offset):
+            if abs(offset - self._step_offset) > STEP_TOLERANCE_MS:
+                self._step_offset, self._last_step_ms = offset, now
+            if now - self._last_step_ms < SETTLE_TIME_MS:
                 return now + self._offset
-        self._offset = self._stepped = offset
+        self._offset = self._step_offset = offset
         return now + offset
 
     @property
-    def is_known(self) -> bool:
-        """Enough others have said what they believe, or do not come. Each does when it is connected."""
-        return len(self._others) >= self._members // 2 or self._monotonic_ms() >= self._patience_ms
+    def is_ready(self) -> bool:
+        """Whether enough peers have reported their time, or the wait for them has timed out."""
+        return len(self._peer_offsets) >= self._cluster_size // 2 or self._monotonic_ms() >= self._sync_deadline_ms
 
-    def hear(self, node: NodeId, own_ms: int) -> None:
-        """Another node has just said what it believes."""
-        self._others[node] = own_ms - self._monotonic_ms()
+    def on_peer_time(self, node: NodeId, time_ms: int) -> None:
+        """Record a clock reading that was just received from a peer."""
+        self._peer_offsets[node] = time_ms - self._monotonic_ms()
 
     def __call__(self) -> int:
-        """The date, Unix milliseconds."""
+        """Return the cluster time in Unix milliseconds."""
         now = self._monotonic_ms()
-        own = self.own_ms - now
-        voices = list(self._others.values())
-        # Our own does not count if it would only make two in the middle: who starts with a wrong clock asks others.
-        if len(voices) % 2 == 0 or len(voices) + 1 == self._members:
-            voices.append(own)
-        return now + _middle(voices, own)
+        local_offset = self.local_time_ms - now
+        offsets = list(self._peer_offsets.values())
+        # While some peers are missing, omit the local reading if it would cause a tie. A node that starts with a wrong
+        # clock then defers to its peers.
+        if len(offsets) % 2 == 0 or len(offsets) + 1 == self._cluster_size:
+            offsets.append(local_offset)
+        return now + _median(offsets, local_offset)
 
-    def _is_shared(self, offset: int) -> bool:
-        return bool(self._others) and abs(offset - _middle(self._others.values(), offset)) <= STEP_MS
+    def _is_confirmed_by_peers(self, offset: int) -> bool:
+        return (
+            bool(self._peer_offsets) and abs(offset - _median(self._peer_offsets.values(), offset)) <= STEP_TOLERANCE_MS
+        )
 
 
-def _middle(voices: Collection[int], own: int) -> int:
-    """Of two in the middle the one that is nearer to our own."""
-    ordered = sorted(voices)
-    return min(ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2], key=lambda voice: abs(voice - own))
+def _median(offsets: Collection[int], local_offset: int) -> int:
+    """Return the median. For an even count, choose the middle value closer to `local_offset`."""
+    ordered = sorted(offsets)
+    return min(
+        ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2], key=lambda offset: abs(offset - local_offset)
+    )

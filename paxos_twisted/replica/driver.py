@@ -1,8 +1,10 @@
-"""The driver: the only caller of the engine. It runs the order "start the write, send what needs none; once durable,
-release what waited; apply what is decided; reply", once per reactor turn.
+"""The driver, which feeds inputs to the consensus engine and acts on its output.
 
-Pure Python: the Twisted node (`paxos_twisted.server.service`) and the simulator (`paxos_twisted_lab.simulator.node`)
-are its two shells, so what is simulated is what is shipped.
+Once per reactor turn, it starts the disk write, sends the messages that do not depend on it, releases messages whose
+writes have become durable, applies decided commands and replies to clients.
+
+The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twisted.server.service`) and the simulator
+(`paxos_twisted_lab.simulator.node`), so the simulator runs production code.
 """
 
 import secrets
@@ -12,69 +14,78 @@ from typing import Any, cast, get_args
 
 import msgspec
 
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, Engine, LinkState, Output, OwnPart
-from paxos_twisted.consensus.node_metadata import Introduction, Standing
-from paxos_twisted.consensus.read_index import ReadingMessage
-from paxos_twisted.consensus.records import SnapshotTaken
-from paxos_twisted.consensus.state_transfer import Progress, SlowDown, SnapshotMessage, TransferMessage
-from paxos_twisted.protocol.command import Command, Run, Seal, Seat, Series, UserChange
+from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, Engine, LinkState, Output, PartialOrderEngine
+from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata
+from paxos_twisted.consensus.read_index import ReadIndexMessage
+from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotMessage, Throttle, TransferMessage
+from paxos_twisted.protocol.command import Command, MemberInfo, OpBatch, Reconfiguration, Run, UserChange
 from paxos_twisted.replica.applier import Applier
-from paxos_twisted.replica.apply_queue import Backlog, Commands
-from paxos_twisted.replica.idle_state_hash import QuietDigest
-from paxos_twisted.replica.interfaces import Clients, Disk, Feeds, Meter, Network, Shell
-from paxos_twisted.replica.join_guard import Participation
-from paxos_twisted.replica.log_tail import Tail
-from paxos_twisted.replica.periodic_proposals import Chores
-from paxos_twisted.replica.progress_reports import Reports
-from paxos_twisted.replica.proposal_queue import Entry, Intake
+from paxos_twisted.replica.apply_queue import ApplyQueue, Commands
+from paxos_twisted.replica.idle_state_hash import IdleStateHasher
+from paxos_twisted.replica.interfaces import Disk, DriverHost, EventPublisher, LatencyRecorder, Network, ReplySink
+from paxos_twisted.replica.join_guard import JoinGuard
+from paxos_twisted.replica.log_tail import LogTail
+from paxos_twisted.replica.periodic_proposals import PeriodicProposer
+from paxos_twisted.replica.progress_reports import ProgressReporter
+from paxos_twisted.replica.proposal_queue import Entry, ProposalQueue
 from paxos_twisted.replica.proposer_time import ProposerTime
-from paxos_twisted.replica.reads import Asked, Reads
-from paxos_twisted.replica.request_handler import Reception
-from paxos_twisted.replica.snapshots import Snapshots
-from paxos_twisted.replica.writes import Writes
-from paxos_twisted.statemachine.failures import ApplicationFailed, failure_text
-from paxos_twisted.statemachine.replicated_state import Picture, ReplicatedState, UnsupportedCommandError
-from paxos_twisted.statemachine.users import Outcome
+from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
+from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.snapshots import SnapshotManager
+from paxos_twisted.replica.writes import WriteQueue
+from paxos_twisted.statemachine.failures import ApplicationFailed, format_failure
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, UnsupportedCommandError
+from paxos_twisted.statemachine.users import UserChangeOutcome
 
 PREPARE_TTL_MS = 10_000
 """Time after the last request at which the preparation for a membership change expires."""
 
 TICK_MS = 20
-"""Time between two calls of `on_tick`."""
+"""Interval between calls to `on_tick`."""
 
-SLOW_MS = 3 * TICK_MS
-"""After a SlowDown clients are slowed for so long. While it is needed there is one each tick."""
+THROTTLE_DURATION_MS = 3 * TICK_MS
+"""Duration of the backpressure from one `Throttle` message. The sender repeats it every tick as needed."""
 
-NEW = Standing()
-"""Of a node that has never taken part."""
+INITIAL_METADATA = NodeMetadata()
+"""Metadata of a node that has never participated."""
 
 
-def _nothing(*_: object) -> None:
-    """Nobody wants to know."""
+def _noop(*_: object) -> None:
+    pass
 
 
 class Driver:
-    """One node, without its sockets, files and clocks.
+    """The logic of one node, independent of sockets, files and clocks.
 
     Args:
-        node: this node.
-        engine: its engine, restored from the log.
-        state: the replicated state, as the durable snapshot has it.
-        disk, network, clients, shell: the world.
-        addresses: client address (host:port) of each node.
-        snapshot_every: take a snapshot after this many slots.
-        snapshot: the durable snapshot, if any.
-        floor: the log may lack the slots up to this one.
-        last_record: number of the last record in the log.
-        identity, place, standing, goes_on, obstacle: see `paxos_twisted.replica.join_guard`.
-        word: makes random words.
-        meter: counts durations, measured by `clock` (seconds, monotonic). Only the pace of snapshots depends on it.
-        time: the wall clock for what this node proposes; needed by applications with stamps or deadlines.
-        feeds: tells followers what was applied.
-        on_applied: is told every run of commands that was applied, with its first slot.
+        node: This node's ID.
+        engine: The consensus engine, restored from the log.
+        state: The replicated state, restored from the durable snapshot.
+        disk: Storage for the log and snapshots.
+        network: Transport to peers.
+        clients: Destination for replies to clients.
+        host: The runtime that schedules the driver.
+        addresses: The client address (`host:port`) of each member.
+        snapshot_interval_slots: Number of slots between snapshots.
+        snapshot: The durable snapshot, if any.
+        floor: Highest slot that may have been compacted out of the log.
+        last_record: Sequence number of the last record in the log.
+        storage_id: Random ID of the data directory.
+        file_id: File system identity of the database, or "" if unavailable.
+        metadata: The node metadata stored in the data directory.
+        is_epoch_transition: True if this process wrote `metadata` while switching epochs, False after a restart.
+        bootstrap_blocker: Returns the reason a new cluster cannot bootstrap yet, or "" if it can.
+        make_nonce: Returns a random hex string.
+        metrics: Receives latency measurements.
+        clock: Returns monotonic time in seconds.
+        time: Source of wall-clock time for proposals. Required if the application uses timestamps or deadlines.
+        subscriptions: Delivers events to subscribed clients.
+        on_applied: Called with the first slot and the commands of each applied run.
+        limits: Resource limits.
     """
 
     def __init__(
@@ -85,23 +96,23 @@ class Driver:
         state: ReplicatedState,
         disk: Disk,
         network: Network,
-        clients: Clients,
-        shell: Shell,
+        clients: ReplySink,
+        host: DriverHost,
         addresses: Mapping[NodeId, str],
-        snapshot_every: int,
-        snapshot: SnapshotTaken | None = None,
+        snapshot_interval_slots: int,
+        snapshot: SnapshotCompleteRecord | None = None,
         floor: Slot = NO_SLOT,
         last_record: int = 0,
-        identity: str = "",
-        place: str = "",
-        standing: Standing = NEW,
-        goes_on: bool = False,
-        obstacle: Callable[[], str] = str,
-        word: Callable[[], str] = lambda: secrets.token_hex(4),
-        meter: Meter | None = None,
+        storage_id: str = "",
+        file_id: str = "",
+        metadata: NodeMetadata = INITIAL_METADATA,
+        is_epoch_transition: bool = False,
+        bootstrap_blocker: Callable[[], str] = str,
+        make_nonce: Callable[[], str] = lambda: secrets.token_hex(4),
+        metrics: LatencyRecorder | None = None,
         clock: Callable[[], float] = float,
         time: ProposerTime | None = None,
-        feeds: Feeds | None = None,
+        subscriptions: EventPublisher | None = None,
         on_applied: Callable[[Slot, Sequence[Entry]], None] | None = None,
         limits: Limits = LIMITS,
     ) -> None:
@@ -110,223 +121,232 @@ class Driver:
         self.engine = engine
         self.state = state
         self.clients = clients
-        self.shell = shell
+        self.host = host
         self.addresses = addresses
-        self.message_type: Any = engine.message_type | TransferMessage | ReadingMessage
-        """All messages between nodes, for the codec."""
-        own_part: OwnPart | None = cast(OwnPart, engine) if hasattr(engine, "snapshot_part") else None
-        self.is_ordered = own_part is None
-        """All replicas apply all commands in one order."""
-        self._own_part = own_part
-        self._first_applied = state.applied
-        self.backlog = Backlog(state.application, self._decode)
-        """What the engine has given out and the state does not have yet."""
-        self.writes = Writes(disk, last_record, shell.flush_soon, limits)
+        self.message_type: Any = engine.message_type | TransferMessage | ReadIndexMessage
+        """Union of all peer message types, for the codec."""
+        partial_order_engine: PartialOrderEngine | None = (
+            cast(PartialOrderEngine, engine) if hasattr(engine, "snapshot_state") else None
+        )
+        self.is_ordered = partial_order_engine is None
+        """Whether all replicas apply commands in the same total order."""
+        self._partial_order_engine = partial_order_engine
+        self._initial_applied = state.applied
+        self.apply_queue = ApplyQueue(state.application, self._decode)
+        """Decided commands that have not been applied yet."""
+        self.writes = WriteQueue(disk, last_record, host.flush_soon, limits)
         self.now_ms = 0
-        self._other_peers = tuple(sorted(other for other in addresses if other != node))
-        self.participation = Participation(
+        self._peers = tuple(sorted(peer for peer in addresses if peer != node))
+        self.join_guard = JoinGuard(
             node=node,
-            others=self._other_peers,
-            identity=identity,
-            place=place,
-            standing=standing,
+            peers=self._peers,
+            storage_id=storage_id,
+            file_id=file_id,
+            metadata=metadata,
             writes=self.writes,
             network=network,
-            on_link=self._on_peer,
-            on_event=shell.on_event,
-            stop=shell.stop,
-            word=word,
-            goes_on=goes_on,
-            obstacle=obstacle,
+            on_link=self._on_peer_link,
+            on_event=host.on_event,
+            stop=host.stop,
+            make_nonce=make_nonce,
+            is_epoch_transition=is_epoch_transition,
+            bootstrap_blocker=bootstrap_blocker,
         )
-        self.network: Network = self.participation
-        self.tail = Tail(engine.adu, self.participation, state)
-        self.digest = QuietDigest(state, self.coverage)
-        self.snapshots = Snapshots(
+        self.network: Network = self.join_guard
+        self.tail = LogTail(engine.adu, self.join_guard, state)
+        self.idle_hasher = IdleStateHasher(state, self.executed_set_hash)
+        self.snapshots = SnapshotManager(
             node=node,
             engine=engine,
-            own_part=own_part,
+            partial_order_engine=partial_order_engine,
             state=state,
             disk=disk,
             network=self.network,
-            speaks_with=self.participation.speaks_with,
+            is_reachable=self.join_guard.is_established,
             writes=self.writes,
-            every=snapshot_every,
-            newest=snapshot,
+            interval_slots=snapshot_interval_slots,
+            latest=snapshot,
             floor=floor,
-            settle=self._settle,
-            once_applied=self.backlog.once_applied,
+            drain_engine=self._drain_engine,
+            call_when_applied=self.apply_queue.call_when_applied,
             on_installed=self._on_installed,
-            on_durable=_nothing if meter is None else meter.on_snapshot,
+            on_durable=_noop if metrics is None else metrics.on_snapshot,
             clock=clock,
             limits=limits,
         )
         self._prepare_slot = NO_SLOT  # Last applied slot when the current preparation started.
         self._prepare_until_ms = 0
         self.disk_state = DiskState.GOOD
-        self._held: deque[tuple[int, tuple[NodeId, ...], Any]] = deque()  # messages that wait for an engine write
-        self._meter = meter
+        # Messages waiting for a write to become durable.
+        self._pending_sends: deque[tuple[int, tuple[NodeId, ...], Any]] = deque()
+        self._metrics = metrics
         self._clock = clock
-        self._time = time if time is not None and (time.stamps or time.has_deadlines) else None
-        self.reports = Reports(self, disk, self._other_peers, None if time is None else time.date)
-        self.reception = Reception(self, disk, self._time)
-        self._chores = Chores(self, time)
-        self.applier = Applier(self, feeds, meter, clock)
+        self._time = time if time is not None and (time.uses_timestamps or time.has_deadlines) else None
+        self.progress_reporter = ProgressReporter(self, disk, self._peers, None if time is None else time.cluster_clock)
+        self.request_handler = RequestHandler(self, disk, self._time)
+        self._periodic_proposer = PeriodicProposer(self, time)
+        self.applier = Applier(self, subscriptions, metrics, clock)
         self.on_applied = on_applied
-        self.reads = Reads(
+        self.reads = ReadCoordinator(
             node=node,
             engine=engine,
             state=state,
             network=self.network,
             clock=lambda: int(clock() * 1000),
-            date_ms=int if time is None else time.date,
-            direction=self.reception.direction,
-            number=int(word(), 16) << 20 if self.is_ordered else 0,
+            wall_time_ms=int if time is None else time.cluster_clock,
+            make_redirect=self.request_handler.make_redirect,
+            last_request_id=int(make_nonce(), 16) << 20 if self.is_ordered else 0,
         )
-        self.intake = Intake(
+        self.proposal_queue = ProposalQueue(
             engine=engine,
-            backlog=self.backlog,
+            apply_queue=self.apply_queue,
             writes=self.writes,
             snapshots=self.snapshots,
             reads=self.reads,
-            price_max=limits.price_open if self.is_ordered else limits.price_open // len(addresses),  # all take some
+            # Without a leader, the replicas share the budget.
+            max_cost=limits.inflight_cost if self.is_ordered else limits.inflight_cost // len(addresses),
             limits=limits,
             clock=clock,
-            soon=shell.flush_soon,
+            flush_soon=host.flush_soon,
         )
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
             **dict.fromkeys(get_args(SnapshotMessage), self.snapshots.on_message),
-            **dict.fromkeys(get_args(ReadingMessage), self.reads.on_message),
-            Progress: self.reports.on_progress,
-            SlowDown: self._on_slow_down,
+            **dict.fromkeys(get_args(ReadIndexMessage), self.reads.on_message),
+            ProgressReport: self.progress_reporter.on_progress,
+            Throttle: self._on_throttle,
         }
 
     # Inputs
 
     def on_message(self, src: NodeId, message: Any) -> None:
-        """Take a message from peer `src`."""
+        """Dispatch a message from peer `src`."""
         handler = self._handlers.get(type(message))
-        if type(message) is Introduction:
-            self.participation.on_introduction(message)
-        elif not self.participation.takes_part:
-            if type(message) is Progress:  # who comes into a cluster had better know what date it is before it may lead
-                self.reports.hear_date(message)
+        if type(message) is JoinHandshake:
+            self.join_guard.on_handshake(message)
+        elif not self.join_guard.is_participating:
+            if type(message) is ProgressReport:  # A joining node needs the cluster time before it can lead.
+                self.progress_reporter.record_peer_time(message)
             return
         elif handler is None:
             self.engine.on_message(src, message)
         else:
             handler(message)
-        self.shell.flush_soon()
+        self.host.flush_soon()
 
-    def on_requests(self, body: Run, commands: Sequence[Command[Any]], price: int = 0) -> None:
-        """Take the commands that came at once, and their bytes. `price`: of all; 0: they are ordinary ones."""
-        self.reception.on_requests(body, commands, price)
+    def on_requests(self, body: Run, commands: Sequence[Command[Any]], cost: int = 0) -> None:
+        """Handle commands that arrived together. `cost` is their total cost, or 0 for one unit each."""
+        self.request_handler.on_requests(body, commands, cost)
 
-    def on_request(self, raw: bytes, command: Command[Any] | Series[Any]) -> None:
-        """Take a client's command. `raw`: its bytes, exactly as they came."""
-        self.reception.on_request(raw, command)
+    def on_request(self, raw: bytes, command: Command[Any] | OpBatch[Any]) -> None:
+        """Handle one client command, whose original encoding is `raw`."""
+        self.request_handler.on_request(raw, command)
 
-    def on_reads(self, asked: Asked) -> None:
-        """Take reads that need no slot."""
-        if self.participation.takes_part:
-            self.reads.take(asked)
-            self.shell.flush_soon()
+    def on_reads(self, batch: ReadBatch) -> None:
+        """Handle reads that bypass the log."""
+        if self.join_guard.is_participating:
+            self.reads.submit(batch)
+            self.host.flush_soon()
         else:
-            asked.turn_away(self.reception.direction)
+            batch.redirect(self.request_handler.make_redirect)
 
     def on_persisted(self, write_no: int) -> None:
-        """All writes up to `write_no` are durable."""
+        """Release the messages and callbacks that were waiting for writes up to `write_no`."""
         if self.writes.on_persisted(write_no):
-            if self._release_held():
-                self.shell.hurry(is_write_awaited=False)
-            self.engine.on_persisted(self.writes.engine_no)
-        for action in self.writes.due():
+            if self._release_pending_sends():
+                self.host.flush_io(is_write_awaited=False)
+            self.engine.on_persisted(self.writes.durable_engine_write_no)
+        for action in self.writes.pop_ready_callbacks():
             action()
-        self.shell.flush_soon()
+        self.host.flush_soon()
 
     def on_tick(self, now_ms: int) -> None:
-        """Time, in milliseconds of a monotonic clock; every TICK_MS."""
+        """Advance timers to the monotonic time `now_ms`. The host calls this every `TICK_MS`."""
         self.now_ms = self.tail.learners.now_ms = now_ms
-        self.intake.on_tick(now_ms)
-        self.participation.on_tick(now_ms)
-        if not self.participation.takes_part:
+        self.proposal_queue.on_tick(now_ms)
+        self.join_guard.on_tick(now_ms)
+        if not self.join_guard.is_participating:
             return
-        self._tell_disk()
+        self._report_disk_state()
         self.engine.on_tick(now_ms)
-        self._chores.propose_due(now_ms)
-        may_grow = self.reports.may_grow
-        self.snapshots.is_short = self.disk_state is not DiskState.FULL and not (self.reports.has_room and may_grow)
+        self._periodic_proposer.propose_due(now_ms)
+        quorum_has_space = self.progress_reporter.quorum_has_space
+        self.snapshots.is_low_on_space = self.disk_state is not DiskState.FULL and not (
+            self.progress_reporter.has_free_space and quorum_has_space
+        )
         self.snapshots.on_tick(now_ms, is_disk_full=self.disk_state is DiskState.FULL)
-        is_outrun = self.snapshots.slows_clients or self.tail.learners.are_outrun
-        if is_outrun or (not may_grow and self.snapshots.is_awaited):
-            self._on_slow_down(slow_down := SlowDown(self.node))
-            self.network.send(self._other_peers, slow_down)
-        self._chores.propose_barrier_if_due(now_ms)
-        self.digest.on_tick(now_ms)
+        should_throttle = self.snapshots.should_throttle_for_peer or self.tail.learners.should_throttle
+        if should_throttle or (not quorum_has_space and self.snapshots.must_block_writes):
+            self._on_throttle(throttle := Throttle(self.node))
+            self.network.send(self._peers, throttle)
+        self._periodic_proposer.propose_barrier_if_due(now_ms)
+        self.idle_hasher.on_tick(now_ms)
         self.reads.on_tick()
-        self.reports.on_tick(now_ms)
-        self.shell.flush_soon()
+        self.progress_reporter.on_tick(now_ms)
+        self.host.flush_soon()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The connection to `node` changed."""
-        self.participation.on_link(node, state)
+        """Handle a state change of the connection to `node`."""
+        self.join_guard.on_link(node, state)
         if state is LinkState.UP:
-            self.reports.soon()  # whoever comes needs to know what date it is
-        self.shell.flush_soon()
+            self.progress_reporter.send_soon()  # A newly connected peer needs this node's clock reading.
+        self.host.flush_soon()
 
     def on_disk(self, state: DiskState) -> None:
-        """The disk changed."""
+        """Handle a change of the disk state."""
         self.disk_state = state
-        self.participation.on_disk(state)
-        self._tell_disk()
-        self.shell.flush_soon()
+        self.join_guard.on_disk(state)
+        self._report_disk_state()
+        self.host.flush_soon()
 
-    # What the shell asks
+    # Queries and requests from the host
 
     @property
     def leader(self) -> NodeId:
-        """The node that takes commands; NO_NODE when none is known."""
-        return self.engine.leader if self.participation.takes_part else NO_NODE
+        """The node that accepts commands, or `NO_NODE` if it is unknown."""
+        return self.engine.leader if self.join_guard.is_participating else NO_NODE
 
     @property
-    def takes_commands(self) -> bool:
-        """Clients are served here, now."""
-        return self.engine.takes_commands and self.participation.takes_part
+    def accepts_commands(self) -> bool:
+        """Whether this node currently accepts client commands."""
+        return self.engine.accepts_proposals and self.join_guard.is_participating
 
-    def coverage(self) -> str:
-        """Names the set of commands that was applied, where the number of them does not say which; else empty."""
-        if self._own_part is None:
+    def executed_set_hash(self) -> str:
+        """Return an identifier of the set of applied commands, or "" if the applied slot determines it."""
+        if self._partial_order_engine is None:
             return ""
-        return self._own_part.coverage() if not self.backlog.commands else f"node {self.node} is applying"
+        return (
+            self._partial_order_engine.executed_set_hash()
+            if not self.apply_queue.command_count
+            else f"node {self.node} is applying"
+        )
 
     @property
-    def lack(self) -> str:
-        """Why this node is not ready, as a clause; empty: clients can be served here or be sent to whoever serves them,
-        and this node is where a majority is."""
-        if not self.participation.takes_part:
-            return self.participation.problem()
-        if self.engine.lack:
-            return self.engine.lack
+    def not_ready_reason(self) -> str:
+        """The reason this node is not ready, or "" if it is caught up and can serve or redirect clients."""
+        if not self.join_guard.is_participating:
+            return self.join_guard.describe_problem()
+        if self.engine.not_ready_reason:
+            return self.engine.not_ready_reason
         if self.engine.leader == NO_NODE:
             return "no leader is known" if self.is_ordered else "this node cannot serve clients now"
-        if self._time is not None and not self._time.date.is_known:
-            return "the others have not said what date it is"
-        count = self.backlog.commands
-        return f"{count} decided commands are still to be applied" if count > self.limits.price_open else ""
+        if self._time is not None and not self._time.cluster_clock.is_ready:
+            return "waiting for clock readings from peers"
+        count = self.apply_queue.command_count
+        return f"{count} decided commands are waiting to be applied" if count > self.limits.inflight_cost else ""
 
     def status(self) -> dict[str, Any]:
-        """What the engine and the state say of themselves, for /status."""
-        engine, state, snapshot = self.engine, self.state, self.snapshots.newest
+        """Return the engine and state machine fields of the /status response."""
+        engine, state, snapshot = self.engine, self.state, self.snapshots.latest
         return {
             "engine": engine.name,
             "application": state.application.name,
             **engine.status(),
-            **({} if self.participation.takes_part else {"role": self.participation.part.value}),
+            **({} if self.join_guard.is_participating else {"role": self.join_guard.state.value}),
             "leader": self.leader,
             "leader_address": self.addresses.get(self.leader),
             "adu": engine.adu,
             "applied": state.applied,
-            "snapshot": None if snapshot is None else {"slot": snapshot.slot, "pieces": snapshot.pieces},
+            "snapshot": None if snapshot is None else {"slot": snapshot.slot, "chunks": snapshot.chunk_count},
             "sessions": len(state.sessions),
             "commands": {
                 "applied": state.commands_applied,
@@ -335,25 +355,27 @@ class Driver:
             },
         }
 
-    def contain(self, place: str, call: Callable[..., object], *about: object) -> None:
-        """Call what reads the application's state and changes nothing: an exception in it ends no node."""
+    def call_guarded(self, phase: str, function: Callable[..., object], *args: object) -> None:
+        """Call a function that does not modify the state, reporting exceptions instead of stopping the node."""
         try:
-            call(*about)
+            function(*args)
         except Exception as error:
-            self.shell.on_event(ApplicationFailed(place, failure_text(error, about)))
+            self.host.on_event(ApplicationFailed(phase, format_failure(error, args)))
 
-    def photograph(self, then: Callable[[Picture], None]) -> None:
-        """Take a picture with which another node can go on: it has the engine's own part."""
-        part = self.state.engine_part  # who has taken no part has what the snapshot had
-        if self._own_part is not None and (self.participation.takes_part or self.state.applied != self._first_applied):
-            part = self._own_part.snapshot_part()
+    def begin_snapshot(self, callback: Callable[[SnapshotBuilder], None]) -> None:
+        """Pass `callback` a snapshot builder, including engine state, once the queued commands are applied."""
+        engine_state = self.state.engine_state  # Still current if the engine has not run since the snapshot.
+        if self._partial_order_engine is not None and (
+            self.join_guard.is_participating or self.state.applied != self._initial_applied
+        ):
+            engine_state = self._partial_order_engine.snapshot_state()
 
-        def take() -> None:
-            picture = self.state.photograph()
-            picture.add_engine_part(part)
-            then(picture)
+        def capture() -> None:
+            builder = self.state.begin_snapshot()
+            builder.set_engine_state(engine_state)
+            callback(builder)
 
-        self.backlog.once_applied(take)
+        self.apply_queue.call_when_applied(capture)
 
     def prepare_transition(self) -> bool:
         """Request a snapshot if the epoch transition record would otherwise be large.
@@ -365,136 +387,152 @@ class Driver:
         if self.now_ms >= self._prepare_until_ms:
             self._prepare_slot = self.state.applied
         self._prepare_until_ms = self.now_ms + PREPARE_TTL_MS
-        base, newest = self.snapshots.base, self.snapshots.newest
+        base, latest = self.snapshots.base_slot, self.snapshots.latest
         if base is not None and self.tail.fits_since(base, self.limits.window_bytes):
             return True
         if not self.snapshots.is_in_progress:
-            self.snapshots.take_soon()
-        has_space = self.disk_state is DiskState.GOOD and self.reports.has_room
-        is_unchanged = self.state.applied == (NO_SLOT if newest is None else newest.slot)
+            self.snapshots.request_snapshot()
+        has_space = self.disk_state is DiskState.GOOD and self.progress_reporter.has_free_space
+        is_unchanged = self.state.applied == (NO_SLOT if latest is None else latest.slot)
         return is_unchanged or not has_space or (base is not None and base >= self._prepare_slot)
 
-    def seal(self, seats: tuple[Seat, ...], format_no: int = NEWEST, then: Callable[[], None] = _nothing) -> None:
-        """Propose that the state goes to other members, or goes on in another format. The seal goes with the next
-        commands; `then` is called at that moment. Until it is decided, or another node leads, reads wait: this leader
-        may be the last to hear that it leads no more."""
+    def propose_reconfiguration(
+        self,
+        members: tuple[MemberInfo, ...],
+        format_version: int = LATEST_FORMAT,
+        on_proposed: Callable[[], None] = _noop,
+    ) -> None:
+        """Propose a new membership or cluster format version.
 
-        def add() -> None:
-            if self.engine.takes_commands:
-                self.reads.sealed_round = self.engine.round
-                position = Slot(self.state.applied + self.intake.waiting + 1)
-                heirs = self._heirs(seats)
-                in_order = sorted(seats, key=lambda seat: [*heirs, seat.node].index(seat.node))
-                seal = Seal(self.state.epoch, tuple(in_order), position, format_no, heirs[0] if heirs else NO_NODE)
-                self.intake.add(msgspec.msgpack.encode(seal), [cast(Entry, seal)])
-                then()
+        The command is piggybacked on the next run, at which point `on_proposed` is called. This node then serves no
+        linearizable reads for the rest of its round, because it may be the last to learn that the epoch has ended.
+        """
 
-        if self.intake.add_last is not None:  # who has asked first comes first
-            self.intake.propose()
-        self.intake.add_last = add
-        self.shell.flush_soon()
+        def add_reconfiguration() -> None:
+            if self.engine.accepts_proposals:
+                self.reads.reconfiguration_round = self.engine.round
+                position = Slot(self.state.applied + self.proposal_queue.pending_count + 1)
+                candidates = self._rank_leader_candidates(members)
+                ordered_members = sorted(members, key=lambda member: [*candidates, member.node].index(member.node))
+                reconfiguration = Reconfiguration(
+                    self.state.epoch,
+                    tuple(ordered_members),
+                    position,
+                    format_version,
+                    candidates[0] if candidates else NO_NODE,
+                )
+                self.proposal_queue.add(msgspec.msgpack.encode(reconfiguration), [cast(Entry, reconfiguration)])
+                on_proposed()
 
-    def _heirs(self, seats: tuple[Seat, ...]) -> list[NodeId]:
-        """Who may lead the next members, the first one first: this node, and the others that are there and stay."""
+        if self.proposal_queue.piggyback is not None:  # Propose an earlier reconfiguration first.
+            self.proposal_queue.propose()
+        self.proposal_queue.piggyback = add_reconfiguration
+        self.host.flush_soon()
+
+    def _rank_leader_candidates(self, members: tuple[MemberInfo, ...]) -> list[NodeId]:
+        """Return the reachable members that remain in the next epoch, in order of preference as leader."""
         if not self.is_ordered:
             return []
-        participation = self.participation
-        staying = [seat.node for seat in seats if (seat.node, seat.identity) in participation.standing.founders]
-        there = [self.node, *filter(participation.speaks_with, reversed(self._other_peers))]
-        return [node for node in there if node in staying]
+        join_guard = self.join_guard
+        remaining = [
+            member.node for member in members if (member.node, member.storage_id) in join_guard.metadata.initial_members
+        ]
+        reachable = [self.node, *filter(join_guard.is_established, reversed(self._peers))]
+        return [node for node in reachable if node in remaining]
 
-    def change_users(self, change: UserChange, on_done: Callable[[Outcome], object]) -> None:
-        """Propose it. `on_done` is told what has become of it when it is applied here; never, if it gets lost."""
-        self.state.users.waiting[change.word] = on_done
-        self.intake.propose()
+    def change_users(self, change: UserChange, on_done: Callable[[UserChangeOutcome], object]) -> None:
+        """Propose a user change. `on_done` receives the outcome, and is never called if the proposal is lost."""
+        self.state.users.pending_changes[change.nonce] = on_done
+        self.proposal_queue.propose()
         self.engine.on_propose(Batch(msgspec.msgpack.encode(change), 1))
-        self.shell.flush_soon()
+        self.host.flush_soon()
 
     def stop(self) -> None:
-        """Clean stop: hand leadership over. The shell flushes, and closes the disk when all writes are durable."""
+        """Begin a graceful shutdown by resigning. The host then flushes and waits for pending writes."""
         self.engine.resign("stopping")
-        self.shell.flush_soon()
+        self.host.flush_soon()
 
-    def _on_peer(self, node: NodeId, state: LinkState) -> None:
+    def _on_peer_link(self, node: NodeId, state: LinkState) -> None:
         self.engine.on_link(node, state)
         if state is LinkState.UP and self.state.epoch and self.now_ms:
-            self.engine.on_tick(self.now_ms)  # clients may wait for the first election of the epoch
+            self.engine.on_tick(self.now_ms)  # Clients may be waiting for the epoch's first election.
 
-    def _on_slow_down(self, _: SlowDown) -> None:
-        if self.reports.may_grow:
-            self.intake.slow_down(SLOW_MS)
-        else:  # it may take seconds, and reads should go on
-            self.reception.refuses_until_ms = self.now_ms + SLOW_MS
+    def _on_throttle(self, _: Throttle) -> None:
+        if self.progress_reporter.quorum_has_space:
+            self.proposal_queue.throttle(THROTTLE_DURATION_MS)
+        # This can last seconds, so reject commands instead of pausing connections, which would block reads.
+        else:
+            self.request_handler.reject_until_ms = self.now_ms + THROTTLE_DURATION_MS
 
-    def _tell_disk(self) -> None:
-        """A disk that falls behind without end counts as full until it has caught up: no votes, no proposals."""
-        self.engine.on_disk(DiskState.FULL if self.writes.is_behind() else self.disk_state)
+    def _report_disk_state(self) -> None:
+        """Report the disk state to the engine. A backlogged disk counts as full, which stops votes and proposals."""
+        self.engine.on_disk(DiskState.FULL if self.writes.is_backlogged() else self.disk_state)
 
-    # The turn
+    # End-of-turn processing
 
     def flush(self) -> None:
-        """Do everything this turn's inputs have led to, but apply no more than others can wait for."""
-        if not self.participation.takes_part or self.participation.awaits_first_peer:
+        """Process the effects of this turn's inputs, applying commands up to the per-turn budget."""
+        if not self.join_guard.is_participating or self.join_guard.awaits_first_peer:
             self.writes.submit((), 0)
             return
-        self.applier.price_left = self.limits.price_at_once
-        self.intake.flush()
-        out = self.engine.take_output(at_once=True)
-        self._carry_out(out)
-        # What is put off waits for the flush that sends what waits for this write: while we are busy with it, nobody
-        # sees that the write is durable.
-        if out.is_partial and not out.sends_after:
-            self._carry_out(self.engine.take_output())
-        self.reads.flush(max(self.applier.price_left, self.limits.price_at_once // 4))
-        self.applier.tell_failures()
-        if self.applier.feeds is not None:
-            self.contain("feed", self.applier.feeds.push)
-        if self.backlog.commands or self.reads.is_behind:
-            self.shell.flush_soon()
+        self.applier.remaining_budget = self.limits.apply_cost_per_turn
+        self.proposal_queue.flush()
+        output = self.engine.take_output(urgent_only=True)
+        self._process_output(output)
+        # If messages are waiting for this write, leave deferred work for the flush that sends them. Doing it now would
+        # delay noticing that the write is durable.
+        if output.is_partial and not output.sends_after:
+            self._process_output(self.engine.take_output())
+        self.reads.flush(max(self.applier.remaining_budget, self.limits.apply_cost_per_turn // 4))
+        self.applier.report_failures()
+        if self.applier.subscriptions is not None:
+            self.call_guarded("subscription", self.applier.subscriptions.push)
+        if self.apply_queue.command_count or self.reads.has_ready_reads:
+            self.host.flush_soon()
 
-    def _settle(self) -> None:
-        """The same, and leave nothing with the engine."""
+    def _drain_engine(self) -> None:
+        """Flush, and also process any output that the engine has deferred."""
         self.flush()
-        self._carry_out(self.engine.take_output())
+        self._process_output(self.engine.take_output())
 
-    def _carry_out(self, out: Output) -> None:
+    def _process_output(self, output: Output) -> None:
         writes = self.writes
-        writes.submit(out.records, out.write_no)
+        writes.submit(output.records, output.write_no)
         send = self.network.send
-        for receivers, message in out.sends:
+        for receivers, message in output.sends:
             send(receivers, message)
-        self._held.extend(out.sends_after)
-        self._release_held()
-        backlog, meter = self.backlog, self._meter
-        for run in out.decided:
+        self._pending_sends.extend(output.sends_after)
+        self._release_pending_sends()
+        apply_queue, metrics = self.apply_queue, self._metrics
+        for run in output.decided:
             self.snapshots.log_bytes += len(run.body)
             self.tail.add(self.now_ms, run)
-            decoded = self.intake.take_decoded(run.body)
+            decoded = self.proposal_queue.pop_decoded(run.body)
             if decoded is None:
-                backlog.add(run, None)
+                apply_queue.add(run, None)
                 continue
-            backlog.add(run, decoded[0])
-            if meter is not None:
-                meter.on_commit(self._clock() - decoded[1])
-        if backlog.commands or out.is_partial:  # the rest may take a while
-            self.shell.hurry(is_write_awaited=bool(out.sends_after))
+            apply_queue.add(run, decoded[0])
+            if metrics is not None:
+                metrics.on_commit(self._clock() - decoded[1])
+        if apply_queue.command_count or output.is_partial:  # Start I/O first, because the remaining work may be slow.
+            self.host.flush_io(is_write_awaited=bool(output.sends_after))
             self.applier.apply()
-        for returned in out.returned:
-            self.reception.hand_back(returned)
-        for event in out.events:
-            self.shell.on_event(event)
-        for peer in out.snapshot_wanted_by:
+        for returned in output.returned:
+            self.request_handler.on_returned(returned)
+        for event in output.events:
+            self.host.on_event(event)
+        for peer in output.snapshot_requesters:
             self.snapshots.offer(peer)
-        if out.is_snapshot_stale:
-            self.snapshots.take_soon()
+        if output.is_snapshot_stale:
+            self.snapshots.request_snapshot()
 
-    def _release_held(self) -> bool:
-        """Send what has waited for writes that are durable now; whether there was anything."""
-        held, durable = self._held, self.writes.engine_no
-        if not held or held[0][0] > durable:
+    def _release_pending_sends(self) -> bool:
+        """Send the messages whose writes are now durable, and return whether there were any."""
+        pending_sends, durable = self._pending_sends, self.writes.durable_engine_write_no
+        if not pending_sends or pending_sends[0][0] > durable:
             return False
-        while held and held[0][0] <= durable:
-            _, receivers, message = held.popleft()
+        while pending_sends and pending_sends[0][0] <= durable:
+            _, receivers, message = pending_sends.popleft()
             self.network.send(receivers, message)
         return True
 
@@ -502,21 +540,22 @@ class Driver:
         try:
             return self.state.decode_run(run.slot, run.count, run.body)
         except UnsupportedCommandError as error:
-            self.shell.stop(str(error))
+            self.host.stop(str(error))
             raise
 
-    def end_epoch(self, seal: Seal) -> None:
-        """A seal was applied."""
-        self.engine.on_tick(self.now_ms)  # with these two the others hear now how far all is decided
-        self.engine.resign("sealed")
-        out = self.engine.take_output()
-        out.returned.clear()  # they are void; the shell tells their clients where to ask again
-        self._carry_out(out)
-        self.shell.on_sealed(seal)
+    def end_epoch(self, reconfiguration: Reconfiguration) -> None:
+        """Shut down the engine and notify the host after a reconfiguration has been applied."""
+        # Ticking and resigning announce the final decisions to peers immediately.
+        self.engine.on_tick(self.now_ms)
+        self.engine.resign("reconfigured")
+        output = self.engine.take_output()
+        output.returned.clear()  # The host redirects these clients to the next epoch.
+        self._process_output(output)
+        self.host.on_reconfigured(reconfiguration)
 
     def _on_installed(self) -> None:
-        """The state was replaced by one that has everything that was given out here."""
-        self.backlog.clear()
-        self.tail.begin(self.state.applied)
-        if self.applier.feeds is not None:
-            self.applier.feeds.on_installed()
+        """Reset the components that depend on the state after a snapshot has replaced it."""
+        self.apply_queue.clear()
+        self.tail.reset(self.state.applied)
+        if self.applier.subscriptions is not None:
+            self.applier.subscriptions.on_installed()

@@ -1,9 +1,11 @@
-"""From one epoch to the next, for a node that has applied the seal. [docs/engines.md, "How members change"]
+"""The switch to the next epoch on a node that has applied a reconfiguration.
 
-    on the disk    snapshot, log of the epoch   ── one write ──>   snapshot, commands up to the seal, empty log
+A single atomic write changes the data directory::
 
-The state stays in memory, and the next snapshot is taken while clients are served. A learner has no snapshot:
-it writes the pieces of one beforehand, and they count only from this write on.
+    snapshot + log of the epoch   ──>   snapshot + commands up to the reconfiguration + empty log
+
+The state stays in memory, and the next snapshot is taken while clients are served. A learner has no snapshot yet, so it
+stages the chunks beforehand and commits them with this write.
 """
 
 from collections.abc import Sequence
@@ -12,63 +14,75 @@ import msgspec
 
 from paxos_twisted.common.types import NO_NODE, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun, LinkState
-from paxos_twisted.consensus.node_metadata import Standing, first_majority
-from paxos_twisted.consensus.records import Bridge, SnapshotTaken
+from paxos_twisted.consensus.node_metadata import NodeMetadata, select_initial_quorum
+from paxos_twisted.consensus.records import EpochTransitionRecord, SnapshotCompleteRecord
 from paxos_twisted.replica.driver import Driver
 
-CALM_MS = 250
-"""The first snapshot of an epoch waits so long: clients wait for the first votes, and these for all writes before."""
+FIRST_SNAPSHOT_DELAY_MS = 250
+"""Delay before an epoch's first snapshot, so that its writes do not hold up the first votes."""
 
 
-def cross(driver: Driver, standing: Standing, formats: tuple[int, int] | None = None) -> Standing | None:
-    """Write a bridge as the last write of a driver that gets no inputs any more, and whose state has passed the seal.
-    `formats`: before and behind the seal.
+def switch_epoch(driver: Driver, metadata: NodeMetadata, formats: tuple[int, int] | None = None) -> NodeMetadata | None:
+    """Submit the epoch transition record as the driver's final write.
+
+    Args:
+        driver: A driver that has applied the reconfiguration and receives no further input.
+        metadata: The node metadata for the next epoch.
+        formats: The cluster format versions before and after the transition.
 
     Returns:
-        What the disk says once that is durable. None: there is no bridge, and the whole state has to be written.
+        The metadata as written. None if the stored snapshot and the log tail cannot reproduce the state, in which case
+        the caller must write a full snapshot.
     """
-    base, begins = driver.snapshots.base, driver.state.applied
-    if base is None or base >= begins:
+    base, start_slot = driver.snapshots.base_slot, driver.state.applied
+    if base is None or base >= start_slot:
         return None
-    if (runs := driver.tail.since(base)) is None:
+    if (runs := driver.tail.get_runs_after(base)) is None:
         return None
-    return _write(driver, base, runs, msgspec.structs.replace(standing, begins=begins), formats)
+    return _write_transition(driver, base, runs, msgspec.structs.replace(metadata, epoch_base_slot=start_slot), formats)
 
 
-def cross_as_learner(
+def switch_epoch_as_learner(
     driver: Driver,
-    taken: SnapshotTaken,
+    snapshot: SnapshotCompleteRecord,
     runs: Sequence[DecidedRun],
-    standing: Standing,
+    metadata: NodeMetadata,
     formats: tuple[int, int],
-) -> Standing:
-    """The same for a driver that has written the pieces of `taken`, and has no other snapshot. `standing` says where
-    the epoch begins. Until this write a restart finds an empty data directory: so the state can found no cluster."""
-    driver.writes.add(taken)
-    return _write(driver, taken.slot, runs, standing, formats)
+) -> NodeMetadata:
+    """Commit a learner's staged snapshot together with the epoch transition record.
+
+    `metadata` must give the epoch's starting slot. Until this write is durable, a restart finds an empty data
+    directory, so the staged state can never bootstrap a cluster.
+    """
+    driver.writes.add(snapshot)
+    return _write_transition(driver, snapshot.slot, runs, metadata, formats)
 
 
-def _write(
-    driver: Driver, base: Slot, runs: Sequence[DecidedRun], standing: Standing, formats: tuple[int, int] | None
-) -> Standing:
-    standing = msgspec.structs.replace(standing, place=standing.place or driver.participation.place)
-    driver.writes.add(Bridge(base, tuple((run.slot, run.count, run.body) for run in runs), standing, formats))
+def _write_transition(
+    driver: Driver, base: Slot, runs: Sequence[DecidedRun], metadata: NodeMetadata, formats: tuple[int, int] | None
+) -> NodeMetadata:
+    metadata = msgspec.structs.replace(metadata, file_id=metadata.file_id or driver.join_guard.file_id)
+    driver.writes.add(
+        EpochTransitionRecord(base, tuple((run.slot, run.count, run.body) for run in runs), metadata, formats)
+    )
     driver.writes.submit((), 0)
-    return standing
+    return metadata
 
 
-def arrive(driver: Driver, before: Standing, leader: NodeId, now_ms: int) -> None:
-    """Let the first driver of an epoch begin at once. Only the `first_majority` is waited for.
-    `leader`: whom the seal names, if this process has applied it; else NO_NODE."""
-    driver.snapshots.put_off(now_ms + CALM_MS)
-    participation = driver.participation
-    if not participation.takes_part:
+def start_epoch(driver: Driver, previous_metadata: NodeMetadata, leader: NodeId, now_ms: int) -> None:
+    """Start the first driver of an epoch, waiting only for the members of its initial quorum.
+
+    `leader` is the node named by the reconfiguration if this process applied it, and otherwise `NO_NODE`.
+    """
+    driver.snapshots.postpone(now_ms + FIRST_SNAPSHOT_DELAY_MS)
+    join_guard = driver.join_guard
+    if not join_guard.is_participating:
         return
-    if (driver.node, participation.identity) in before.founders:
-        first = first_majority(before.founders, participation.standing.seats)
-        for node, _ in participation.standing.founders:
-            if node not in first:
+    if (driver.node, join_guard.storage_id) in previous_metadata.initial_members:
+        initial_quorum = select_initial_quorum(previous_metadata.initial_members, join_guard.metadata.members)
+        for node, _ in join_guard.metadata.initial_members:
+            if node not in initial_quorum:
                 driver.engine.on_link(node, LinkState.REFUSED)
     if leader != NO_NODE:
-        driver.engine.begin_under(leader)
+        driver.engine.set_initial_leader(leader)
     driver.on_tick(now_ms)

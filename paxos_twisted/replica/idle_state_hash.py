@@ -1,42 +1,53 @@
-"""The digest that replicas compare by themselves: of the state as it is when nothing was applied for a while."""
+"""Background hashing of an idle state, which replicas compare to detect divergence."""
 
 from collections.abc import Callable
 
 from paxos_twisted.common.types import NO_SLOT
-from paxos_twisted.consensus.state_transfer import Progress
-from paxos_twisted.statemachine.replicated_state import Picture, ReplicatedState
+from paxos_twisted.consensus.state_transfer import ProgressReport
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
 
-QUIET_MS = 1000
-"""A state that did not change for so long is compared with the peers'."""
+IDLE_THRESHOLD_MS = 1000
+"""Time for which the state must be unchanged before it is hashed."""
 
 
-class QuietDigest:
-    """Takes it, a little each tick. Unlike `paxos_twisted.server.state_hash`, nobody asks for it."""
+class IdleStateHasher:
+    """Hasher that processes one chunk per tick while the state is idle.
 
-    def __init__(self, state: ReplicatedState, coverage: Callable[[], str]) -> None:
-        """`coverage` names the set of commands that was applied, where their number does not say which."""
+    For hashing on demand, see `paxos_twisted.server.state_hash`.
+
+    Args:
+        state: The state to hash.
+        executed_set_hash: Returns an identifier of the set of applied commands, or "" if the applied slot determines
+            it.
+    """
+
+    def __init__(self, state: ReplicatedState, executed_set_hash: Callable[[], str]) -> None:
         self.slot = NO_SLOT
         self.digest = ""
-        self.coverage = ""
+        self.executed_set_hash = ""
         self._state = state
-        self._now_covered = coverage
-        self._picture: Picture | None = None
-        self._unchanged_slot = NO_SLOT
-        self._unchanged_ms = 0
+        self._get_executed_set_hash = executed_set_hash
+        self._builder: SnapshotBuilder | None = None
+        self._idle_slot = NO_SLOT
+        self._idle_since_ms = 0
 
     def on_tick(self, now_ms: int) -> None:
-        """Go on, or start again if something was applied."""
+        """Hash the next chunk, or start over if the state has changed."""
         applied = self._state.applied
-        if applied != self._unchanged_slot:
-            self._unchanged_slot, self._unchanged_ms = applied, now_ms
-            self._picture = None
-        elif self.slot != applied and now_ms - self._unchanged_ms >= QUIET_MS:
-            if self._picture is None:
-                self._picture = self._state.photograph()
-            if self._picture.next_piece() is None:
-                self.slot, self.digest, self.coverage = applied, self._picture.digest(), self._now_covered()
-                self._picture = None
+        if applied != self._idle_slot:
+            self._idle_slot, self._idle_since_ms = applied, now_ms
+            self._builder = None
+        elif self.slot != applied and now_ms - self._idle_since_ms >= IDLE_THRESHOLD_MS:
+            if self._builder is None:
+                self._builder = self._state.begin_snapshot()
+            if self._builder.next_chunk() is None:
+                self.slot, self.digest, self.executed_set_hash = (
+                    applied,
+                    self._builder.digest(),
+                    self._get_executed_set_hash(),
+                )
+                self._builder = None
 
-    def contradicts(self, peer: Progress) -> bool:
-        """Whether a peer has another state after the same commands: that must never be."""
-        return (peer.slot, peer.coverage) == (self.slot, self.coverage) and peer.digest != self.digest
+    def diverges_from(self, peer: ProgressReport) -> bool:
+        """Return whether a peer reports a different digest after applying the same commands."""
+        return (peer.slot, peer.executed_set_hash) == (self.slot, self.executed_set_hash) and peer.digest != self.digest

@@ -1,7 +1,7 @@
-"""The world, as the driver sees it: what a node is given besides its engine and its state.
+"""The I/O interfaces that the driver depends on.
 
-The Twisted node (`paxos_twisted.server.service`) and the simulator (`paxos_twisted_lab.simulator.node`) each bring
-their own.
+They are implemented by the Twisted node (`paxos_twisted.server.service`) and by the simulator
+(`paxos_twisted_lab.simulator.node`).
 """
 
 from collections.abc import Callable, Sequence
@@ -11,102 +11,115 @@ from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.records import Record
 from paxos_twisted.protocol.client import Reply
-from paxos_twisted.protocol.command import Command, Seal, Series
+from paxos_twisted.protocol.command import Command, OpBatch, Reconfiguration
 
 
 class Disk(Protocol):
-    """The node's log and snapshots."""
+    """Asynchronous durable storage for the log and snapshots."""
 
     @property
-    def room_bytes(self) -> int:
-        """Space that is left."""
+    def free_bytes(self) -> int:
+        """The remaining disk space."""
         ...
 
     def submit(self, write_no: int, records: Sequence[Record]) -> None:
-        """Write, in order; `Driver.on_persisted(n)` follows, for this or a later write."""
+        """Queue a write without blocking.
+
+        Writes become durable in order. `Driver.on_persisted` is then called with this or a later write number.
+
+        Args:
+            write_no: The number of this write, counting up from 1.
+            records: The records to write, in order.
+        """
         ...
 
-    def read_piece(self, slot: Slot, index: int, then: Callable[[bytes | None], None]) -> None:
-        """Read a piece of the durable snapshot; None when it is gone."""
+    def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
+        """Read a chunk of the durable snapshot asynchronously.
+
+        Args:
+            slot: The last slot that the snapshot includes.
+            index: The zero-based chunk index.
+            callback: Receives the chunk, or None if it is unavailable or corrupt.
+        """
         ...
 
 
 class Network(Protocol):
-    """The links to the other nodes. May lose messages, never alters them."""
+    """Transport to the other nodes. It may lose messages but never corrupts them."""
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send to each of `receivers`."""
+        """Send `message` to each of `receivers`."""
         ...
 
 
-class Clients(Protocol):
-    """The clients that are connected to this node."""
+class ReplySink(Protocol):
+    """Destination for replies to the clients connected to this node."""
 
-    def answer(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
-        """Tell the results of commands that were applied (see `ReplicatedState.apply`) to those that asked here."""
+    def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+        """Send results from `ReplicatedState.apply` to the clients that submitted the commands to this node."""
         ...
 
     def reply(self, client: int, reply: Reply) -> None:
-        """Send over the connection on which `client` last sent a request; ignored when there is none."""
+        """Send a reply on the connection that `client` last used, or drop it if there is none."""
         ...
 
 
-class Feeds(Protocol):
-    """The clients that follow topics of the application here, see `Application.read_feed`."""
+class EventPublisher(Protocol):
+    """Publisher of application events to this node's subscribers. See `Application.read_events`."""
 
     @property
-    def is_followed(self) -> bool:
-        """Somebody follows something."""
+    def has_subscribers(self) -> bool:
+        """Whether there is at least one subscription."""
         ...
 
-    def on_applied(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
-        """These commands were applied, with these results."""
+    def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+        """Mark the topics to which the applied commands added events."""
         ...
 
     def on_installed(self) -> None:
-        """The whole state was replaced by a snapshot."""
+        """Mark all topics as changed after a snapshot has replaced the state."""
         ...
 
     def push(self) -> None:
-        """Send what is new. Never raises."""
+        """Send new events to subscribers. This method must not raise."""
         ...
 
 
-class Meter(Protocol):
-    """Where durations are counted, in seconds."""
+class LatencyRecorder(Protocol):
+    """Recorder of the driver's latency measurements."""
 
     def on_commit(self, seconds: float) -> None:
-        """From the arrival of commands here to their decision; once a run."""
+        """Record the time from proposing a run to its decision."""
         ...
 
     def on_apply(self, seconds: float) -> None:
-        """To apply one run."""
+        """Record the time taken to apply a run."""
         ...
 
     def on_snapshot(self, seconds: float) -> None:
-        """From the beginning of a snapshot until it is durable."""
+        """Record the time from starting a snapshot until it is durable."""
         ...
 
 
-class Shell(Protocol):
-    """Whoever runs the driver."""
+class DriverHost(Protocol):
+    """The runtime that schedules a driver and handles its lifecycle events."""
 
     def flush_soon(self) -> None:
-        """Call `Driver.flush` once, at the end of this turn."""
+        """Schedule one call to `Driver.flush` for the end of this reactor turn."""
         ...
 
-    def hurry(self, *, is_write_awaited: bool) -> None:
-        """Send now what was sent, before the rest of the turn; and begin to write, if others wait for that."""
+    def flush_io(self, *, is_write_awaited: bool) -> None:
+        """Transmit buffered messages now. If `is_write_awaited`, also start the pending disk write."""
         ...
 
     def stop(self, reason: str) -> None:
-        """Something that must never happen happened: the node must stop at once."""
+        """Stop the node immediately after a fatal error."""
         ...
 
     def on_event(self, event: Event) -> None:
-        """A past fact, for logs and metrics."""
+        """Record an event in logs and metrics."""
         ...
 
-    def on_sealed(self, seal: Seal) -> None:
-        """The members have changed. This driver applies nothing more: go on with one for the next epoch."""
+    def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
+        """Replace this driver, which applies no further commands, with one for the next epoch."""
         ...

@@ -1,27 +1,31 @@
-"""Whether this node may take part, and with whom: a node that has forgotten promises never does. [rule 53]
+"""The join protocol, which keeps a node that has lost durable state out of consensus [rule 53].
 
-    ASKING     new, or its data directory is a copy: it waits until all others have said that they know of nothing that
-      │        it lacks. New nodes also note down all their data directories first: with these the cluster begins. Who
-      │        has done that and then missed the beginning needs only one member's word.
-      ▼
-    MEMBER     speaks with each peer once both have accepted each other's start, and noted it down durably
-      │        somebody remembers more of this node than it does itself
-      ▼
-    FORGOTTEN  for ever: it stands in the data directory
+A node is in one of three states::
 
-Why a first start needs everybody's note: nodes that have lost their disks are new as well, and could be a majority. The
-one that still has everything has noted down their old data directories, and never notes others.
+    JOINING   The node is new, or its data directory is a copy. It waits until all peers confirm that it
+       │      lacks nothing they have seen from it. New nodes first persist the storage IDs of all initial
+       │      members. A node that did so but missed the bootstrap needs only one member's confirmation.
+       ▼
+    MEMBER    The node exchanges messages with a peer once each has durably recorded the other's incarnation.
+       │
+       │      A peer has seen more of this node's history than its data directory contains.
+       ▼
+    FENCED    The node may not participate. This state is persisted and permanent.
 
-Why each start has a random word: an older copy that was started and has written for a while is not shorter any more.
-But it does not remember the starts of the original.
+Bootstrapping needs all nodes, because nodes that lost their disks also look new and could form a majority. A surviving
+node has recorded their old storage IDs and never accepts different ones.
 
-Why nobody waits for notes when an epoch begins: that is no start. The notes of peers that stay go with the node into
-the next log, and they stay accepted. It still gives each epoch a life, so that a copy from before cannot get there a
-second time unnoticed. A node that brings no notes, and has written nothing yet, does not wait for its first one either:
-with that peer alone it decides nothing without a vote of its own, and the note is written with the vote.
+Each start has a random incarnation ID, because log length is not enough to detect a stale copy: after running for a
+while, its log is no longer shorter. However, it lacks the original's later incarnations.
 
-Why a copy needs everybody's word: whoever is up may have been away when the original made its last promises. That it is
-a copy shows by the file itself, so no node that restarts where it was has to wait for anybody.
+An epoch transition is not a restart, so it need not wait for peer records to become durable. Records of the remaining
+peers carry over to the new log, and those peers stay accepted. Each epoch still gets its own incarnation ID, so that an
+earlier copy cannot enter it a second time undetected. A node with no peer records and no writes need not wait for its
+first record either: with that peer alone, it decides nothing without its own vote, and the record is written with the
+vote.
+
+A copy needs confirmation from all peers, because those that are up may have been down when the original made its last
+promises. Copies are detected by their file ID, so a node that restarts in place need not wait.
 """
 
 from collections.abc import Callable
@@ -32,494 +36,555 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, LinkState
-from paxos_twisted.consensus.events import Event, Joined, PeerRefused, Shut, Waiting
+from paxos_twisted.consensus.events import Event, Joined, JoinPending, NodeFenced, PeerRejected
 from paxos_twisted.consensus.node_metadata import (
-    LISTENING,
-    LIVES_KEPT,
-    Introduction,
-    PeerSeen,
-    Standing,
-    backup_of,
-    start_of,
-    what_is_missing,
+    BOOTSTRAP_WAIT_REASON,
+    INCARNATION_HISTORY_MAX,
+    JoinHandshake,
+    NodeMetadata,
+    PeerWatermark,
+    detect_state_loss,
+    extract_backup_digest,
+    extract_process_nonce,
 )
 from paxos_twisted.replica.interfaces import Network
-from paxos_twisted.replica.writes import Writes
+from paxos_twisted.replica.writes import WriteQueue
 
-REPEAT_MS = 100
-"""An introduction may be lost: it is repeated until it is answered."""
+RETRANSMIT_INTERVAL_MS = 100
+"""Interval at which an unanswered join handshake is retransmitted."""
 
-NOTE_MS = 1000
-"""How far the peers are is noted down this often, if they have moved."""
+PROGRESS_SAVE_INTERVAL_MS = 1000
+"""Minimum interval between writes that persist the peers' log progress."""
 
-FIRST_PEER_MS = 200
-"""A node that begins an epoch without notes waits so long for a peer before it writes anything."""
+FIRST_PEER_TIMEOUT_MS = 200
+"""Maximum time that a node entering an epoch without peer records defers its first write."""
 
-PATIENCE_MS = 2000
-"""Waiting for others is worth a line in the log after this long."""
+WAIT_WARNING_DELAY_MS = 2000
+"""Time after which a joining node logs what it is waiting for."""
 
 
-class Part(Enum):
-    """What this node is in its cluster."""
+class JoinState(Enum):
+    """A node's state in the join protocol."""
 
-    ASKING = "asking"
+    JOINING = "joining"
     MEMBER = "member"
-    FORGOTTEN = "forgotten"
+    FENCED = "fenced"
 
 
-class Peer:
-    """What this process knows of another node."""
+class PeerJoinState:
+    """In-memory state of the join handshake with one peer."""
 
     __slots__ = (
-        "accepted",
-        "is_linked",
-        "is_open",
-        "noted",
+        "accepted_incarnation",
+        "fence_reason",
+        "is_connected",
+        "is_established",
+        "last_received",
+        "last_received_id",
+        "last_sent",
+        "last_sent_ms",
         "problem",
-        "refusal",
-        "said",
-        "said_ms",
-        "told",
-        "told_last",
+        "recorded_version",
     )
 
     def __init__(self) -> None:
-        self.told: Introduction | None = None
-        """Its newest introduction since the link to it was lost."""
-        self.told_last = ("", 0)
-        """Process and number of the newest one of all."""
-        self.accepted = ""
-        """Its life that was accepted here …"""
-        self.noted = 0
-        """… and the version of the standing that says so."""
+        self.last_received: JoinHandshake | None = None
+        """The peer's latest handshake, or None if none has arrived since the link was last lost."""
+        self.last_received_id = ("", 0)
+        """Process nonce and sequence number of the peer's latest handshake, kept across reconnects."""
+        self.accepted_incarnation = ""
+        """The peer's incarnation ID that this node has accepted."""
+        self.recorded_version = 0
+        """The metadata version that records the accepted incarnation."""
         self.problem = ""
-        """Why it is not accepted …"""
-        self.refusal = ""
-        """… if that is for good."""
-        self.is_linked = False
-        self.is_open = False
-        self.said: Introduction | None = None
-        self.said_ms = 0
+        """The reason the peer is not accepted, or "" if there is none."""
+        self.fence_reason = ""
+        """The reason the peer must fence itself, or "" unless the rejection is permanent."""
+        self.is_connected = False
+        self.is_established = False
+        self.last_sent: JoinHandshake | None = None
+        self.last_sent_ms = 0
 
 
-class Participation:
-    """Stands between a driver and the network: what the driver sends reaches only peers that have been accepted.
+class JoinGuard:
+    """Filter between the driver and the network that sends only to accepted peers.
 
     Args:
-        others: the other members.
-        identity: random name of the data directory.
-        place: which file it is; empty: the system cannot tell.
-        standing: what the data directory says.
-        on_link: is told when a peer can be spoken with, and when no more.
-        on_event: is told of past facts.
-        stop: ends the process, which has taken part and must not have.
-        word: makes random words.
-        goes_on: this very process has made `standing` with `go_on`, and written it.
-        obstacle: says why no cluster may begin now, although all its nodes are new; empty: it may.
+        node: This node's ID.
+        peers: IDs of the other members.
+        storage_id: Random ID of the data directory.
+        file_id: File system identity of the database, or "" if unavailable.
+        metadata: The node metadata stored in the data directory.
+        writes: Queue through which the metadata is persisted.
+        network: The underlying transport.
+        on_link: Called when a peer becomes available or unavailable to the engine.
+        on_event: Receives events for logs and metrics.
+        stop: Stops the process if it is fenced after it has participated.
+        make_nonce: Returns a random hex string for use in incarnation IDs.
+        is_epoch_transition: True if this process wrote `metadata` while switching epochs, False after a restart.
+        bootstrap_blocker: Returns the reason a new cluster cannot bootstrap yet, or "" if it can.
     """
 
     def __init__(
         self,
         *,
         node: NodeId,
-        others: tuple[NodeId, ...],
-        identity: str,
-        place: str,
-        standing: Standing,
-        writes: Writes,
+        peers: tuple[NodeId, ...],
+        storage_id: str,
+        file_id: str,
+        metadata: NodeMetadata,
+        writes: WriteQueue,
         network: Network,
         on_link: Callable[[NodeId, LinkState], None],
         on_event: Callable[[Event], None],
         stop: Callable[[str], None],
-        word: Callable[[], str],
-        goes_on: bool = False,
-        obstacle: Callable[[], str] = str,
+        make_nonce: Callable[[], str],
+        is_epoch_transition: bool = False,
+        bootstrap_blocker: Callable[[], str] = str,
     ) -> None:
-        self.part = Part.FORGOTTEN if standing.forgotten else Part.ASKING
-        self.takes_part = False
-        """The engine may run."""
-        self.standing = standing
-        """As it is, or will be as soon as the disk has it."""
-        self.seen = {peer.node: peer for peer in standing.peers}
+        self.state = JoinState.FENCED if metadata.fence_reason else JoinState.JOINING
+        self.is_participating = False
+        """Whether the engine may run."""
+        self.metadata = metadata
+        """The latest metadata, which may not be durable yet."""
+        self.peer_records = {peer.node: peer for peer in metadata.peers}
         self._node = node
-        self.identity = identity
-        self.place = place
+        self.storage_id = storage_id
+        self.file_id = file_id
         self._writes = writes
         self._network = network
         self._on_link = on_link
         self._on_event = on_event
         self._stop = stop
-        self._word = word
-        self._obstacle = obstacle
-        self._goes_on = goes_on
-        self.awaits_first_peer = goes_on and bool(others) and not standing.peers
-        """The engine's first write should wait, so that the first note can go with it."""
-        self.process = word()
-        """A random word for this process."""
-        self._introductions = 0
-        self._peers = {other: Peer() for other in others}
-        self._reach: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}  # receivers -> those that may be spoken with
-        self._are_all_open = not others
-        self._durable = standing
-        self._version = 0  # of `standing`
-        self._safe = 0  # up to this version nothing can come of it that the disk does not know
-        self._life_version = 0  # that has this process's own life
+        self._make_nonce = make_nonce
+        self._bootstrap_blocker = bootstrap_blocker
+        self._is_epoch_transition = is_epoch_transition
+        self.awaits_first_peer = is_epoch_transition and bool(peers) and not metadata.peers
+        """Whether to defer the engine's first write, so that the first peer record can be piggybacked on it."""
+        self.process_nonce = make_nonce()
+        """Random ID of this process."""
+        self._handshakes_sent = 0
+        self._peers = {peer_id: PeerJoinState() for peer_id in peers}
+        self._receiver_cache: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}  # Receivers -> the established subset.
+        self._all_established = not peers
+        self._durable_metadata = metadata
+        self._metadata_version = 0
+        self._safe_version = 0  # Versions up to this one reach the disk before any write that depends on them.
+        self._incarnation_version = 0  # The version that adds this process's incarnation.
         self._is_disk_full = False
-        self._has_news = False
-        self._has_spoken = False
-        self._now_ms = self._talked_ms = self._noted_ms = 0
-        self._waits_from_ms: int | None = None
-        self._complaint = ""
-        if not (standing.is_member and self.part is Part.ASKING and (standing.place == place or not place)):
-            self._settle()
-        elif goes_on:
-            self.part, self.takes_part = Part.MEMBER, True
-            for seen in standing.peers:
-                self._peers[seen.node].accepted = seen.life
+        self._has_unsaved_progress = False
+        self._has_participated = False
+        self._now_ms = self._last_retransmit_ms = self._last_save_ms = 0
+        self._waiting_since_ms: int | None = None
+        self._logged_problem = ""
+        if not (
+            metadata.is_member and self.state is JoinState.JOINING and (metadata.file_id == file_id or not file_id)
+        ):
+            self._advance()
+        elif is_epoch_transition:
+            self.state, self.is_participating = JoinState.MEMBER, True
+            for record in metadata.peers:
+                self._peers[record.node].accepted_incarnation = record.incarnation_id
         else:
             self._join()
 
-    def go_on(self, standing: Standing) -> Standing:
-        """What the log of the next epoch begins with, if this node is `standing` there: so it can speak as soon as that
-        is written. Whoever is shut out now may begin anew there, so only notes of peers that take part are kept."""
-        old = self.standing
-        standing = msgspec.structs.replace(standing, lives=old.lives, life_no=old.life_no)
-        if not standing.is_member:
-            return standing
-        staying = {node for node, _ in {*old.founders} & {*standing.founders}}
-        kept = [self.seen[node] for node in sorted(staying & self._peers.keys()) if self._peers[node].is_open]
-        life = f"{start_of(old.lives[-1])}.{self._word()}" if self.takes_part else self._word()
-        return msgspec.structs.replace(_with_life(standing, life), peers=tuple(kept))
+    def prepare_next_epoch(self, metadata: NodeMetadata) -> NodeMetadata:
+        """Extend the next epoch's `metadata` so that this node can participate as soon as it is durable.
 
-    # What the driver sends
+        Only records of established peers carry over, because a fenced node may rejoin in the new epoch.
+        """
+        old = self.metadata
+        metadata = msgspec.structs.replace(
+            metadata, incarnations=old.incarnations, incarnation_number=old.incarnation_number
+        )
+        if not metadata.is_member:
+            return metadata
+        remaining = {node for node, _ in {*old.initial_members} & {*metadata.initial_members}}
+        peer_records = [
+            self.peer_records[node]
+            for node in sorted(remaining & self._peers.keys())
+            if self._peers[node].is_established
+        ]
+        incarnation = (
+            f"{extract_process_nonce(old.incarnations[-1])}.{self._make_nonce()}"
+            if self.is_participating
+            else self._make_nonce()
+        )
+        return msgspec.structs.replace(_append_incarnation(metadata, incarnation), peers=tuple(peer_records))
+
+    # Outbound messages
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send to those of `receivers` with whom this node may speak."""
-        if not self._are_all_open:
-            reach = self._reach.get(receivers)
-            if reach is None:
-                reach = self._reach[receivers] = tuple(node for node in receivers if self._peers[node].is_open)
-            if not reach:
+        """Send `message` to the receivers that have completed the join handshake."""
+        if not self._all_established:
+            established = self._receiver_cache.get(receivers)
+            if established is None:
+                established = self._receiver_cache[receivers] = tuple(
+                    node for node in receivers if self._peers[node].is_established
+                )
+            if not established:
                 return
-            receivers = reach
+            receivers = established
         self._network.send(receivers, message)
 
-    def speaks_with(self, node: NodeId) -> bool:
-        """Whether what is sent reaches this peer."""
-        return self._peers[node].is_open
+    def is_established(self, node: NodeId) -> bool:
+        """Return whether the join handshake with `node` is complete."""
+        return self._peers[node].is_established
 
     @property
-    def speaks_with_all(self) -> bool:
-        """The same of all peers."""
-        return self.takes_part and self._are_all_open
+    def is_fully_connected(self) -> bool:
+        """Whether this node is participating and has completed the handshake with every peer."""
+        return self.is_participating and self._all_established
 
     # Inputs
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The stream to a peer changed."""
+        """Handle a state change of the connection to a peer."""
         peer = self._peers[node]
-        peer.is_linked = state is LinkState.UP
-        peer.said = None
+        peer.is_connected = state is LinkState.UP
+        peer.last_sent = None
         if state is not LinkState.UP:
-            peer.told = None  # whoever is there next has to say who it is
-            peer.problem = peer.refusal = ""
-        self._settle()
-        if state is LinkState.REFUSED and self.takes_part:
+            peer.last_received = None  # The next connection may lead to a different process.
+            peer.problem = peer.fence_reason = ""
+        self._advance()
+        if state is LinkState.REFUSED and self.is_participating:
             self._on_link(node, state)
 
-    def on_introduction(self, told: Introduction) -> None:
-        """A peer says who it is, and what it knows of this node."""
-        peer = self._peers[told.sender]
-        process, number = peer.told_last
-        if told.process == process and told.number <= number:
+    def on_handshake(self, handshake: JoinHandshake) -> None:
+        """Process a peer's join handshake, ignoring duplicates and reordered messages."""
+        peer = self._peers[handshake.sender]
+        process_nonce, seq = peer.last_received_id
+        if handshake.process_nonce == process_nonce and handshake.seq <= seq:
             return
-        peer.told_last = told.process, told.number
-        before, peer.told = peer.told, told
-        if told.answered not in ("", self.process):  # it takes this node for what it was
-            peer.said = None
-            told = msgspec.structs.replace(told, refusal="")
-        if self.part is not Part.FORGOTTEN:
-            if told.refusal:
-                self._forget(f"node {told.sender} says: {told.refusal}")
+        peer.last_received_id = handshake.process_nonce, handshake.seq
+        previous, peer.last_received = peer.last_received, handshake
+        if handshake.recipient_nonce not in (
+            "",
+            self.process_nonce,
+        ):  # The peer is replying to an earlier process of this node.
+            peer.last_sent = None
+            handshake = msgspec.structs.replace(handshake, rejection_reason="")
+        if self.state is not JoinState.FENCED:
+            if handshake.rejection_reason:
+                self._fence(f"node {handshake.sender} reports: {handshake.rejection_reason}")
                 return
-            self._judge(peer, told)
-        is_new = before is None or _gist(before) != _gist(told)
-        if told.wants_answer and (is_new or self._now_ms - peer.said_ms >= REPEAT_MS):
-            peer.said = None
-        self._settle()
+            self._check_peer(peer, handshake)
+        is_new = previous is None or _strip_counters(previous) != _strip_counters(handshake)
+        if handshake.wants_reply and (is_new or self._now_ms - peer.last_sent_ms >= RETRANSMIT_INTERVAL_MS):
+            peer.last_sent = None
+        self._advance()
 
-    def on_progress(self, node: NodeId, last: int) -> None:
-        """A peer's log is durable up to record `last`."""
-        seen, peer = self.seen.get(node), self._peers[node]
-        if seen is None or seen.life != peer.accepted or not peer.told_last[0]:
-            return  # held up: its introduction may be on its way still, and say less
-        if last > seen.progress:
-            self.seen[node] = msgspec.structs.replace(seen, progress=last)
-            self._has_news = True
+    def on_progress(self, node: NodeId, last_record: int) -> None:
+        """Record that a peer's log is durable up to `last_record`."""
+        record, peer = self.peer_records.get(node), self._peers[node]
+        if record is None or record.incarnation_id != peer.accepted_incarnation or not peer.last_received_id[0]:
+            return  # A handshake that reports less progress may still be in flight.
+        if last_record > record.last_record_no:
+            self.peer_records[node] = msgspec.structs.replace(record, last_record_no=last_record)
+            self._has_unsaved_progress = True
 
     def on_disk(self, state: DiskState) -> None:
-        """Nothing that this node does on a full disk is durable, and later what waits goes first."""
+        """Handle a change of the disk state.
+
+        On a full disk, pending metadata counts as safe: nothing else can become durable, and queued writes go first
+        once there is space.
+        """
         self._is_disk_full = state is DiskState.FULL
         if self._is_disk_full:
-            self._safe = self._version
-            self._settle()
+            self._safe_version = self._metadata_version
+            self._advance()
 
-    def leave(self, why: str) -> None:
-        """This node is no member any more, or was none of those that the cluster has now."""
-        if self.part is not Part.FORGOTTEN:
-            self._forget(why)
+    def leave(self, reason: str) -> None:
+        """Fence this node because it is not in the current membership."""
+        if self.state is not JoinState.FENCED:
+            self._fence(reason)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time."""
+        """Retransmit handshakes and periodically persist the peers' progress."""
         if not self._now_ms:
-            self._noted_ms = now_ms
+            self._last_save_ms = now_ms
         self._now_ms = now_ms
-        self.awaits_first_peer &= now_ms - self._noted_ms < FIRST_PEER_MS
-        if now_ms - self._talked_ms >= REPEAT_MS and not self.speaks_with_all:
-            self._talked_ms = now_ms
-            self._settle()
-            self._complain()
-        if self._has_news and now_ms - self._noted_ms >= NOTE_MS:
-            self._noted_ms = now_ms
-            self._has_news = False
-            self._save(self.standing)
+        self.awaits_first_peer &= now_ms - self._last_save_ms < FIRST_PEER_TIMEOUT_MS
+        if now_ms - self._last_retransmit_ms >= RETRANSMIT_INTERVAL_MS and not self.is_fully_connected:
+            self._last_retransmit_ms = now_ms
+            self._advance()
+            self._log_wait_reason()
+        if self._has_unsaved_progress and now_ms - self._last_save_ms >= PROGRESS_SAVE_INTERVAL_MS:
+            self._last_save_ms = now_ms
+            self._has_unsaved_progress = False
+            self._save(self.metadata)
 
-    # What others want to know
+    # Diagnostics
 
-    def problem(self) -> str:
-        """Why this node does not take part, or empty."""
-        if self.part is Part.MEMBER:
+    def describe_problem(self) -> str:
+        """Return the reason this node is not participating, or "" if it is."""
+        if self.state is JoinState.MEMBER:
             return ""
-        if self.part is Part.FORGOTTEN:
+        if self.state is JoinState.FENCED:
             return (
-                f"node {self._node} may not take part: {self.standing.forgotten}. To let it in, type: "
-                "paxosctl members set"
+                f"node {self._node} is fenced: {self.metadata.fence_reason}. To readmit it, run: paxosctl member apply"
             )
         for peer in self._peers.values():
             if peer.problem:
-                return f"node {self._node} does not serve: {peer.problem}"
-        missing = ", ".join(str(node) for node, peer in self._peers.items() if not self._has_answered(peer))
-        if self.standing.has_taken_part:
+                return f"node {self._node} cannot join: {peer.problem}"
+        pending_nodes = ", ".join(str(node) for node, peer in self._peers.items() if not self._is_accepted_by(peer))
+        if self.metadata.has_participated:
             return (
-                f"the data directory of node {self._node} is a copy, or was moved. Whether it is the newest one, all "
-                f"others have to say: waiting for {missing}"
+                f"the data directory of node {self._node} was copied or moved, and all peers must confirm "
+                f"that it is current: waiting for {pending_nodes}"
             )
-        is_complete = not self.standing.founders and all(peer.told for peer in self._peers.values())
-        if is_complete and (obstacle := self._obstacle()):
-            return obstacle
-        if not missing:
-            return "a new cluster begins when all its nodes have agreed to that: see what the others say"
-        return f"a new cluster begins when all its nodes are there: waiting for {missing}"
+        is_complete = not self.metadata.initial_members and all(peer.last_received for peer in self._peers.values())
+        if is_complete and (blocker := self._bootstrap_blocker()):
+            return blocker
+        if not pending_nodes:
+            return "bootstrap requires agreement from all nodes; check the status of the other nodes"
+        return f"bootstrap requires all nodes: waiting for {pending_nodes}"
 
-    def problems(self) -> list[str]:
-        """Everything that is wrong, one sentence each."""
-        own = self.problem()
-        return [*([own] if own else []), *(peer.problem for peer in self._peers.values() if peer.problem)]
-
-    # The rules
-
-    def _judge(self, peer: Peer, told: Introduction) -> None:
-        """Accept a peer, or say why not."""
-        before, peer.problem, peer.refusal = peer.problem, "", ""
-        node, standing = told.sender, self.standing
-        missing = what_is_missing(self.seen.get(node), told)
-        if told.is_forgotten:
-            peer.problem = f"node {node} has forgotten what it promised, and may never take part again"
-        elif not told.is_member and told.identity != dict(standing.founders).get(node, told.identity):
-            peer.problem = (
-                f"node {node} comes with another data directory than before: "
-                "what it had promised there is lost, so it may not take part under its old id"
-            )
-            peer.refusal = peer.problem if standing.is_member else ""
-        elif not (told.is_member or standing.is_member) and backup_of(told.identity) != backup_of(self.identity):
-            peer.problem = f"node {node} begins with another state: restore the same backup at all nodes"
-        elif told.founders and not self._began_with(told.founders):
-            peer.problem = f"node {node} has begun a cluster of this name with other data directories"
-        elif missing and told.answered != self.process:
-            peer.accepted = ""  # it may have been on its way since before this process: wait for an answer
-        elif missing:
-            peer.problem = (
-                f"node {node} comes with an older data directory: {missing}, so it may have forgotten promises"
-            )
-            peer.refusal = peer.problem
-        elif not told.takes_part:
-            peer.accepted, peer.noted = told.life, 0
-        elif self.takes_part:
-            self._accept(peer, told)
-        if peer.problem and peer.problem != before:
-            self._on_event(PeerRefused(node, peer.problem))
-
-    def _began_with(self, founders: tuple[tuple[NodeId, str], ...]) -> bool:
-        """Whether this may be the beginning of this node's cluster, too."""
-        return founders == self.standing.founders or (
-            not self.standing.founders and (self._node, self.identity) in founders
-        )
-
-    def _accept(self, peer: Peer, told: Introduction) -> None:
-        """Note a member's start down, once."""
-        seen = self.seen.get(told.sender)
-        if seen is None or seen.life != told.life:
-            self.seen[told.sender] = PeerSeen(told.sender, told.life_no, told.life, told.progress)
-            is_first = self._goes_on and len(self.seen) == 1 and not self._writes.last_no
-            self.awaits_first_peer = False
-            if is_first or (seen is not None and start_of(seen.life) == start_of(told.life)):
-                self._writes.add_to_next(self._with_notes(self.standing))
-                self._has_news = True  # if there is no next write
-            else:
-                peer.noted = self._save(self.standing)
-        peer.accepted = told.life
-        self.on_progress(told.sender, told.progress)
-
-    def _settle(self) -> None:
-        """Do what has become possible, and tell the others."""
-        if self.part is Part.ASKING:
-            self._ask()
-        for node, peer in self._peers.items():
-            is_open = self._can_speak and peer.is_linked and self._has_answered(peer) and self._has_accepted(peer)
-            if is_open != peer.is_open:
-                peer.is_open = is_open
-                self._has_spoken = True
-                self._reach.clear()
-                self._on_link(node, LinkState.UP if is_open else LinkState.LOST)
-        self._are_all_open = all(peer.is_open for peer in self._peers.values())
-        for node, peer in self._peers.items():
-            self._introduce(node, peer)
-
-    def _has_accepted(self, peer: Peer) -> bool:
-        """This node has accepted the peer as it is now, and its disk knows."""
-        told = peer.told
-        if told is None or not told.takes_part or peer.problem:
-            return False
-        return told.life == peer.accepted and peer.noted <= self._safe
-
-    def _has_answered(self, peer: Peer) -> bool:
-        """The peer has accepted this start of this node."""
-        return peer.told is not None and start_of(peer.told.accepted) == start_of(self._life)
-
-    @property
-    def _can_speak(self) -> bool:
-        """This node takes part in a life that its disk knows. (With a full disk that is the one before.)"""
-        return self.takes_part and self._life_version <= self._safe and bool(self._durable.lives)
-
-    @property
-    def _life(self) -> str:
-        """How the others may know this start of this node."""
-        return self._durable.lives[-1] if self._can_speak else self.process
-
-    def _ask(self) -> None:
-        """Go on when all others have answered; who only missed the beginning, when one says that there was one."""
-        standing = self.standing
-        told = {node: peer.told for node, peer in self._peers.items() if peer.told is not None and not peer.problem}
-        if not standing.founders:
-            if len(told) == len(self._peers) and (backup_of(self.identity) or not self._obstacle()):
-                founders = {node: one.identity for node, one in told.items()} | {self._node: self.identity}
-                founded = msgspec.structs.replace(standing, founders=tuple(sorted(founders.items())), place=self.place)
-                self._save(founded)
-            return
-        vouching = [
-            one
-            for node, one in told.items()
-            if self._has_answered(self._peers[node])
-            and one.founders == standing.founders
-            and (one.is_member or not standing.is_member)  # who is new itself cannot vouch for anybody
+    def list_problems(self) -> list[str]:
+        """Return a message for each join problem of this node and its peers."""
+        local_problem = self.describe_problem()
+        return [
+            *([local_problem] if local_problem else []),
+            *(peer.problem for peer in self._peers.values() if peer.problem),
         ]
-        is_enough = len(vouching) == len(self._peers) or (
-            self._has_promised_nothing() and any(one.is_member for one in vouching)  # all have noted down the same then
+
+    # Protocol rules
+
+    def _check_peer(self, peer: PeerJoinState, handshake: JoinHandshake) -> None:
+        """Accept a peer's handshake, or record the reason for rejecting it."""
+        previous, peer.problem, peer.fence_reason = peer.problem, "", ""
+        node, metadata = handshake.sender, self.metadata
+        lost_state = detect_state_loss(self.peer_records.get(node), handshake)
+        if handshake.is_fenced:
+            peer.problem = f"node {node} has lost durable state and is fenced"
+        elif not handshake.is_member and handshake.storage_id != dict(metadata.initial_members).get(
+            node, handshake.storage_id
+        ):
+            peer.problem = (
+                f"node {node} has a different data directory than before; its promises are lost, so it "
+                "cannot participate under its old ID"
+            )
+            peer.fence_reason = peer.problem if metadata.is_member else ""
+        elif not (handshake.is_member or metadata.is_member) and extract_backup_digest(
+            handshake.storage_id
+        ) != extract_backup_digest(self.storage_id):
+            peer.problem = f"node {node} has a different initial state; restore the same backup on all nodes"
+        elif handshake.initial_members and not self._matches_initial_members(handshake.initial_members):
+            peer.problem = f"node {node} bootstrapped a cluster with the same name but different data directories"
+        elif lost_state and handshake.recipient_nonce != self.process_nonce:
+            peer.accepted_incarnation = ""  # The handshake may predate this process, so wait for a fresh reply.
+        elif lost_state:
+            peer.problem = f"node {node} has a stale data directory: {lost_state}, so it may have lost promises"
+            peer.fence_reason = peer.problem
+        elif not handshake.is_participating:
+            peer.accepted_incarnation, peer.recorded_version = handshake.incarnation_id, 0
+        elif self.is_participating:
+            self._accept(peer, handshake)
+        if peer.problem and peer.problem != previous:
+            self._on_event(PeerRejected(node, peer.problem))
+
+    def _matches_initial_members(self, initial_members: tuple[tuple[NodeId, str], ...]) -> bool:
+        """Return whether a peer's initial membership is compatible with this node's."""
+        return initial_members == self.metadata.initial_members or (
+            not self.metadata.initial_members and (self._node, self.storage_id) in initial_members
         )
-        if self._durable.founders and is_enough:
+
+    def _accept(self, peer: PeerJoinState, handshake: JoinHandshake) -> None:
+        """Accept a member's incarnation, and persist it if it is new."""
+        record = self.peer_records.get(handshake.sender)
+        if record is None or record.incarnation_id != handshake.incarnation_id:
+            self.peer_records[handshake.sender] = PeerWatermark(
+                handshake.sender, handshake.incarnation_number, handshake.incarnation_id, handshake.last_record_no
+            )
+            is_first = self._is_epoch_transition and len(self.peer_records) == 1 and not self._writes.last_write_no
+            self.awaits_first_peer = False
+            if is_first or (
+                record is not None
+                and extract_process_nonce(record.incarnation_id) == extract_process_nonce(handshake.incarnation_id)
+            ):
+                self._writes.piggyback(self._with_peer_records(self.metadata))
+                self._has_unsaved_progress = True  # Ensures a write even if there is none to piggyback on.
+            else:
+                peer.recorded_version = self._save(self.metadata)
+        peer.accepted_incarnation = handshake.incarnation_id
+        self.on_progress(handshake.sender, handshake.last_record_no)
+
+    def _advance(self) -> None:
+        """Advance the join state, update the peer links and send any handshakes that are due."""
+        if self.state is JoinState.JOINING:
+            self._try_join()
+        for node, peer in self._peers.items():
+            is_established = (
+                self._can_send and peer.is_connected and self._is_accepted_by(peer) and self._has_accepted(peer)
+            )
+            if is_established != peer.is_established:
+                peer.is_established = is_established
+                self._has_participated = True
+                self._receiver_cache.clear()
+                self._on_link(node, LinkState.UP if is_established else LinkState.LOST)
+        self._all_established = all(peer.is_established for peer in self._peers.values())
+        for node, peer in self._peers.items():
+            self._send_handshake(node, peer)
+
+    def _has_accepted(self, peer: PeerJoinState) -> bool:
+        """Return whether this node has accepted and safely recorded the peer's current incarnation."""
+        handshake = peer.last_received
+        if handshake is None or not handshake.is_participating or peer.problem:
+            return False
+        return handshake.incarnation_id == peer.accepted_incarnation and peer.recorded_version <= self._safe_version
+
+    def _is_accepted_by(self, peer: PeerJoinState) -> bool:
+        """Return whether the peer has accepted this node's current incarnation."""
+        return peer.last_received is not None and extract_process_nonce(
+            peer.last_received.accepted_incarnation
+        ) == extract_process_nonce(self._incarnation)
+
+    @property
+    def _can_send(self) -> bool:
+        """Whether this node participates with a durable incarnation. On a full disk, that is the previous one."""
+        return (
+            self.is_participating
+            and self._incarnation_version <= self._safe_version
+            and bool(self._durable_metadata.incarnations)
+        )
+
+    @property
+    def _incarnation(self) -> str:
+        """The ID under which peers accept this node: its incarnation ID, or the process nonce until that is durable."""
+        return self._durable_metadata.incarnations[-1] if self._can_send else self.process_nonce
+
+    def _try_join(self) -> None:
+        """Join once all peers have confirmed, or once one member has if this node only missed the bootstrap."""
+        metadata = self.metadata
+        handshakes = {
+            node: peer.last_received
+            for node, peer in self._peers.items()
+            if peer.last_received is not None and not peer.problem
+        }
+        if not metadata.initial_members:
+            if len(handshakes) == len(self._peers) and (
+                extract_backup_digest(self.storage_id) or not self._bootstrap_blocker()
+            ):
+                initial_members = {node: handshake.storage_id for node, handshake in handshakes.items()} | {
+                    self._node: self.storage_id
+                }
+                updated = msgspec.structs.replace(
+                    metadata, initial_members=tuple(sorted(initial_members.items())), file_id=self.file_id
+                )
+                self._save(updated)
+            return
+        confirmations = [
+            handshake
+            for node, handshake in handshakes.items()
+            if self._is_accepted_by(self._peers[node])
+            and handshake.initial_members == metadata.initial_members
+            and (handshake.is_member or not metadata.is_member)  # A new node cannot vouch for an existing member.
+        ]
+        is_confirmed = len(confirmations) == len(self._peers) or (
+            # If there is a member, all nodes have persisted the same initial membership.
+            self._has_never_participated() and any(handshake.is_member for handshake in confirmations)
+        )
+        if self._durable_metadata.initial_members and is_confirmed:
             self._join()
             self._on_event(Joined())
             for peer in self._peers.values():
-                if peer.told is not None:
-                    self._judge(peer, peer.told)
+                if peer.last_received is not None:
+                    self._check_peer(peer, peer.last_received)
 
-    def _has_promised_nothing(self) -> bool:
-        """It has noted down the founders in this very file, and never taken part since."""
-        return not self.standing.is_member and self.place in ("", self.standing.place)
+    def _has_never_participated(self) -> bool:
+        """Return whether this node has never participated and its data directory is not a copy."""
+        return not self.metadata.is_member and self.file_id in ("", self.metadata.file_id)
 
     def _join(self) -> None:
-        self.part, self.takes_part = Part.MEMBER, True
-        standing = msgspec.structs.replace(self.standing, is_member=True, place=self.place)
-        self._life_version = self._save(_with_life(standing, self._word()))
+        self.state, self.is_participating = JoinState.MEMBER, True
+        metadata = msgspec.structs.replace(self.metadata, is_member=True, file_id=self.file_id)
+        self._incarnation_version = self._save(_append_incarnation(metadata, self._make_nonce()))
 
-    def _forget(self, why: str) -> None:
-        """This node has been told that it has forgotten something."""
-        self.part, self.takes_part = Part.FORGOTTEN, False
-        self._save(msgspec.structs.replace(self.standing, forgotten=why))
-        self._on_event(Shut(self.problem()))
-        self._settle()
-        if self._has_spoken:  # clients wait here for answers that will not come
+    def _fence(self, reason: str) -> None:
+        """Persist the fenced state, and stop the process if it has already participated."""
+        self.state, self.is_participating = JoinState.FENCED, False
+        self._save(msgspec.structs.replace(self.metadata, fence_reason=reason))
+        self._on_event(NodeFenced(self.describe_problem()))
+        self._advance()
+        if self._has_participated:  # Clients may be waiting for replies that will never come.
             if self._is_disk_full:
-                self._stop(self.problem())
+                self._stop(self.describe_problem())
             else:
-                self._writes.once_durable(lambda: self._stop(self.problem()))
+                self._writes.call_when_durable(lambda: self._stop(self.describe_problem()))
 
-    def _save(self, standing: Standing) -> int:
-        """Replace the row in the data directory. Returns its version."""
-        self._version += 1
-        version = self._version
-        self.standing = standing = self._with_notes(standing)
+    def _save(self, metadata: NodeMetadata) -> int:
+        """Queue a write of the metadata and return its version."""
+        self._metadata_version += 1
+        version = self._metadata_version
+        self.metadata = metadata = self._with_peer_records(metadata)
         if self._is_disk_full:
-            self._safe = version
+            self._safe_version = version
 
         def on_durable() -> None:
-            self._durable = standing
-            self._safe = max(self._safe, version)
-            self._settle()
+            self._durable_metadata = metadata
+            self._safe_version = max(self._safe_version, version)
+            self._advance()
 
-        self._writes.add(standing)
-        self._writes.once_durable(on_durable)
+        self._writes.add(metadata)
+        self._writes.call_when_durable(on_durable)
         return version
 
-    def _with_notes(self, standing: Standing) -> Standing:
-        return msgspec.structs.replace(standing, peers=tuple(seen for _, seen in sorted(self.seen.items())))
+    def _with_peer_records(self, metadata: NodeMetadata) -> NodeMetadata:
+        return msgspec.structs.replace(metadata, peers=tuple(record for _, record in sorted(self.peer_records.items())))
 
-    def _introduce(self, node: NodeId, peer: Peer) -> None:
-        """Say who this node is: when that has changed, and again while there is no answer."""
-        durable, told = self._durable, peer.told
-        if not peer.is_linked or (self.takes_part and not self._can_speak):
+    def _send_handshake(self, node: NodeId, peer: PeerJoinState) -> None:
+        """Send a join handshake if its contents have changed or a retransmission is due."""
+        durable, handshake = self._durable_metadata, peer.last_received
+        if not peer.is_connected or (self.is_participating and not self._can_send):
             return
-        is_forgotten = self.part is Part.FORGOTTEN
-        has_waited = self.part is Part.ASKING and bool(self._complaint)  # then the word that it is shut out may be lost
-        introduction = Introduction(
+        is_fenced = self.state is JoinState.FENCED
+        # The rejection may have been lost, so keep requesting replies.
+        has_waited = self.state is JoinState.JOINING and bool(self._logged_problem)
+        message = JoinHandshake(
             sender=self._node,
-            identity=self.identity,
-            founders=durable.founders,
+            storage_id=self.storage_id,
+            initial_members=durable.initial_members,
             is_member=durable.is_member,
-            process=self.process,
-            number=self._introductions + 1,
-            lives=durable.lives,
-            life_no=durable.life_no,
-            progress=self._writes.durable_record,
-            takes_part=self.takes_part,
-            accepted=peer.accepted if peer.noted <= self._safe and not peer.problem else "",
-            answered="" if told is None else told.process,
-            refusal="" if is_forgotten else peer.refusal,
-            is_forgotten=is_forgotten,
-            wants_answer=has_waited or not (peer.is_open or peer.problem or is_forgotten),
+            process_nonce=self.process_nonce,
+            seq=self._handshakes_sent + 1,
+            incarnations=durable.incarnations,
+            incarnation_number=durable.incarnation_number,
+            last_record_no=self._writes.durable_record,
+            is_participating=self.is_participating,
+            accepted_incarnation=peer.accepted_incarnation
+            if peer.recorded_version <= self._safe_version and not peer.problem
+            else "",
+            recipient_nonce="" if handshake is None else handshake.process_nonce,
+            rejection_reason="" if is_fenced else peer.fence_reason,
+            is_fenced=is_fenced,
+            wants_reply=has_waited or not (peer.is_established or peer.problem or is_fenced),
         )
-        is_due = introduction.wants_answer and self._now_ms - peer.said_ms >= REPEAT_MS
-        if peer.said is None or is_due or _gist(introduction) != _gist(peer.said):
-            self._introductions += 1
-            peer.said, peer.said_ms = introduction, self._now_ms
-            self._network.send((node,), introduction)
+        is_due = message.wants_reply and self._now_ms - peer.last_sent_ms >= RETRANSMIT_INTERVAL_MS
+        if peer.last_sent is None or is_due or _strip_counters(message) != _strip_counters(peer.last_sent):
+            self._handshakes_sent += 1
+            peer.last_sent, peer.last_sent_ms = message, self._now_ms
+            self._network.send((node,), message)
 
-    def _complain(self) -> None:
-        """Say once why this node waits, if that takes long."""
-        if self.part is not Part.ASKING:
+    def _log_wait_reason(self) -> None:
+        """Log the reason for a long wait, once per distinct reason."""
+        if self.state is not JoinState.JOINING:
             return
-        problem = self.problem()
-        if self._waits_from_ms is None or problem == LISTENING:
-            self._waits_from_ms = self._now_ms
-        if self._now_ms - self._waits_from_ms >= PATIENCE_MS and problem != self._complaint:
-            self._complaint = problem
-            self._on_event(Waiting(problem))
+        problem = self.describe_problem()
+        if self._waiting_since_ms is None or problem == BOOTSTRAP_WAIT_REASON:
+            self._waiting_since_ms = self._now_ms
+        if self._now_ms - self._waiting_since_ms >= WAIT_WARNING_DELAY_MS and problem != self._logged_problem:
+            self._logged_problem = problem
+            self._on_event(JoinPending(problem))
 
 
-def _with_life(standing: Standing, life: str) -> Standing:
-    return msgspec.structs.replace(standing, lives=(*standing.lives, life)[-LIVES_KEPT:], life_no=standing.life_no + 1)
+def _append_incarnation(metadata: NodeMetadata, incarnation: str) -> NodeMetadata:
+    return msgspec.structs.replace(
+        metadata,
+        incarnations=(*metadata.incarnations, incarnation)[-INCARNATION_HISTORY_MAX:],
+        incarnation_number=metadata.incarnation_number + 1,
+    )
 
 
-def _gist(introduction: Introduction) -> Introduction:
-    """Without what changes all the time."""
-    return msgspec.structs.replace(introduction, progress=0, number=0)
+def _strip_counters(message: JoinHandshake) -> JoinHandshake:
+    """Return the handshake with its counters zeroed, for comparison."""
+    return msgspec.structs.replace(message, last_record_no=0, seq=0)

@@ -1,82 +1,83 @@
-"""New nodes that fetch the state from this one, and then the tail of its log. What they still need stays in the tail;
-and if clients write faster than they can follow, clients wait a little.
+"""Log retention and backpressure for learners that fetch a snapshot and then the log tail.
 
-Clients may write TAIL_BYTES_MAX, and half as much as a learner was given. So it arrives, for the reason that
-`paxos_twisted.replica.catch_up_throttle` gives. Nobody waits for one that is slow or silent. When twice as much was
-written, it is given up: so the tail never grows by more than twice TAIL_BYTES_MAX, and as much as the state.
+The tail retains the runs that a learner still needs. Clients are throttled once they have written `TAIL_BYTES_MAX` plus
+half the bytes sent to the learner, so it catches up by the argument in `paxos_twisted.replica.catch_up_throttle`.
+
+A slow or unresponsive learner causes no throttling, and is dropped once twice that allowance has been written. The tail
+therefore grows by at most 2 * `TAIL_BYTES_MAX` plus the size of the state.
 """
 
 from collections.abc import Iterable, Iterator
 
 from paxos_twisted.common.limits import LIMITS, TAIL_BYTES_MAX
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.replica.catch_up_throttle import HELP_MS
+from paxos_twisted.replica.catch_up_throttle import TRANSFER_WINDOW_MS
 
 
-class _Learner:
-    """What has happened since it had everything, or since its picture was taken."""
+class _LearnerProgress:
+    """Traffic counters since a learner was last caught up or its snapshot was started."""
 
     def __init__(self, slot: Slot, now_ms: int) -> None:
-        self.slot = slot  # it needs all behind this one
+        self.slot = slot  # The learner needs all later slots.
         self.written_bytes = 0
-        self.given_bytes = 0
-        self.helped_until_ms = now_ms + HELP_MS
+        self.sent_bytes = 0
+        self.active_until_ms = now_ms + TRANSFER_WINDOW_MS
 
     @property
     def allowed_bytes(self) -> int:
-        return TAIL_BYTES_MAX + self.given_bytes // 2
+        return TAIL_BYTES_MAX + self.sent_bytes // 2
 
 
-class Learners:
-    """How far they are. Times are the driver's, in milliseconds."""
+class LearnerThrottle:
+    """Tracker of learner progress that decides what to retain and when to throttle clients."""
 
     def __init__(self) -> None:
         self.now_ms = 0
-        self._of: dict[NodeId, _Learner] = {}
+        self._learners: dict[NodeId, _LearnerProgress] = {}
 
-    def begin(self, node: NodeId, slot: Slot) -> None:
-        """A learner gets everything up to this slot, and will ask for what is behind it."""
-        self._of[node] = _Learner(slot, self.now_ms)
+    def track(self, node: NodeId, slot: Slot) -> None:
+        """Start tracking a learner that will need the log after `slot`."""
+        self._learners[node] = _LearnerProgress(slot, self.now_ms)
 
-    def give_state(self, node: NodeId, slot: Slot, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """The pieces of the state after a slot, counted as the learner takes them."""
-        self.begin(node, slot)
-        learner = self._of[node]
+    def track_snapshot(self, node: NodeId, slot: Slot, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Wrap the chunks of the snapshot at `slot` to count them as the learner consumes them."""
+        self.track(node, slot)
+        learner = self._learners[node]
 
-        def counted(piece: bytes) -> bytes:
-            self._count(learner, len(piece))
-            return piece
+        def count_chunk(chunk: bytes) -> bytes:
+            self._record_sent(learner, len(chunk))
+            return chunk
 
-        return map(counted, pieces)
+        return map(count_chunk, chunks)
 
-    def on_given(self, node: NodeId, slot: Slot, size: int) -> None:
-        """A learner has everything up to this slot, and gets so many bytes of what is behind it."""
-        learner = self._of.setdefault(node, _Learner(slot, self.now_ms))
-        if slot > learner.slot:  # what is given twice counts once
+    def on_sent(self, node: NodeId, slot: Slot, size: int) -> None:
+        """Record that a learner has reached `slot` and is being sent `size` more bytes."""
+        learner = self._learners.setdefault(node, _LearnerProgress(slot, self.now_ms))
+        if slot > learner.slot:  # Do not count retransmissions.
             learner.slot = slot
-            self._count(learner, size)
+            self._record_sent(learner, size)
 
-    def _count(self, learner: _Learner, size: int) -> None:
-        if learner.given_bytes % LIMITS.slowest_bytes + size >= LIMITS.slowest_bytes:
-            learner.helped_until_ms = self.now_ms + HELP_MS
-        learner.given_bytes += size
+    def _record_sent(self, learner: _LearnerProgress, size: int) -> None:
+        if learner.sent_bytes % LIMITS.min_transfer_bytes + size >= LIMITS.min_transfer_bytes:
+            learner.active_until_ms = self.now_ms + TRANSFER_WINDOW_MS
+        learner.sent_bytes += size
 
     def on_written(self, size: int) -> None:
-        """So many bytes were added to the tail."""
-        for node, learner in list(self._of.items()):
+        """Record that the tail grew by `size` bytes, and drop learners that are too far behind."""
+        for node, learner in list(self._learners.items()):
             learner.written_bytes += size
             if learner.written_bytes > 2 * learner.allowed_bytes:
-                del self._of[node]
+                del self._learners[node]
 
     @property
-    def needed(self) -> Slot | None:
-        """All behind this slot has to stay; None: nothing."""
-        return min((learner.slot for learner in self._of.values()), default=None)
+    def retain_after(self) -> Slot | None:
+        """The slot after which the log must be retained, or None if there are no learners."""
+        return min((learner.slot for learner in self._learners.values()), default=None)
 
     @property
-    def are_outrun(self) -> bool:
-        """Clients write too fast for one of them."""
+    def should_throttle(self) -> bool:
+        """Whether clients are writing faster than an active learner can catch up."""
         return any(
-            learner.written_bytes >= learner.allowed_bytes and self.now_ms < learner.helped_until_ms
-            for learner in self._of.values()
+            learner.written_bytes >= learner.allowed_bytes and self.now_ms < learner.active_until_ms
+            for learner in self._learners.values()
         )

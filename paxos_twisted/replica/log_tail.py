@@ -1,167 +1,179 @@
-"""The end of the log: what was decided here last, for learners and for whoever archives it (`paxosctl archive`)."""
+"""An in-memory buffer of recently decided runs, for learners and `paxosctl archive`."""
 
 from bisect import bisect_right
 from hashlib import sha256
 from typing import NamedTuple
 
-from paxos_twisted.common.limits import TAIL_ANSWER_BYTES, TAIL_BYTES_MAX
+from paxos_twisted.common.limits import TAIL_BYTES_MAX, TAIL_REPLY_BYTES
 from paxos_twisted.common.types import NO_NODE, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.replica.join_guard import Participation
-from paxos_twisted.replica.learner_throttle import Learners
+from paxos_twisted.replica.join_guard import JoinGuard
+from paxos_twisted.replica.learner_throttle import LearnerThrottle
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
-RUN_BYTES = 200
-"""What a run takes beside its commands."""
+RUN_OVERHEAD_BYTES = 200
+"""Estimated memory use of a run, excluding its commands."""
 
-PORTION = 16
-"""This part of all runs goes at once."""
+EVICTION_DIVISOR = 16
+"""Reciprocal of the fraction of runs evicted at once."""
 
-Dated = tuple[int, DecidedRun]
-"""When a run was decided, in milliseconds of the node's monotonic clock; and the run."""
+TimedRun = tuple[int, DecidedRun]
+"""A run with its decision time, in milliseconds on the node's monotonic clock."""
 
-Place = tuple[str, Slot]
-"""The name of a log, and a slot in it."""
-
-
-class Behind(NamedTuple):
-    """What was decided behind a slot."""
-
-    runs: list[Dated]
-    """The first may begin earlier."""
-    is_all: bool
-    """There was nothing more."""
-    next: Place | None = None
-    """It goes on behind this place; None: in the same log."""
+LogPosition = tuple[str, Slot]
+"""A log ID and a slot in that log."""
 
 
-class Ended(NamedTuple):
-    """What is left of a log that has ended with its epoch."""
+class TailPage(NamedTuple):
+    """One page of the runs decided after a requested slot."""
 
-    log: str
+    runs: list[TimedRun]
+    """The runs. The first may start at or before the requested slot."""
+    is_complete: bool
+    """Whether the page reaches the end of the applied log."""
+    next_position: LogPosition | None = None
+    """The position after which to resume reading, or None to continue in the same log."""
+
+
+class ClosedLog(NamedTuple):
+    """The retained tail of a previous epoch's log."""
+
+    log_id: str
     after: Slot
-    """Everything behind this slot is here."""
-    runs: list[Dated]
+    """The slot after which all runs are retained."""
+    runs: list[TimedRun]
     size: int
-    begins: Slot
-    """Where the log of the next epoch begins."""
+    next_start_slot: Slot
+    """The starting slot of the next epoch's log."""
 
 
-class Tail:
-    """The runs of this process, as long as there is room. What is older has no date: the log does not say when.
+class LogTail:
+    """A size-limited buffer of the runs decided by this process, with their decision times.
 
-    A slot means something only in a log with a name. Where all replicas apply all commands in one order, all nodes have
-    the same one. Otherwise each process has its own, until it installs a snapshot; but all begin an epoch with the same
-    state, so that place has a name that all know. With its epoch a log ends.
+    Older runs cannot be served from disk, because the log does not store those times.
+
+    A slot number is meaningful only together with a log ID. With a totally ordered engine, all nodes share one log per
+    epoch. Otherwise each process has its own, and starts a new one when it installs a snapshot. All nodes begin an
+    epoch with the same state, so that position always has a shared ID.
     """
 
-    def __init__(self, after: Slot, participation: Participation, state: ReplicatedState) -> None:
-        self.ended: tuple[Ended, ...] = ()
-        """The logs that this process had before, the oldest first; each goes on in the next one, the last in this."""
-        self.learners = Learners()
-        self._after = after  # everything behind this slot is here
-        self._participation = participation
+    def __init__(self, after: Slot, join_guard: JoinGuard, state: ReplicatedState) -> None:
+        self.closed_logs: tuple[ClosedLog, ...] = ()
+        """The tails of previous epochs, oldest first. Each continues in the next, and the last in this log."""
+        self.learners = LearnerThrottle()
+        self._base_slot = after  # All runs after this slot are retained.
+        self._join_guard = join_guard
         self._state = state
-        self._beginnings = 0
-        self._runs: list[Dated] = []
+        self._reset_count = 0
+        self._runs: list[TimedRun] = []
         self._bytes = 0
 
     @property
-    def log(self) -> str:
-        """The name of the log."""
-        return self._name("" if self._state.is_ordered else f"{self._participation.process} {self._beginnings}")
+    def log_id(self) -> str:
+        """The ID of the current log."""
+        return self._make_log_id(
+            "" if self._state.is_ordered else f"{self._join_guard.process_nonce} {self._reset_count}"
+        )
 
-    def _name(self, owner: str) -> str:
-        name = f"{self._state.epoch} {self._participation.standing.founders} {owner}"
+    def _make_log_id(self, scope: str) -> str:
+        name = f"{self._state.epoch} {self._join_guard.metadata.initial_members} {scope}"
         return sha256(name.encode()).hexdigest()[:32]
 
     def add(self, now_ms: int, run: DecidedRun) -> None:
-        """The next run."""
-        if run.slot <= self._after:
+        """Append a run, evicting old runs if the buffer is full."""
+        if run.slot <= self._base_slot:
             return
         self._runs.append((now_ms, run))
-        self._bytes += len(run.body) + RUN_BYTES
-        self.learners.on_written(len(run.body) + RUN_BYTES)
-        if self._bytes > TAIL_BYTES_MAX and (count := self._spare_runs()):
-            self._bytes -= sum(len(gone.body) + RUN_BYTES for _, gone in self._runs[:count])
-            self._after = _end(self._runs[count - 1])
+        self._bytes += len(run.body) + RUN_OVERHEAD_BYTES
+        self.learners.on_written(len(run.body) + RUN_OVERHEAD_BYTES)
+        if self._bytes > TAIL_BYTES_MAX and (count := self._count_evictable()):
+            self._bytes -= sum(len(evicted.body) + RUN_OVERHEAD_BYTES for _, evicted in self._runs[:count])
+            self._base_slot = _get_last_slot(self._runs[count - 1])
             del self._runs[:count]
 
-    def _spare_runs(self) -> int:
-        """How many of the oldest runs may go now."""
-        count, needed = len(self._runs) // PORTION + 1, self.learners.needed
-        return count if needed is None else bisect_right(self._runs, needed, hi=count, key=_end)
+    def _count_evictable(self) -> int:
+        """Return the number of oldest runs to evict, sparing those that a learner needs."""
+        count, retain_after = len(self._runs) // EVICTION_DIVISOR + 1, self.learners.retain_after
+        return count if retain_after is None else bisect_right(self._runs, retain_after, hi=count, key=_get_last_slot)
 
-    def begin(self, after: Slot) -> None:
-        """The state was replaced by the one after this slot."""
-        self._after = after
-        self._beginnings += 1
+    def reset(self, after: Slot) -> None:
+        """Clear the buffer after installing a snapshot that ends at slot `after`."""
+        self._base_slot = after
+        self._reset_count += 1
         self._runs.clear()
         self._bytes = 0
 
     @property
-    def last(self) -> Slot:
-        """The last slot of which it knows."""
-        return _end(self._runs[-1]) if self._runs else self._after
+    def last_slot(self) -> Slot:
+        """The last decided slot known to the tail."""
+        return _get_last_slot(self._runs[-1]) if self._runs else self._base_slot
 
     def fits_since(self, slot: Slot, bytes_max: int) -> bool:
         """Return whether all runs after `slot` are retained and occupy at most `bytes_max` bytes."""
-        runs = self.since(slot)
-        return runs is not None and sum(len(run.body) + RUN_BYTES for run in runs) <= bytes_max
+        runs = self.get_runs_after(slot)
+        return runs is not None and sum(len(run.body) + RUN_OVERHEAD_BYTES for run in runs) <= bytes_max
 
-    def since(self, slot: Slot) -> list[DecidedRun] | None:
+    def get_runs_after(self, slot: Slot) -> list[DecidedRun] | None:
         """Return the runs after `slot`, or None if some of them have been discarded."""
-        if slot < self._after:
+        if slot < self._base_slot:
             return None
-        return [run for _, run in self._runs[bisect_right(self._runs, slot, key=_end) :]]
+        return [run for _, run in self._runs[bisect_right(self._runs, slot, key=_get_last_slot) :]]
 
-    def end(self, last: Slot, begins: Slot) -> tuple[Ended, ...]:
-        """The epoch has ended with slot `last`, and the next one begins behind `begins`: what its tail must know."""
-        runs = self._runs[: bisect_right(self._runs, last, key=lambda dated: dated[1].slot)]  # the rest is void
-        ended = [*self.ended, Ended(self.log, self._after, runs, self._bytes, begins)]
-        while len(ended) > 1 and sum(one.size for one in ended) > TAIL_BYTES_MAX:
-            del ended[0]
-        return tuple(ended)
+    def close_epoch(self, last_slot: Slot, next_start_slot: Slot) -> tuple[ClosedLog, ...]:
+        """Return the closed logs that the next epoch's tail inherits, ending this one at `last_slot`."""
+        # Later runs were never applied.
+        runs = self._runs[: bisect_right(self._runs, last_slot, key=lambda timed_run: timed_run[1].slot)]
+        closed_logs = [*self.closed_logs, ClosedLog(self.log_id, self._base_slot, runs, self._bytes, next_start_slot)]
+        while len(closed_logs) > 1 and sum(closed_log.size for closed_log in closed_logs) > TAIL_BYTES_MAX:
+            del closed_logs[0]
+        return tuple(closed_logs)
 
     def has_ended_since(self, time_ms: int) -> bool:
-        """Whether an epoch has ended here since then."""
-        return any(one.runs[-1][0] >= time_ms for one in self.ended if one.runs)
+        """Return whether a previous epoch's last run was decided at or after `time_ms`."""
+        return any(closed_log.runs[-1][0] >= time_ms for closed_log in self.closed_logs if closed_log.runs)
 
-    def behind(self, log: str, slot: Slot, learner: NodeId = NO_NODE) -> Behind | None:
-        """What was applied behind a slot of a log, or its beginning; None: it is not here, or not all of it. For a
-        `learner` the rest is kept."""
-        for index, one in enumerate(self.ended, 1):
-            if log == one.log and slot >= one.after:
-                runs, is_all = _some(one.runs, slot)
-                name = self.ended[index].log if index < len(self.ended) else self._name("")
-                return Behind(runs, is_all=False, next=(name, one.begins) if is_all else None)
-        is_beginning = log == self._name("") and slot == self._after and not self._beginnings
-        if slot < self._after or not (log == self.log or is_beginning):
+    def read_page(self, log_id: str, slot: Slot, learner: NodeId = NO_NODE) -> TailPage | None:
+        """Return a page of the applied runs after `slot`, or None if that position is unknown or evicted.
+
+        If `learner` is given, the remaining runs are retained for it.
+        """
+        for index, closed_log in enumerate(self.closed_logs, 1):
+            if log_id == closed_log.log_id and slot >= closed_log.after:
+                runs, is_complete = _slice_page(closed_log.runs, slot)
+                name = self.closed_logs[index].log_id if index < len(self.closed_logs) else self._make_log_id("")
+                return TailPage(
+                    runs, is_complete=False, next_position=(name, closed_log.next_start_slot) if is_complete else None
+                )
+        is_epoch_start = log_id == self._make_log_id("") and slot == self._base_slot and not self._reset_count
+        if slot < self._base_slot or not (log_id == self.log_id or is_epoch_start):
             return None
-        runs, is_all = _some(self._runs, slot, self._state.applied)
-        if learner != NO_NODE and is_all:
-            self.learners.begin(learner, slot)
+        runs, is_complete = _slice_page(self._runs, slot, self._state.applied)
+        if learner != NO_NODE and is_complete:
+            self.learners.track(learner, slot)
         elif learner != NO_NODE:
-            self.learners.on_given(learner, slot, sum(len(run.body) + RUN_BYTES for _, run in runs))
-        return Behind(runs, is_all, None if log == self.log else (self.log, _end(runs[-1]) if runs else slot))
+            self.learners.on_sent(learner, slot, sum(len(run.body) + RUN_OVERHEAD_BYTES for _, run in runs))
+        return TailPage(
+            runs,
+            is_complete,
+            None if log_id == self.log_id else (self.log_id, _get_last_slot(runs[-1]) if runs else slot),
+        )
 
 
-def _some(dated: list[Dated], slot: Slot, last: Slot | None = None) -> tuple[list[Dated], bool]:
-    """The runs behind a slot, up to the last one that is applied, and whether these are all; or as many as fit into one
-    answer."""
-    runs: list[Dated] = []
+def _slice_page(timed_runs: list[TimedRun], slot: Slot, last_slot: Slot | None = None) -> tuple[list[TimedRun], bool]:
+    """Return one page of the runs after `slot` and up to `last_slot`, and whether it contains them all."""
+    runs: list[TimedRun] = []
     size = 0
-    for index in range(bisect_right(dated, slot, key=_end), len(dated)):
-        one = dated[index]
-        if last is not None and _end(one) > last:
+    for index in range(bisect_right(timed_runs, slot, key=_get_last_slot), len(timed_runs)):
+        timed_run = timed_runs[index]
+        if last_slot is not None and _get_last_slot(timed_run) > last_slot:
             break
-        if size > TAIL_ANSWER_BYTES:
+        if size > TAIL_REPLY_BYTES:
             return runs, False
-        runs.append(one)
-        size += len(one[1].body) + RUN_BYTES
+        runs.append(timed_run)
+        size += len(timed_run[1].body) + RUN_OVERHEAD_BYTES
     return runs, True
 
 
-def _end(dated: Dated) -> Slot:
-    _, run = dated
+def _get_last_slot(timed_run: TimedRun) -> Slot:
+    _, run = timed_run
     return Slot(run.slot + run.count - 1)

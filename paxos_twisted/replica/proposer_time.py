@@ -1,6 +1,6 @@
-"""The date at the node that proposes: stamps on clients' operations, and operations whose time has come.
+"""Timestamps and deadlines, evaluated on the proposing node.
 
-It is the only clock that applications ever see, and they see it through the log alone.
+Applications observe time only through the log, which keeps them deterministic.
 """
 
 from random import Random
@@ -10,69 +10,74 @@ import msgspec
 
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command
-from paxos_twisted.replica.cluster_clock import AgreedTime
+from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.statemachine.application import Application
 
-DUE_EVERY_MS: Final = 100
-"""Time between two questions for what is due. An auction ends so late at most, while a leader is there."""
+DUE_POLL_INTERVAL_MS: Final = 100
+"""Interval between polls for due operations. It bounds how late an auction closes while there is a leader."""
 
-DUE_AGAIN_MS: Final = 1000
-"""What was proposed and is still due after this is proposed again: it was lost with a leader, or the session table has
-forgotten whoever proposed it."""
+DUE_RETRY_INTERVAL_MS: Final = 1000
+"""Time after which an operation that is still due is proposed again.
+
+The first proposal may have been lost in a leader change, or its session may have expired.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 Proposal = tuple[bytes, Command[Any]]
-"""A command, as bytes and decoded."""
+"""A command in encoded and decoded form."""
 
 
 class ProposerTime:
-    """One application's view of the time at one node.
+    """Source of timestamps and due operations for one node's application.
 
     Args:
-        date: what date it is, as most nodes believe.
-        rng: draws the client ids under which the node proposes what is due.
+        application: The replicated application.
+        cluster_clock: The source of wall-clock time.
+        rng: Generates the client IDs under which due operations are proposed.
     """
 
-    def __init__(self, application: Application, date: AgreedTime, rng: Random) -> None:
-        self.stamps = application.stamps
+    def __init__(self, application: Application, cluster_clock: ClusterClock, rng: Random) -> None:
+        self.uses_timestamps = application.uses_timestamps
         self.has_deadlines = application.has_deadlines
-        self.proposed = 0
-        """Operations proposed because they were due."""
+        self.proposed_count = 0
+        """Number of due operations proposed so far."""
         self._application = application
-        self.date = date
+        self.cluster_clock = cluster_clock
         self._rng = rng
         self._client = ClientId(0)
-        self._birth = -1
+        self._session_start = -1
         self._seq = 0
-        self._next_ms = 0
-        self._under_way: dict[Any, int] = {}  # operation -> when it was proposed; all of them are due
+        self._next_poll_ms = 0
+        self._in_flight: dict[Any, int] = {}  # Due operation -> time of its last proposal.
 
     def stamp(self, command: Command[Any]) -> Proposal:
-        """The command with the time of now in its operation."""
-        op = self._application.stamp(command.op, self.date())
-        stamped: Command[Any] = Command(command.client, command.birth, command.seq, command.ack, op)
+        """Return the command with the current cluster time stamped into its operation."""
+        op = self._application.stamp(command.op, self.cluster_clock())
+        stamped: Command[Any] = Command(command.client, command.session_start, command.seq, command.ack, op)
         return _encode(stamped), stamped
 
-    def due(self, now_ms: int, applied: Slot) -> list[Proposal]:
-        """What this node should propose now, not stamped. `now_ms` is a monotonic clock, `applied` the last slot."""
-        if now_ms < self._next_ms or not self.date.is_known:
+    def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:
+        """Return the unstamped commands to propose, given the monotonic time and the last applied slot."""
+        if now_ms < self._next_poll_ms or not self.cluster_clock.is_ready:
             return []
-        self._next_ms = now_ms + DUE_EVERY_MS
-        ops = self._application.due(self.date())
-        if not ops and not self._under_way:
+        self._next_poll_ms = now_ms + DUE_POLL_INTERVAL_MS
+        ops = self._application.due_operations(self.cluster_clock())
+        if not ops and not self._in_flight:
             return []
-        proposed = {op: self._under_way[op] for op in ops if op in self._under_way}
-        wanted = [op for op in ops if now_ms - proposed.get(op, now_ms - DUE_AGAIN_MS) >= DUE_AGAIN_MS]
-        if any(op in proposed for op in wanted) or not self._seq:
+        in_flight = {op: self._in_flight[op] for op in ops if op in self._in_flight}
+        to_propose = [
+            op for op in ops if now_ms - in_flight.get(op, now_ms - DUE_RETRY_INTERVAL_MS) >= DUE_RETRY_INTERVAL_MS
+        ]
+        if any(op in in_flight for op in to_propose) or not self._seq:
             self._client = ClientId(self._rng.randint(1, CLIENT_ID_MAX))
-            self._birth, self._seq = applied, 0
-        self._under_way = proposed | dict.fromkeys(wanted, now_ms)
-        return [self._proposal(op) for op in wanted]
+            self._session_start, self._seq = applied, 0
+        self._in_flight = in_flight | dict.fromkeys(to_propose, now_ms)
+        return [self._make_proposal(op) for op in to_propose]
 
-    def _proposal(self, op: Any) -> Proposal:
+    def _make_proposal(self, op: Any) -> Proposal:
         self._seq += 1
-        self.proposed += 1
-        # Nobody waits for the answer: each command acknowledges all before it, so none is kept.
-        command: Command[Any] = Command(self._client, self._birth, self._seq, self._seq, op)
+        self.proposed_count += 1
+        # No client awaits the result, so each command acknowledges all its predecessors.
+        command: Command[Any] = Command(self._client, self._session_start, self._seq, self._seq, op)
         return _encode(command), command

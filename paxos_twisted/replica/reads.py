@@ -1,15 +1,14 @@
-"""Reads that take no slot, no record and no other replica's time, and are linearizable all the same.
+"""Linearizable reads that bypass the log, using the ReadIndex protocol [rule 39].
 
-    reads ──> gathered ──> asked ───────────────> located ──────────> answered
-              (of a turn)  where to read, from    what must be here
-                           the leader             is applied
+A read passes through these stages::
 
-All reads that come while a question is under way share the next one. What a question finds out says nothing about reads
-that came after it was asked: meanwhile another leader may have been elected, and may have answered writes.
-[`paxos_twisted.consensus.read_index`; docs/protocol-rules.md, rule 39]
+    batched ──> read index requested ──> waiting for that slot to be applied ──> executed
 
-A caller that is content with an older state says how old it may be. The last question tells how fresh this replica is,
-so such reads go on for a while when no majority is there.
+Reads that arrive while a request is in flight share the next one. They cannot use the current one, because a new leader
+may have been elected and acknowledged writes since it was sent. See `paxos_twisted.consensus.read_index`.
+
+A client may allow bounded staleness. The last completed request bounds this replica's staleness, so such reads keep
+working for a while without a quorum.
 """
 
 from collections import deque
@@ -18,60 +17,72 @@ from typing import Any, Protocol
 
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NodeId, Round, Slot
 from paxos_twisted.consensus.engine import Engine
-from paxos_twisted.consensus.read_index import Confirm, Confirmed, Lead, ReadFrom, ReadingMessage, Where
-from paxos_twisted.protocol.client import ANY_AGE, Read, Reply
+from paxos_twisted.consensus.read_index import (
+    ConfirmLeader,
+    ConfirmLeaderReply,
+    LeaderClaim,
+    ReadIndex,
+    ReadIndexMessage,
+    ReadIndexReply,
+)
+from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest, Reply
 from paxos_twisted.replica.interfaces import Network
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
-AGAIN_MS = 40
-"""A question without an answer is repeated after this time, and to everybody."""
+RETRANSMIT_TIMEOUT_MS = 40
+"""Time after which an unanswered request is resent. Leadership confirmations then go to all voters."""
 
-FRESH_MS = 250
-"""A node asks so often without any reads how far decisions go, for those that may be old."""
+REFRESH_INTERVAL_MS = 250
+"""Interval at which an idle node refreshes its read index, to serve bounded-staleness reads locally."""
 
 
-class Asked(Protocol):
-    """Reads that came together."""
+class ReadBatch(Protocol):
+    """Reads that arrived together and share a staleness bound."""
 
-    age_ms: int
-    """As in `paxos_twisted.protocol.client.Reads`."""
-    price: int
+    max_staleness_ms: int
+    """The staleness bound, as in `ReadRequestBatch`."""
+    cost: int
 
     @property
-    def reads(self) -> Sequence[Read[Any]]:
-        """What is asked."""
+    def reads(self) -> Sequence[ReadRequest[Any]]:
+        """The read requests."""
         ...
 
-    def answer(self, results: Sequence[Any]) -> None:
-        """Tell the results; those of reads at which the application has failed are refusals."""
+    def send_results(self, results: Sequence[Any]) -> None:
+        """Send one result per read. The result of a failed read is a `Rejection`."""
         ...
 
-    def turn_away(self, direction: Callable[[int, int], Reply]) -> None:
-        """They cannot be answered here. `direction(client, seq)` says why, and where to go."""
+    def redirect(self, make_redirect: Callable[[int, int], Reply]) -> None:
+        """Decline the reads, sending each client the reply from `make_redirect(client, seq)`."""
         ...
 
 
-class Question:
-    """Reads, and questions of other nodes, that came in a certain time and share what is found out after it."""
+class PendingReadIndex:
+    """One read index request, shared by the local reads and peer requests that arrived before it was sent."""
 
-    __slots__ = ("number", "others", "reads", "sent_ms")
+    __slots__ = ("peer_requests", "reads", "request_id", "sent_ms")
 
     def __init__(self) -> None:
-        self.reads: list[Asked] = []
-        self.others: list[tuple[NodeId, int]] = []
-        """Who else wants to know, and the number of its question."""
-        self.number = 0
+        self.reads: list[ReadBatch] = []
+        self.peer_requests: list[tuple[NodeId, int]] = []
+        """The `(node, request ID)` of each peer waiting for the read index."""
+        self.request_id = 0
         self.sent_ms = 0
 
 
-class Reads:
-    """The reads of one node.
+class ReadCoordinator:
+    """Coordinator of one node's ReadIndex requests and pending reads.
 
     Args:
-        clock: milliseconds, of a clock that nobody can set.
-        date_ms: the date, for applications that want to know it.
-        direction: where a client should go that cannot be served here.
-        number: of the first question, less one. Drawn at random: no answer to an earlier life of this node may fit.
+        node: This node's ID.
+        engine: Provides the current leader and round.
+        state: The state to read from.
+        network: Transport to peers.
+        clock: Returns monotonic time in milliseconds.
+        wall_time_ms: Returns the cluster time, for applications that use timestamps.
+        make_redirect: Builds the reply for a `(client, seq)` that this node cannot serve.
+        last_request_id: Initial value of the request counter. It must be random, so that replies to an earlier
+            incarnation do not match.
     """
 
     def __init__(
@@ -82,183 +93,194 @@ class Reads:
         state: ReplicatedState,
         network: Network,
         clock: Callable[[], int],
-        date_ms: Callable[[], int],
-        direction: Callable[[int, int], Reply],
-        number: int,
+        wall_time_ms: Callable[[], int],
+        make_redirect: Callable[[int, int], Reply],
+        last_request_id: int,
     ) -> None:
-        self.price = 0
-        """What the reads cost together that wait here."""
-        self.answered = 0
-        """Reads, since the start."""
-        self.sealed_round = NO_ROUND
-        """A leader of this round has proposed that others become members, and answers no reads any more."""
+        self.pending_cost = 0
+        """Total cost of the pending reads."""
+        self.reads_served = 0
+        """Number of reads served so far."""
+        self.reconfiguration_round = NO_ROUND
+        """The round in which this node proposed a reconfiguration. It issues no more read indexes in that round."""
         self._node = node
         self._engine = engine
         self._state = state
         self._network = network
         self._clock = clock
-        self._date_ms = date_ms
-        self._direction = direction
-        self._next = Question()  # gathers what comes
-        self._open: Question | None = None  # was asked
-        self._lead: Lead | None = None  # that others are confirming; None: the leader was asked
+        self._wall_time_ms = wall_time_ms
+        self._make_redirect = make_redirect
+        self._next_request = PendingReadIndex()  # Collects newly arrived reads.
+        self._in_flight: PendingReadIndex | None = None
+        self._claim: LeaderClaim | None = None  # The claim being confirmed, or None if the request went to the leader.
         self._leader = NO_NODE
-        self._sent_ms = 0  # when the question was sent last
-        self._votes: list[NodeId] = []
-        self._quick: tuple[NodeId, ...] = ()  # who confirmed the last one: they are asked first
-        self._number = number
-        self._located: deque[tuple[Slot, Question]] = deque()  # answered once that slot is applied
-        self._ready: deque[Asked] = deque()
-        self._fresh_ms: int | None = None  # the state has everything that was answered before
+        self._last_sent_ms = 0
+        self._confirmations: list[NodeId] = []
+        self._preferred_voters: tuple[NodeId, ...] = ()  # Voters that confirmed the last request are tried first.
+        self._last_request_id = last_request_id
+        self._awaiting_apply: deque[tuple[Slot, PendingReadIndex]] = deque()  # (read index, request)
+        self._ready: deque[ReadBatch] = deque()
+        self._fresh_as_of_ms: int | None = None  # The state includes all writes acknowledged before this time.
 
     # Inputs
 
-    def take(self, asked: Asked) -> None:
-        """A client wants to know something."""
-        self.price += asked.price
-        if asked.age_ms and self._is_fresh(asked.age_ms):
-            self._ready.append(asked)
+    def submit(self, batch: ReadBatch) -> None:
+        """Queue reads, skipping the read index if the local state is fresh enough."""
+        self.pending_cost += batch.cost
+        if batch.max_staleness_ms and self._is_fresh(batch.max_staleness_ms):
+            self._ready.append(batch)
         else:
-            self._next.reads.append(asked)
+            self._next_request.reads.append(batch)
 
-    def on_message(self, message: ReadingMessage) -> None:
-        """Another node asks, or answers."""
+    def on_message(self, message: ReadIndexMessage) -> None:
+        """Handle a ReadIndex protocol message from a peer."""
         match message:
-            case Confirm():
+            case ConfirmLeader():
                 if self._engine.round <= message.rnd:
-                    self._network.send((message.sender,), Confirmed(self._node, message.number))
-            case Confirmed():
-                self._on_confirmed(message)
-            case Where():
-                self._on_where(message)
-            case ReadFrom():
-                if self._open is not None and self._lead is None and message.number == self._open.number:
-                    self._locate(message.slot)
+                    self._network.send((message.sender,), ConfirmLeaderReply(self._node, message.request_id))
+            case ConfirmLeaderReply():
+                self._on_confirm_leader_reply(message)
+            case ReadIndex():
+                self._on_read_index(message)
+            case ReadIndexReply():
+                if (
+                    self._in_flight is not None
+                    and self._claim is None
+                    and message.request_id == self._in_flight.request_id
+                ):
+                    self._complete_request(message.slot)
 
     def on_tick(self) -> None:
-        """Time goes on."""
+        """Retry an overdue request, or refresh the read index if none is in flight."""
         now_ms = self._clock()
-        asked = self._open
-        if asked is not None and now_ms - self._sent_ms >= AGAIN_MS:
-            self._quick = ()
-            if self._engine.leader == self._leader and _term(self._where()) == _term(self._lead):
-                self._send()  # whoever was asked may be far away: an answer to the first question counts
+        request = self._in_flight
+        if request is not None and now_ms - self._last_sent_ms >= RETRANSMIT_TIMEOUT_MS:
+            self._preferred_voters = ()
+            if self._engine.leader == self._leader and _claim_key(self._get_leader_claim()) == _claim_key(self._claim):
+                self._send()  # Keep the request ID, so that a slow reply to the first attempt still counts.
             else:
-                self._open = None
-                self._next.reads[:0] = asked.reads
-                self._next.others[:0] = asked.others
-                self._ask()
-        elif asked is None and (self._fresh_ms is None or now_ms - self._fresh_ms >= FRESH_MS):
-            self._ask()
+                self._in_flight = None
+                self._next_request.reads[:0] = request.reads
+                self._next_request.peer_requests[:0] = request.peer_requests
+                self._start_request()
+        elif request is None and (self._fresh_as_of_ms is None or now_ms - self._fresh_as_of_ms >= REFRESH_INTERVAL_MS):
+            self._start_request()
 
-    def flush(self, price_max: int) -> int:
-        """Ask what is to be asked, and answer what can be, for about `price_max` at most. Returns its price."""
-        if self._open is None and (self._next.reads or self._next.others):
-            self._ask()
-        located, applied, ready = self._located, self._state.applied, self._ready
-        while located and located[0][0] <= applied:
-            question = located.popleft()[1]
-            self._fresh_ms = max(question.sent_ms, self._fresh_ms or 0)
-            ready += question.reads
-        price = 0
-        while ready and price < price_max:
-            asked = ready.popleft()
-            price += asked.price
-            self._answer(asked)
-        self.price -= price
-        return price
+    def flush(self, max_cost: int) -> int:
+        """Start the next request, execute ready reads up to about `max_cost`, and return their cost."""
+        if self._in_flight is None and (self._next_request.reads or self._next_request.peer_requests):
+            self._start_request()
+        awaiting_apply, applied, ready = self._awaiting_apply, self._state.applied, self._ready
+        while awaiting_apply and awaiting_apply[0][0] <= applied:
+            request = awaiting_apply.popleft()[1]
+            self._fresh_as_of_ms = max(request.sent_ms, self._fresh_as_of_ms or 0)
+            ready += request.reads
+        cost = 0
+        while ready and cost < max_cost:
+            batch = ready.popleft()
+            cost += batch.cost
+            self._execute(batch)
+        self.pending_cost -= cost
+        return cost
 
-    def give_up(self) -> None:
-        """The log has ended: whoever waits here has to ask again."""
-        questions = [self._open, *(question for _, question in self._located)]
-        self._next.reads += [*self._ready, *(asked for one in questions if one is not None for asked in one.reads)]
-        self._open = None
-        self._located.clear()
+    def abort_pending(self) -> None:
+        """Redirect all pending reads at the end of an epoch."""
+        requests = [self._in_flight, *(request for _, request in self._awaiting_apply)]
+        self._next_request.reads += [
+            *self._ready,
+            *(batch for pending in requests if pending is not None for batch in pending.reads),
+        ]
+        self._in_flight = None
+        self._awaiting_apply.clear()
         self._ready.clear()
-        self._turn_away()
+        self._redirect_queued()
 
     @property
-    def is_behind(self) -> bool:
-        """More could be answered now."""
+    def has_ready_reads(self) -> bool:
+        """Whether reads are ready but have not been executed yet."""
         return bool(self._ready)
 
-    # Inside
+    # Internals
 
-    def _where(self) -> Lead | None:
-        """Where to read, if this node leads."""
-        lead = self._engine.lead
-        return None if lead is None or lead.rnd == self.sealed_round else lead
+    def _get_leader_claim(self) -> LeaderClaim | None:
+        """Return this node's leader claim, or None if it may not issue read indexes."""
+        claim = self._engine.leader_claim
+        return None if claim is None or claim.rnd == self.reconfiguration_round else claim
 
-    def _is_fresh(self, age_ms: int) -> bool:
-        return age_ms == ANY_AGE or (self._fresh_ms is not None and self._clock() - self._fresh_ms <= age_ms)
+    def _is_fresh(self, max_staleness_ms: int) -> bool:
+        return max_staleness_ms == ANY_STALENESS or (
+            self._fresh_as_of_ms is not None and self._clock() - self._fresh_as_of_ms <= max_staleness_ms
+        )
 
-    def _answer(self, asked: Asked) -> None:
-        read, date_ms = self._state.read, self._date_ms
-        results = [read(one.op, one.client, date_ms) for one in asked.reads]
-        self.answered += len(results)
-        asked.answer(results)
+    def _execute(self, batch: ReadBatch) -> None:
+        read, wall_time_ms = self._state.read, self._wall_time_ms
+        results = [read(request.op, request.client, wall_time_ms) for request in batch.reads]
+        self.reads_served += len(results)
+        batch.send_results(results)
 
-    def _ask(self) -> None:
-        """Close what was gathered, and find out where to read."""
-        lead, leader = self._where(), self._engine.leader
-        if lead is None and leader in (NO_NODE, self._node):
-            self._turn_away()
+    def _start_request(self) -> None:
+        """Close the current batch and request a read index for it."""
+        claim, leader = self._get_leader_claim(), self._engine.leader
+        if claim is None and leader in (NO_NODE, self._node):
+            self._redirect_queued()
             return
-        question, self._next = self._next, Question()
-        self._number += 1
-        question.number, question.sent_ms = self._number, self._clock()
-        self._open, self._lead, self._leader = question, lead, leader
-        self._votes.clear()
-        if lead is not None and not lead.needed:
-            self._locate(lead.slot)
+        request, self._next_request = self._next_request, PendingReadIndex()
+        self._last_request_id += 1
+        request.request_id, request.sent_ms = self._last_request_id, self._clock()
+        self._in_flight, self._claim, self._leader = request, claim, leader
+        self._confirmations.clear()
+        if claim is not None and not claim.required_acks:
+            self._complete_request(claim.slot)
         else:
             self._send()
 
     def _send(self) -> None:
-        self._sent_ms = self._clock()
-        lead = self._lead
-        if lead is None:
-            self._network.send((self._leader,), Where(self._node, self._engine.round, self._number))
+        self._last_sent_ms = self._clock()
+        claim = self._claim
+        if claim is None:
+            self._network.send((self._leader,), ReadIndex(self._node, self._engine.round, self._last_request_id))
             return
-        is_known = len(self._quick) == lead.needed and set(self._quick) <= set(lead.voters)
-        whom = self._quick if is_known else lead.voters
-        self._network.send(whom, Confirm(self._node, lead.rnd, self._number))
+        use_preferred = len(self._preferred_voters) == claim.required_acks and set(self._preferred_voters) <= set(
+            claim.voters
+        )
+        receivers = self._preferred_voters if use_preferred else claim.voters
+        self._network.send(receivers, ConfirmLeader(self._node, claim.rnd, self._last_request_id))
 
-    def _on_confirmed(self, message: Confirmed) -> None:
-        lead, question = self._lead, self._open
-        if lead is None or question is None or message.number != question.number:
+    def _on_confirm_leader_reply(self, message: ConfirmLeaderReply) -> None:
+        claim, request = self._claim, self._in_flight
+        if claim is None or request is None or message.request_id != request.request_id:
             return
-        if message.sender in lead.voters and message.sender not in self._votes:
-            self._votes.append(message.sender)
-            if len(self._votes) == lead.needed:
-                self._quick = tuple(self._votes)
-                self._locate(lead.slot)
+        if message.sender in claim.voters and message.sender not in self._confirmations:
+            self._confirmations.append(message.sender)
+            if len(self._confirmations) == claim.required_acks:
+                self._preferred_voters = tuple(self._confirmations)
+                self._complete_request(claim.slot)
 
-    def _on_where(self, message: Where) -> None:
-        """Whoever asks confirms by that, for its own question."""
-        lead = self._where()
-        if lead is None:
-            return  # it will hear who leads, and ask again
-        is_vote = message.sender in lead.voters and message.rnd <= lead.rnd
-        if lead.needed <= int(is_vote):
-            self._network.send((message.sender,), ReadFrom(self._node, message.number, lead.slot))
+    def _on_read_index(self, message: ReadIndex) -> None:
+        """Handle a follower's request, which also counts as its leadership confirmation for that request."""
+        claim = self._get_leader_claim()
+        if claim is None:
+            return  # The sender retries once it knows the current leader.
+        is_vote = message.sender in claim.voters and message.rnd <= claim.rnd
+        if claim.required_acks <= int(is_vote):
+            self._network.send((message.sender,), ReadIndexReply(self._node, message.request_id, claim.slot))
         else:
-            self._next.others.append((message.sender, message.number))
+            self._next_request.peer_requests.append((message.sender, message.request_id))
 
-    def _locate(self, slot: Slot) -> None:
-        """Everything that was answered before the open question was asked stands in `slot` at the latest."""
-        question, self._open, self._lead = self._open, None, None
-        assert question is not None
-        for other, number in question.others:
-            self._network.send((other,), ReadFrom(self._node, number, slot))
-        self._located.append((slot, question))
+    def _complete_request(self, slot: Slot) -> None:
+        """Complete the in-flight request. Every write acknowledged before it was sent is at or below `slot`."""
+        request, self._in_flight, self._claim = self._in_flight, None, None
+        assert request is not None
+        for peer, request_id in request.peer_requests:
+            self._network.send((peer,), ReadIndexReply(self._node, request_id, slot))
+        self._awaiting_apply.append((slot, request))
 
-    def _turn_away(self) -> None:
-        question, self._next = self._next, Question()
-        for asked in question.reads:
-            self.price -= asked.price
-            asked.turn_away(self._direction)
+    def _redirect_queued(self) -> None:
+        request, self._next_request = self._next_request, PendingReadIndex()
+        for batch in request.reads:
+            self.pending_cost -= batch.cost
+            batch.redirect(self._make_redirect)
 
 
-def _term(lead: Lead | None) -> tuple[Round, tuple[NodeId, ...]] | None:
-    return None if lead is None else (lead.rnd, lead.voters)
+def _claim_key(claim: LeaderClaim | None) -> tuple[Round, tuple[NodeId, ...]] | None:
+    return None if claim is None else (claim.rnd, claim.voters)

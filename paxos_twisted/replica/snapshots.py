@@ -1,55 +1,59 @@
-"""This node's snapshots: taken a little each tick, given to peers that lag, and fetched from one when this node lags.
+"""Incremental creation of snapshots, and their transfer to and from peers.
 
-For the messages see `paxos_twisted.consensus.state_transfer`.
+The messages are defined in `paxos_twisted.consensus.state_transfer`.
 """
 
 from collections.abc import Callable
 
-from paxos_twisted.common.limits import NODES_MAX, SHORT_LOG_BYTES, SNAPSHOT_ROOM_BYTES, Limits
+from paxos_twisted.common.limits import LOW_SPACE_LOG_BYTES, NODES_MAX, SNAPSHOT_FREE_BYTES_MIN, Limits
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.engine import Engine, OwnPart
-from paxos_twisted.consensus.records import SnapshotPiece, SnapshotTaken
+from paxos_twisted.consensus.engine import Engine, PartialOrderEngine
+from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
 from paxos_twisted.consensus.state_transfer import (
-    AVOID_MS,
-    Incoming,
+    FAILED_SOURCE_BACKOFF_MS,
     SnapshotData,
-    SnapshotGone,
+    SnapshotDownload,
     SnapshotMessage,
     SnapshotOffer,
     SnapshotRequest,
+    SnapshotUnavailable,
 )
-from paxos_twisted.replica.catch_up_throttle import Laggards
+from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
 from paxos_twisted.replica.interfaces import Disk, Network
-from paxos_twisted.replica.writes import Writes
-from paxos_twisted.statemachine.replicated_state import Assembly, Picture, ReplicatedState, SnapshotError
+from paxos_twisted.replica.writes import WriteQueue
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, SnapshotError, SnapshotLoader
 
-UNSAVED_BYTES_MAX = 256 * 1024
-"""With so many bytes of pieces on their way to the disk, the next piece waits: all that is written after them waits for
-them, votes too. A small state has fewer, so its snapshot takes a few ticks however slow the disk is."""
+QUEUED_CHUNK_BYTES_MAX = 256 * 1024
+"""Maximum size of the snapshot chunks queued for the disk, since they delay later writes such as votes.
 
-TURN_S = 0.003
-"""After so long no further piece is begun in the same turn, however long the log is: clients are waiting."""
+A small state fits entirely, so its snapshot takes only a few ticks even on a slow disk.
+"""
+
+TURN_BUDGET_S = 0.003
+"""Time per reactor turn after which no further chunk is serialized, which bounds client latency."""
 
 
-class Snapshots:
-    """All that a node does with snapshots.
+class SnapshotManager:
+    """Manager that creates, serves, downloads and installs one node's snapshots.
 
     Args:
-        node: this node.
-        engine: is told when the log may be truncated.
-        own_part: the same engine, if snapshots carry a part of its own.
-        state: the replicated state.
-        disk, network: where pieces are read and sent.
-        speaks_with: whether what is sent reaches this peer.
-        writes: where records are added.
-        every: take a snapshot after this many slots.
-        newest: the durable snapshot, if any.
-        floor: the disk keeps no snapshot below this slot.
-        settle: leaves nothing decided with the engine, but not all of it is applied then.
-        once_applied: does something when all that the engine has given out until now is applied, and nothing more.
-        on_installed: the whole state was replaced by one with all that the engine has given out.
-        on_durable: told how long a snapshot took from its beginning until it was durable.
-        clock: seconds; measures that, and ends a turn that takes long. It may stand still.
+        node: This node's ID.
+        engine: Notified when the log can be compacted.
+        partial_order_engine: The same engine if it stores its own state in snapshots, and otherwise None.
+        state: The replicated state.
+        disk: Source of stored chunks and of the amount of free space.
+        network: Transport to peers.
+        is_reachable: Returns whether messages can be sent to a peer.
+        writes: Queue through which snapshots are persisted.
+        interval_slots: Number of slots between snapshots.
+        latest: The durable snapshot, if any.
+        floor: Slot below which the store discards snapshots.
+        drain_engine: Moves all decided commands from the engine to the apply queue.
+        call_when_applied: Runs a callback when exactly the commands queued so far have been applied.
+        on_installed: Called after a downloaded snapshot has replaced the state.
+        on_durable: Receives the seconds from the start of a snapshot until it became durable.
+        clock: Returns monotonic time in seconds. It need not advance.
+        limits: Resource limits.
     """
 
     def __init__(
@@ -57,366 +61,387 @@ class Snapshots:
         *,
         node: NodeId,
         engine: Engine,
-        own_part: OwnPart | None,
+        partial_order_engine: PartialOrderEngine | None,
         state: ReplicatedState,
         disk: Disk,
         network: Network,
-        speaks_with: Callable[[NodeId], bool],
-        writes: Writes,
-        every: int,
-        newest: SnapshotTaken | None,
+        is_reachable: Callable[[NodeId], bool],
+        writes: WriteQueue,
+        interval_slots: int,
+        latest: SnapshotCompleteRecord | None,
         floor: Slot,
-        settle: Callable[[], None],
-        once_applied: Callable[[Callable[[], None]], None],
+        drain_engine: Callable[[], None],
+        call_when_applied: Callable[[Callable[[], None]], None],
         on_installed: Callable[[], None],
         on_durable: Callable[[float], None],
         clock: Callable[[], float],
         limits: Limits,
     ) -> None:
         self._limits = limits
-        self.newest = newest
-        """The newest durable snapshot."""
-        self.base = newest.slot if newest is not None else floor if floor == NO_SLOT else None
-        """Slot of the snapshot that the disk has after all writes; None: this state has not come from that one."""
-        self._lowest = floor if newest is None else newest.slot + 1  # that the disk would keep
+        self.latest = latest
+        """The latest durable snapshot."""
+        self.base_slot = latest.slot if latest is not None else floor if floor == NO_SLOT else None
+        """Slot of the stored snapshot once queued writes complete, or None if the state does not derive from it."""
+        # The store would discard a snapshot below this slot.
+        self._min_slot = floor if latest is None else latest.slot + 1
         self.log_bytes = 0
-        """Commands applied since the last one was begun. The driver counts them."""
+        """Size of the commands decided since the last snapshot started. The driver updates it."""
         self.proposed_bytes = 0
-        """Commands of this node's clients since then. The driver counts them, too."""
-        self.is_short = False
-        """This disk is nearly full, or those of a majority are; but it still writes. The driver says so."""
+        """Size of the commands proposed locally since the last snapshot started. The proposal queue updates it."""
+        self.is_low_on_space = False
+        """Whether the local disk is writable, but it or a majority of disks are nearly full. The driver sets it."""
         self._node = node
         self._engine = engine
-        self._own_part = own_part
+        self._partial_order_engine = partial_order_engine
         self._state = state
         self._disk = disk
         self._network = network
-        self._speaks_with = speaks_with
+        self._is_reachable = is_reachable
         self._writes = writes
-        self._every = every
-        # The first one comes earlier at two of three nodes: clients wait a little for it, and others make a majority.
-        self._after = max(every * (1 + node % 3) // 3, 1) if newest is None else every
-        self._settle = settle
-        self._once_applied = once_applied
+        self._interval_slots = interval_slots
+        # Stagger the nodes' first snapshots, so that a majority is not slowed down at the same time.
+        self._next_interval_slots = max(interval_slots * (1 + node % 3) // 3, 1) if latest is None else interval_slots
+        self._drain_engine = drain_engine
+        self._call_when_applied = call_when_applied
         self._on_installed = on_installed
         self._on_durable = on_durable
         self._clock = clock
         self._now_ms = 0
-        self._is_wanted = newest is None and state.applied != NO_SLOT  # it has come over a bridge
-        self._is_beginning = False  # a picture is taken once the state has what the engine says of it
-        self._picture: Picture | None = None
-        self._pieces = 0  # of the picture, so far
-        self._pieces_bytes = 0  # the same in bytes
-        self._not_before_ms = 0  # the last one was given up
-        self._newest_bytes = state.snapshot_bytes
-        self._expected_bytes = 0  # of the picture, roughly
-        self._unsaved_bytes = 0  # of pieces that are not durable
-        self._begun = 0.0
-        self._is_saving = False  # all pieces of the last picture are written, and it is not durable
-        self._laggards = Laggards(limits)
-        self._incoming: Incoming | None = None
-        self._assembly: Assembly  # of what is incoming
-        self._installing: Slot = NO_SLOT
-        self._avoid: tuple[NodeId, Slot, int] = (NO_NODE, NO_SLOT, 0)  # whose snapshot of which slot until when
+        # Restored from an epoch transition record alone.
+        self._is_requested = latest is None and state.applied != NO_SLOT
+        self._is_starting = False  # Waiting for the applied state to match the captured engine state.
+        self._builder: SnapshotBuilder | None = None
+        self._chunk_count = 0
+        self._serialized_bytes = 0
+        self._not_before_ms = 0
+        self._latest_bytes = state.snapshot_bytes
+        self._expected_bytes = 0  # Estimated size of the snapshot in progress.
+        self._queued_chunk_bytes = 0
+        self._started_at = 0.0
+        self._is_saving = False  # The snapshot is fully serialized but not yet durable.
+        self._catch_up_throttle = CatchUpThrottle(limits)
+        self._download: SnapshotDownload | None = None
+        self._loader: SnapshotLoader  # Set when a download starts.
+        self._installing_slot: Slot = NO_SLOT
+        # (sender, slot, expiry time) of an offer to ignore.
+        self._failed_offer: tuple[NodeId, Slot, int] = (NO_NODE, NO_SLOT, 0)
 
     def on_tick(self, now_ms: int, *, is_disk_full: bool) -> None:
-        """Take the next piece of a snapshot that is being taken or is due, and ask again for one that did not come."""
+        """Start or continue a snapshot, and retry overdue chunk requests."""
         self._now_ms = now_ms
-        self._laggards.on_tick(self._engine.told_bytes, now_ms)
+        self._catch_up_throttle.on_tick(self._engine.catch_up_bytes_sent, now_ms)
         if not is_disk_full:
-            if self._picture is not None:
-                self._take_further()
-            elif now_ms >= self._not_before_ms and self._is_due() and self._has_room(self.next_bytes):
-                self._is_beginning = True
-                part = b"" if self._own_part is None else self._own_part.snapshot_part()
-                self._once_applied(lambda: self._begin(part))
-        incoming = self._incoming
-        if incoming is not None and incoming.is_overdue(now_ms):
-            if incoming.is_hopeless:
-                self._incoming = None
+            if self._builder is not None:
+                self._advance_snapshot()
+            elif now_ms >= self._not_before_ms and self._is_due() and self._has_free_space(self.next_snapshot_bytes):
+                self._is_starting = True
+                engine_state = (
+                    b"" if self._partial_order_engine is None else self._partial_order_engine.snapshot_state()
+                )
+                self._call_when_applied(lambda: self._begin(engine_state))
+        download = self._download
+        if download is not None and download.poll_retry(now_ms):
+            if download.retries_exhausted:
+                self._download = None
             else:
-                self._ask_for_pieces(incoming)
+                self._request_chunks(download)
 
     def on_message(self, message: SnapshotMessage) -> None:
-        """A peer's message."""
+        """Handle a state transfer message from a peer."""
         match message:
             case SnapshotOffer():
                 self._on_offer(message)
             case SnapshotRequest(sender=sender, slot=slot, index=index):
-                if self.newest is not None and self.newest.slot == slot and index < self.newest.pieces:
-                    self._disk.read_piece(slot, index, lambda data: self._send_piece(sender, slot, index, data))
+                if self.latest is not None and self.latest.slot == slot and index < self.latest.chunk_count:
+                    self._disk.read_chunk(slot, index, lambda data: self._send_chunk(sender, slot, index, data))
                 else:
                     self.offer(sender)
             case SnapshotData():
-                incoming = self._incoming
-                if incoming is not None:
-                    self._take_in(incoming, incoming.on_data(message, self._now_ms))
-            case SnapshotGone(sender=sender, slot=slot):
-                incoming = self._incoming
-                if incoming is not None and (incoming.offer.sender, incoming.offer.slot) == (sender, slot):
-                    self._incoming = None
-                    self._avoid = sender, slot, self._now_ms + AVOID_MS
+                download = self._download
+                if download is not None:
+                    self._receive_chunks(download, download.on_data(message, self._now_ms))
+            case SnapshotUnavailable(sender=sender, slot=slot):
+                download = self._download
+                if download is not None and (download.offer.sender, download.offer.slot) == (sender, slot):
+                    self._download = None
+                    self._failed_offer = sender, slot, self._now_ms + FAILED_SOURCE_BACKOFF_MS
 
-    # Taking one
+    # Creating snapshots
 
-    def take_soon(self) -> None:
-        """Take a snapshot soon, whatever the interval says."""
-        self._is_wanted = True
+    def request_snapshot(self) -> None:
+        """Request a snapshot regardless of the configured interval."""
+        self._is_requested = True
 
-    def put_off(self, until_ms: int) -> None:
-        """Begin none before."""
+    def postpone(self, until_ms: int) -> None:
+        """Start no snapshot or download before `until_ms`."""
         self._not_before_ms = until_ms
 
     @property
     def is_in_progress(self) -> bool:
         """Whether a local snapshot is being serialized."""
-        return self._picture is not None
+        return self._builder is not None
 
     @property
-    def next_bytes(self) -> int:
-        """What the snapshots to come need on the disk before the last one goes: the state grows by what is logged at
-        most, roughly."""
-        if self._picture is None:
-            return self._newest_bytes + self.log_bytes
-        return max(self._expected_bytes - self._pieces_bytes, 0) + self.log_bytes
+    def next_snapshot_bytes(self) -> int:
+        """The estimated disk space needed before the latest snapshot can be deleted.
+
+        The estimate assumes that the state grows by no more than the log does.
+        """
+        if self._builder is None:
+            return self._latest_bytes + self.log_bytes
+        return max(self._expected_bytes - self._serialized_bytes, 0) + self.log_bytes
 
     @property
     def reserve_bytes(self) -> int:
-        """The same for two snapshots in a row: only the second one lets today's log go. It needs what the first one has
-        freed, and what the state has grown."""
-        growth = 0 if self._picture is None else self._expected_bytes - self._newest_bytes
-        return self.next_bytes + growth + self.log_bytes
+        """The estimated disk space needed for the next two snapshots.
 
-    def is_outrun(self, spare: int) -> bool:
-        """Clients write so much faster than the snapshot grows that they should wait for its next pieces, even if they
-        may write `spare` bytes more.
-
-        They may write half as many bytes as it has, and half of `log_kept_bytes`. The log goes back to the snapshot
-        before, so it holds twice that at most: `log_kept_bytes`, and as much as the state. Nobody waits for the whole
-        snapshot.
+        The current log is compacted only after the second one, which reuses the space freed by the first and also needs
+        space for the state's growth.
         """
-        most = (self._limits.log_kept_bytes + self._pieces_bytes) // 2 + spare
-        return self._picture is not None and self.proposed_bytes >= most
+        growth = 0 if self._builder is None else self._expected_bytes - self._latest_bytes
+        return self.next_snapshot_bytes + growth + self.log_bytes
+
+    def should_throttle(self, extra_bytes: int) -> bool:
+        """Return whether clients must wait for the snapshot in progress to advance.
+
+        They may write half the bytes serialized so far, plus half of `log_retention_bytes`, plus `extra_bytes`. The log
+        extends back to the previous snapshot, so it is bounded by about `log_retention_bytes` plus the size of the
+        state. Clients never wait for a whole snapshot.
+        """
+        allowed_bytes = (self._limits.log_retention_bytes + self._serialized_bytes) // 2 + extra_bytes
+        return self._builder is not None and self.proposed_bytes >= allowed_bytes
 
     @property
-    def is_awaited(self) -> bool:
-        """On nearly full disks: clients must not make the log longer until a snapshot has made it shorter."""
-        if not self.is_short or self.log_bytes < 2 * SHORT_LOG_BYTES:
+    def must_block_writes(self) -> bool:
+        """Whether disk space is so low that the log must not grow until a snapshot has compacted it."""
+        if not self.is_low_on_space or self.log_bytes < 2 * LOW_SPACE_LOG_BYTES:
             return False
-        is_under_way = self._is_beginning or self._picture is not None or self._is_saving
-        is_old = self.newest is None or self.newest.slot < self._state.applied
-        return is_under_way or (is_old and self._has_room(self.next_bytes))  # also while a laggard holds it up
+        is_active = self._is_starting or self._builder is not None or self._is_saving
+        is_stale = self.latest is None or self.latest.slot < self._state.applied
+        # Even if a lagging peer is delaying the snapshot.
+        return is_active or (is_stale and self._has_free_space(self.next_snapshot_bytes))
 
     @property
-    def slows_clients(self) -> bool:
-        """Clients of all nodes should wait a little for a peer that fetches what is here, see `Laggards`."""
-        return self._laggards.are_outrun(self.log_bytes)
+    def should_throttle_for_peer(self) -> bool:
+        """Whether all nodes should throttle clients for a peer that is catching up from this node."""
+        return self._catch_up_throttle.should_throttle(self.log_bytes)
 
     def _is_due(self) -> bool:
-        last = NO_SLOT if self.newest is None else self.newest.slot
-        slots = self._state.applied - last
-        if self._incoming is not None or self._installing != NO_SLOT or self._is_saving or self._is_beginning:
+        last_slot = NO_SLOT if self.latest is None else self.latest.slot
+        slots = self._state.applied - last_slot
+        if self._download is not None or self._installing_slot != NO_SLOT or self._is_saving or self._is_starting:
             return False
         if not slots:
             return False
-        if self._laggards.need_log(self.log_bytes) and (self._laggards.are_fetching or not self._is_wanted):
-            return False  # with a newer one they would have to start again; unless this one is no good to them
-        if self.is_short and self.log_bytes >= SHORT_LOG_BYTES:
+        if self._catch_up_throttle.should_retain_log(self.log_bytes) and (
+            self._catch_up_throttle.is_snapshot_in_use or not self._is_requested
+        ):
+            return False  # A new snapshot would force lagging peers to start over.
+        if self.is_low_on_space and self.log_bytes >= LOW_SPACE_LOG_BYTES:
             return True
-        return self._is_wanted or slots >= self._after or self.log_bytes >= self._limits.log_kept_bytes // 2
+        return (
+            self._is_requested
+            or slots >= self._next_interval_slots
+            or self.log_bytes >= self._limits.log_retention_bytes // 2
+        )
 
-    def _begin(self, part: bytes) -> None:
-        self._is_beginning = False
-        if self._installing != NO_SLOT or self._incoming is not None:
+    def _begin(self, engine_state: bytes) -> None:
+        self._is_starting = False
+        if self._installing_slot != NO_SLOT or self._download is not None:
             return
-        self._is_wanted = False
-        self._after = self._every
-        self._expected_bytes = self._newest_bytes + self.log_bytes
+        self._is_requested = False
+        self._next_interval_slots = self._interval_slots
+        self._expected_bytes = self._latest_bytes + self.log_bytes
         self.log_bytes = self.proposed_bytes = 0
-        self._picture = self._state.photograph()
-        self._picture.add_engine_part(part)
-        self._pieces = self._pieces_bytes = 0
-        self._begun = self._clock()
-        self._take_further()
+        self._builder = self._state.begin_snapshot()
+        self._builder.set_engine_state(engine_state)
+        self._chunk_count = self._serialized_bytes = 0
+        self._started_at = self._clock()
+        self._advance_snapshot()
 
-    def _take_further(self) -> None:
-        """Take the next piece if the disk is ready for it; in a hurry, as many as it is ready for."""
-        if not self._has_room():
-            assert self._picture is not None
-            self._let_go(self._picture.slot)
-            self._picture = None
-            self._is_wanted = True
+    def _advance_snapshot(self) -> None:
+        """Serialize the next chunk if the write queue allows, or several chunks if the snapshot is urgent."""
+        if not self._has_free_space():
+            assert self._builder is not None
+            self._discard_staged(self._builder.slot)
+            self._builder = None
+            self._is_requested = True
             return
         started = self._clock()
-        while self._unsaved_bytes < UNSAVED_BYTES_MAX:
-            self._take_piece()
-            if self._picture is None or not self._is_in_a_hurry or self._clock() - started >= TURN_S:
+        while self._queued_chunk_bytes < QUEUED_CHUNK_BYTES_MAX:
+            self._write_next_chunk()
+            if self._builder is None or not self._is_urgent or self._clock() - started >= TURN_BUDGET_S:
                 return
 
-    def _has_room(self, size: int = 0) -> bool:
-        return self._disk.room_bytes >= size + SNAPSHOT_ROOM_BYTES
+    def _has_free_space(self, size: int = 0) -> bool:
+        return self._disk.free_bytes >= size + SNAPSHOT_FREE_BYTES_MIN
 
-    def _let_go(self, slot: Slot) -> None:
-        """Give up what is written of the snapshot of `slot`: with the first piece of another one its pieces go."""
-        self._writes.add(SnapshotPiece(Slot(slot + 1), 0, b""))
-        self._not_before_ms = self._now_ms + self._limits.snapshot_pause_ms * (1 + (self._node - 1) % NODES_MAX)
+    def _discard_staged(self, slot: Slot) -> None:
+        """Discard the staged chunks for `slot` by staging an empty chunk of another snapshot, and back off."""
+        self._writes.add(SnapshotChunkRecord(Slot(slot + 1), 0, b""))
+        self._not_before_ms = self._now_ms + self._limits.snapshot_backoff_ms * (1 + (self._node - 1) % NODES_MAX)
 
     @property
-    def _is_in_a_hurry(self) -> bool:
-        """The log has grown much since the snapshot was begun, and gets shorter only when the snapshot is there."""
-        return self.log_bytes >= self._limits.log_kept_bytes // 8 or self.is_awaited
+    def _is_urgent(self) -> bool:
+        """Whether the log has grown enough since the snapshot started that compaction is urgent."""
+        return self.log_bytes >= self._limits.log_retention_bytes // 8 or self.must_block_writes
 
-    def _take_piece(self) -> None:
-        picture = self._picture
-        assert picture is not None
-        piece = picture.next_piece()
-        if piece is not None:
-            size = len(piece)
-            self._writes.add(SnapshotPiece(picture.slot, self._pieces, piece))
-            self._writes.once_durable(lambda: self._on_saved(size))
-            self._pieces += 1
-            self._pieces_bytes += size
-            self._unsaved_bytes += size
+    def _write_next_chunk(self) -> None:
+        builder = self._builder
+        assert builder is not None
+        chunk = builder.next_chunk()
+        if chunk is not None:
+            size = len(chunk)
+            self._writes.add(SnapshotChunkRecord(builder.slot, self._chunk_count, chunk))
+            self._writes.call_when_durable(lambda: self._on_chunk_durable(size))
+            self._chunk_count += 1
+            self._serialized_bytes += size
+            self._queued_chunk_bytes += size
             return
-        self._picture = None
-        self._newest_bytes = self._pieces_bytes
-        taken, begun = SnapshotTaken(picture.slot, self._pieces, picture.digest()), self._begun
+        self._builder = None
+        self._latest_bytes = self._serialized_bytes
+        snapshot, started_at = (
+            SnapshotCompleteRecord(builder.slot, self._chunk_count, builder.digest()),
+            self._started_at,
+        )
         self._is_saving = True
-        if self._write(taken):
-            self.base = taken.slot
-        self._writes.once_durable(lambda: self._on_taken(taken, begun))
+        if self._commit(snapshot):
+            self.base_slot = snapshot.slot
+        self._writes.call_when_durable(lambda: self._on_snapshot_durable(snapshot, started_at))
 
-    def _write(self, taken: SnapshotTaken) -> bool:
-        """Let a snapshot count. Returns whether the disk keeps it."""
-        self._writes.add(taken)
-        is_kept = taken.slot >= self._lowest
-        if is_kept:
-            self._lowest = taken.slot + 1
-        return is_kept
+    def _commit(self, snapshot: SnapshotCompleteRecord) -> bool:
+        """Queue the record that commits a snapshot, and return whether the store will keep it."""
+        self._writes.add(snapshot)
+        is_retained = snapshot.slot >= self._min_slot
+        if is_retained:
+            self._min_slot = snapshot.slot + 1
+        return is_retained
 
-    def _on_saved(self, size: int) -> None:
-        """A piece is durable. The next comes with a tick, which leaves most of the time to clients; in a hurry, now."""
-        self._unsaved_bytes -= size
-        if self._picture is not None and self._is_in_a_hurry and not self._unsaved_bytes:
-            self._take_further()
+    def _on_chunk_durable(self, size: int) -> None:
+        """Account for a durable chunk. Unless the snapshot is urgent, the next chunk waits for a tick."""
+        self._queued_chunk_bytes -= size
+        if self._builder is not None and self._is_urgent and not self._queued_chunk_bytes:
+            self._advance_snapshot()
 
-    def _on_taken(self, taken: SnapshotTaken, begun: float) -> None:
+    def _on_snapshot_durable(self, snapshot: SnapshotCompleteRecord, started_at: float) -> None:
         self._is_saving = False
-        self._on_durable(self._clock() - begun)
-        if self.newest is None or taken.slot > self.newest.slot:
-            self.newest = taken
-            self._laggards.on_snapshot()
-            self._engine.on_snapshot(taken.slot)
+        self._on_durable(self._clock() - started_at)
+        if self.latest is None or snapshot.slot > self.latest.slot:
+            self.latest = snapshot
+            self._catch_up_throttle.on_snapshot()
+            self._engine.on_snapshot(snapshot.slot)
 
-    # Giving one
+    # Serving snapshots
 
     def offer(self, peer: NodeId) -> None:
-        """Offer the newest snapshot to a peer that asks for truncated slots."""
-        if self.newest is not None:
-            taken = self.newest
-            self._network.send((peer,), SnapshotOffer(self._node, taken.slot, taken.pieces, taken.digest))
+        """Offer the latest snapshot to a peer that requested compacted slots."""
+        if self.latest is not None:
+            snapshot = self.latest
+            self._network.send((peer,), SnapshotOffer(self._node, snapshot.slot, snapshot.chunk_count, snapshot.digest))
 
-    def _send_piece(self, peer: NodeId, slot: Slot, index: int, data: bytes | None) -> None:
+    def _send_chunk(self, peer: NodeId, slot: Slot, index: int, data: bytes | None) -> None:
         if data is not None:
-            self._laggards.on_piece(index, len(data), self._now_ms)
+            self._catch_up_throttle.on_chunk_sent(index, len(data), self._now_ms)
             self._network.send((peer,), SnapshotData(self._node, slot, index, data))
-        elif self.newest is not None and self.newest.slot > slot:
+        elif self.latest is not None and self.latest.slot > slot:
             self.offer(peer)
         else:
-            self.take_soon()  # this one may have rotted: replace it
-            self.base = None
-            self._laggards.on_loss()
-            self._network.send((peer,), SnapshotGone(self._node, slot))
+            self.request_snapshot()  # The snapshot may be corrupt, so replace it.
+            self.base_slot = None
+            self._catch_up_throttle.on_chunk_unreadable()
+            self._network.send((peer,), SnapshotUnavailable(self._node, slot))
 
-    # Fetching one
+    # Downloading snapshots
 
     def _on_offer(self, offer: SnapshotOffer) -> None:
-        if offer.slot <= self._engine.adu or self._installing != NO_SLOT:
+        if offer.slot <= self._engine.adu or self._installing_slot != NO_SLOT:
             return
-        avoided, slot, until_ms = self._avoid
-        if (offer.sender, offer.slot) == (avoided, slot) and self._now_ms < until_ms:
+        failed_sender, slot, until_ms = self._failed_offer
+        if (offer.sender, offer.slot) == (failed_sender, slot) and self._now_ms < until_ms:
             return
         if self._now_ms < self._not_before_ms:
             return
-        if self._incoming is not None:
-            giver = self._incoming.offer.sender
-            if self._incoming.offer == offer or (giver != offer.sender and self._speaks_with(giver)):
+        if self._download is not None:
+            source = self._download.offer.sender
+            if self._download.offer == offer or (source != offer.sender and self._is_reachable(source)):
                 return
-        if self._picture is not None:  # it would be replaced at once
-            self._picture = None
-            self._is_wanted = True  # but perhaps nothing comes of this one
-        self._incoming = Incoming(offer, self._now_ms)
-        self._assembly = Assembly(self._state, offer.slot)
-        self._continue(self._incoming)
+        if self._builder is not None:  # The download would supersede the local snapshot.
+            self._builder = None
+            self._is_requested = True  # In case the download fails.
+        self._download = SnapshotDownload(offer, self._now_ms)
+        self._loader = SnapshotLoader(self._state, offer.slot)
+        self._advance_download(self._download)
 
-    def _take_in(self, incoming: Incoming, pieces: list[SnapshotPiece]) -> None:
-        """Put pieces where they belong, and write them down. They count only once `SnapshotTaken` is written."""
-        if incoming.offer.slot <= self._engine.adu:
-            self._incoming = None
+    def _receive_chunks(self, download: SnapshotDownload, chunks: list[SnapshotChunkRecord]) -> None:
+        """Load and stage downloaded chunks. They take effect only when the snapshot is committed."""
+        if download.offer.slot <= self._engine.adu:
+            self._download = None
             return
-        if not self._has_room():
-            self._incoming = None
-            self._let_go(incoming.offer.slot)
+        if not self._has_free_space():
+            self._download = None
+            self._discard_staged(download.offer.slot)
             return
-        for piece in pieces:
+        for chunk in chunks:
             try:
-                self._assembly.add(piece.data)
+                self._loader.add(chunk.data)
             except SnapshotError:
-                self._incoming = None  # damaged on the way: this node will ask again
+                self._download = None  # The chunk is corrupt. Catch-up will trigger another offer.
                 return
-            self._writes.add(piece)
-            self._writes.once_durable(lambda: self._on_piece_saved(incoming))
-        self._ask_for_pieces(incoming)
+            self._writes.add(chunk)
+            self._writes.call_when_durable(lambda: self._on_downloaded_chunk_durable(download))
+        self._request_chunks(download)
 
-    def _on_piece_saved(self, incoming: Incoming) -> None:
-        if self._incoming is incoming:
-            incoming.on_saved(self._now_ms)
-            self._continue(incoming)
+    def _on_downloaded_chunk_durable(self, download: SnapshotDownload) -> None:
+        if self._download is download:
+            download.on_saved(self._now_ms)
+            self._advance_download(download)
 
-    def _continue(self, incoming: Incoming) -> None:
-        if incoming.is_complete:
-            self._incoming = None
-            self._finish(incoming.offer, self._assembly)
+    def _advance_download(self, download: SnapshotDownload) -> None:
+        if download.is_complete:
+            self._download = None
+            self._finish_download(download.offer, self._loader)
         else:
-            self._ask_for_pieces(incoming)
+            self._request_chunks(download)
 
-    def _ask_for_pieces(self, incoming: Incoming) -> None:
-        offer = incoming.offer
-        for index in incoming.next_pieces():
+    def _request_chunks(self, download: SnapshotDownload) -> None:
+        offer = download.offer
+        for index in download.next_chunks():
             self._network.send((offer.sender,), SnapshotRequest(self._node, offer.slot, index))
 
-    def _finish(self, offer: SnapshotOffer, assembly: Assembly) -> None:
-        """All or nothing: the whole is checked before it counts, and counts on disk before it is installed."""
+    def _finish_download(self, offer: SnapshotOffer, loader: SnapshotLoader) -> None:
+        """Verify a complete download, commit it to disk, and install it once it is durable."""
         if offer.slot <= self._engine.adu:
             return
         try:
-            assembly.check(offer.digest)
+            loader.verify(offer.digest)
         except SnapshotError:
-            return  # damaged on the way: this node will ask again
-        if self._own_part is not None and not self._own_part.accepts_snapshot(assembly.engine_part):
-            return  # it lacks what was executed here: a later one will have it
-        self._installing = offer.slot
-        taken = SnapshotTaken(offer.slot, offer.pieces, offer.digest)
-        self.base, is_kept = None, self._write(taken)
-        self._writes.once_durable(lambda: self._install(taken, assembly, is_kept=is_kept))
+            return  # The snapshot is corrupt. Catch-up will trigger another offer.
+        if self._partial_order_engine is not None and not self._partial_order_engine.accepts_snapshot(
+            loader.engine_state
+        ):
+            return  # It lacks locally executed commands. A later snapshot will include them.
+        self._installing_slot = offer.slot
+        snapshot = SnapshotCompleteRecord(offer.slot, offer.chunk_count, offer.digest)
+        self.base_slot, is_retained = None, self._commit(snapshot)
+        self._writes.call_when_durable(lambda: self._install(snapshot, loader, is_retained=is_retained))
 
-    def _install(self, taken: SnapshotTaken, assembly: Assembly, *, is_kept: bool) -> None:
-        self._settle()  # what the engine has decided meanwhile belongs to the state before it is replaced
-        self._installing = NO_SLOT
-        self.newest = taken
-        self._newest_bytes = assembly.size
-        self._laggards.on_snapshot()
-        self._is_wanted = False
+    def _install(self, snapshot: SnapshotCompleteRecord, loader: SnapshotLoader, *, is_retained: bool) -> None:
+        self._drain_engine()  # Pending decisions belong to the state that is about to be replaced.
+        self._installing_slot = NO_SLOT
+        self.latest = snapshot
+        self._latest_bytes = loader.size
+        self._catch_up_throttle.on_snapshot()
+        self._is_requested = False
         self.log_bytes = 0
-        part = assembly.engine_part
-        if self._own_part is not None and not self._own_part.accepts_snapshot(part):
-            return  # more was executed here meanwhile; the snapshot stays good for a restart
-        if taken.slot > self._engine.adu:
-            self._is_beginning = False
-            self._state.take_over(assembly)
-            self.base = taken.slot if is_kept else None
+        engine_state = loader.engine_state
+        if self._partial_order_engine is not None and not self._partial_order_engine.accepts_snapshot(engine_state):
+            return  # More commands were executed meanwhile. The snapshot is still valid for a restart.
+        if snapshot.slot > self._engine.adu:
+            self._is_starting = False
+            self._state.install_from(loader)
+            self.base_slot = snapshot.slot if is_retained else None
             self._on_installed()
-        if self._own_part is not None:
-            self._own_part.on_installed(taken.slot, part)
+        if self._partial_order_engine is not None:
+            self._partial_order_engine.on_installed(snapshot.slot, engine_state)
         else:
-            self._engine.on_installed(taken.slot)
+            self._engine.on_installed(snapshot.slot)

@@ -1,105 +1,119 @@
-"""The node's writes: numbered from 1, in order, each with what has to wait until it is durable."""
+"""Ordering of a node's disk writes, and callbacks that wait for their durability."""
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
 from paxos_twisted.common.limits import LIMITS, Limits
-from paxos_twisted.consensus.node_metadata import Standing
-from paxos_twisted.consensus.records import Bridge, Record, SnapshotPiece, SnapshotTaken, Truncated, size_of_values
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.records import (
+    EpochTransitionRecord,
+    Record,
+    SnapshotChunkRecord,
+    SnapshotCompleteRecord,
+    TruncationRecord,
+    payload_size,
+)
 from paxos_twisted.replica.interfaces import Disk
 
-_UNNUMBERED = frozenset({SnapshotPiece, SnapshotTaken, Truncated, Standing, Bridge})
-"""All records but these have a number."""
+_UNNUMBERED_TYPES = frozenset(
+    {SnapshotChunkRecord, SnapshotCompleteRecord, TruncationRecord, NodeMetadata, EpochTransitionRecord}
+)
+"""Record types that are stored outside the log and so have no sequence number."""
 
 
-class Writes:
-    """Hands the records of a turn to the disk as one write: the engine's, and what the node itself wants to remember.
+class WriteQueue:
+    """Queue that combines a turn's engine and node records into one write, numbered from 1.
 
     Args:
-        disk: the log.
-        last_record: number of the last record in it.
-        soon: sees to it that `submit` is called at the end of this turn.
+        disk: The storage to write to.
+        last_record: Sequence number of the last record in the log.
+        flush_soon: Schedules a call to `submit` for the end of this reactor turn.
+        limits: Resource limits.
     """
 
-    def __init__(self, disk: Disk, last_record: int, soon: Callable[[], None], limits: Limits = LIMITS) -> None:
-        self.last_no = 0
-        """Number of the last write handed to the disk."""
-        self.durable_no = 0
-        """Every write up to here is durable."""
-        self.engine_no = 0
-        """The same in the numbers of the engine, which counts only writes with records of its own."""
+    def __init__(self, disk: Disk, last_record: int, flush_soon: Callable[[], None], limits: Limits = LIMITS) -> None:
+        self.last_write_no = 0
+        """Number of the last submitted write."""
+        self.durable_write_no = 0
+        """Number up to which all writes are durable."""
+        self.durable_engine_write_no = 0
+        """The last durable write in the engine's numbering, which counts only writes with engine records."""
         self.durable_record = last_record
-        """Number of the last record that is durable: what this node may tell its peers of its log."""
+        """Sequence number of the last durable record, as reported to peers."""
         self.queued_bytes = 0
-        """Commands that are handed over and not durable."""
+        """Size of the commands that are submitted but not yet durable."""
         self._disk = disk
         self._queued_bytes_max = limits.writes_queued_bytes
         self._last_record = last_record
-        self._soon = soon
-        self._queue: deque[tuple[int, int, int, int]] = deque()  # (number, engine's number, last record, bytes)
-        self._own: list[Record] = []
-        self._rider: Record | None = None  # goes first, so it is older than all of `_own`
-        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()  # (number, what to do once it is durable)
-        self._is_behind = False
+        self._flush_soon = flush_soon
+        # (write number, engine write number, last record, bytes)
+        self._queue: deque[tuple[int, int, int, int]] = deque()
+        self._node_records: list[Record] = []
+        self._piggybacked: Record | None = None  # Written first, since it predates all of `_node_records`.
+        self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()  # (write number, callback)
+        self._is_backlogged = False
 
     def add(self, *records: Record) -> None:
-        """Records of the node itself, for the next write."""
-        self._own.extend(records)
-        self._soon()
+        """Queue records that do not come from the engine, and schedule a write."""
+        self._node_records.extend(records)
+        self._flush_soon()
 
-    def add_to_next(self, record: Record) -> None:
-        """The same, but no write is made for it alone: votes would wait behind that. It may replace the one before."""
-        if self._own:
-            self._own.append(record)
+    def piggyback(self, record: Record) -> None:
+        """Attach a record to the next write without scheduling one, which could delay votes.
+
+        The record may replace a previously piggybacked one.
+        """
+        if self._node_records:
+            self._node_records.append(record)
         else:
-            self._rider = record
+            self._piggybacked = record
 
-    def once_durable(self, action: Callable[[], None]) -> None:
-        """Do `action` when the records added so far are durable. To be called after `add`."""
-        assert self._own
-        self._waiting.append((self.last_no + 1, action))
+    def call_when_durable(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once the records added so far are durable. This must follow a call to `add`."""
+        assert self._node_records
+        self._callbacks.append((self.last_write_no + 1, callback))
 
-    def submit(self, records: Sequence[Record], engine_no: int) -> None:
-        """Write what was added and the engine's `records`, which it calls its write `engine_no`."""
-        if not (records or self._own):
+    def submit(self, records: Sequence[Record], engine_write_no: int) -> None:
+        """Submit the queued records and the engine's `records` as one write."""
+        if not (records or self._node_records):
             return
-        size = sum(map(size_of_values, records))
+        size = sum(map(payload_size, records))
         if not records:
-            engine_no = 0
-        if self._rider is not None:
-            self._own.insert(0, self._rider)
-            self._rider = None
-        if self._own:
-            # Truncated comes last: whatever is to survive it is written before.
-            records = [*self._own, *records]
-            self._own = []
-        self.last_no += 1
+            engine_write_no = 0
+        if self._piggybacked is not None:
+            self._node_records.insert(0, self._piggybacked)
+            self._piggybacked = None
+        if self._node_records:
+            # The engine's truncation record must come after everything that is to survive it.
+            records = [*self._node_records, *records]
+            self._node_records = []
+        self.last_write_no += 1
         for record in records:
-            if type(record) not in _UNNUMBERED:
+            if type(record) not in _UNNUMBERED_TYPES:
                 self._last_record += 1
         self.queued_bytes += size
-        self._queue.append((self.last_no, engine_no, self._last_record, size))
-        self._disk.submit(self.last_no, records)
+        self._queue.append((self.last_write_no, engine_write_no, self._last_record, size))
+        self._disk.submit(self.last_write_no, records)
 
-    def on_persisted(self, number: int) -> bool:
-        """All writes up to `number` are durable. Returns whether `engine_no` has grown."""
-        self.durable_no = max(self.durable_no, number)
-        before = self.engine_no
-        while self._queue and self._queue[0][0] <= number:
-            _, engine_no, self.durable_record, size = self._queue.popleft()
+    def on_persisted(self, write_no: int) -> bool:
+        """Mark writes up to `write_no` as durable, and return whether they included a new engine write."""
+        self.durable_write_no = max(self.durable_write_no, write_no)
+        previous = self.durable_engine_write_no
+        while self._queue and self._queue[0][0] <= write_no:
+            _, engine_write_no, self.durable_record, size = self._queue.popleft()
             self.queued_bytes -= size
-            self.engine_no = max(self.engine_no, engine_no)
-        return self.engine_no > before
+            self.durable_engine_write_no = max(self.durable_engine_write_no, engine_write_no)
+        return self.durable_engine_write_no > previous
 
-    def due(self) -> Iterator[Callable[[], None]]:
-        """What waited for writes that are durable now, each once."""
-        while self._waiting and self._waiting[0][0] <= self.durable_no:
-            yield self._waiting.popleft()[1]
+    def pop_ready_callbacks(self) -> Iterator[Callable[[], None]]:
+        """Remove and yield the callbacks whose writes are durable."""
+        while self._callbacks and self._callbacks[0][0] <= self.durable_write_no:
+            yield self._callbacks.popleft()[1]
 
-    def is_behind(self) -> bool:
-        """Whether the disk falls behind without end: so from half of what may be queued on, until it has caught up."""
+    def is_backlogged(self) -> bool:
+        """Return whether the disk is backlogged: true from half the queue limit until it drains below an eighth."""
         if self.queued_bytes >= self._queued_bytes_max // 2:
-            self._is_behind = True
+            self._is_backlogged = True
         elif self.queued_bytes < self._queued_bytes_max // 8:
-            self._is_behind = False
-        return self._is_behind
+            self._is_backlogged = False
+        return self._is_backlogged

@@ -1,16 +1,17 @@
-"""The small authority of a cluster: it makes the certificates with which nodes and users prove who they are.
+"""The cluster's certificate authority (CA), which issues node and user certificates.
 
-    certs/ca.crt                     whom to trust
-    certs/ca.key             0600    signs; it is needed where certificates are made, and never on another machine
-    certs/ca.dates                   when it has made certificates for whom, so that each can be taken back
-    certs/ca.revoked                 the nodes that nobody is to believe any more
-    certs/node-1.crt, .key   0600    of each node
-    certs/operator.crt, .key 0600    of whoever has made the cluster
+It manages these files, which `paxos_twisted.security.identity` reads::
 
-`paxos_twisted.security.identity` reads them. Playbooks make them with the source of the project and the library
-`cryptography`:
+    certs/ca.crt                     the trust anchor
+    certs/ca.key             0600    the signing key; never copy it to another host
+    certs/ca.dates                   the issue time of every certificate, for revocation
+    certs/ca.revoked                 nodes whose certificates are revoked
+    certs/node-1.crt, .key   0600    one pair per node
+    certs/operator.crt, .key 0600    the administrator's credentials
 
-    python -m paxos_twisted.security.ca CERTS CLUSTER NODE=HOST,HOST NODE=HOST …
+The playbooks run this module from the source tree, with `cryptography` as its only dependency::
+
+    python -m paxos_twisted.security.ca CERTS CLUSTER NODE=HOST,HOST NODE=HOST ...
 """
 
 import datetime as dt
@@ -29,120 +30,135 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxos_twisted.common.principal import NODE, OPERATOR, USER
-from paxos_twisted.security.identity import AUTHORITY, DATES, SERIAL_BITS, USERS, IdentityError
+from paxos_twisted.security.identity import (
+    CA_NAME,
+    ISSUE_LOG_FILE,
+    SERIAL_RANDOM_BITS,
+    USER_NAME_PATTERN,
+    IdentityError,
+)
 
-DAYS: Final = 365
-AUTHORITY_DAYS: Final = 3650
-DAYS_LEFT: Final = 60
-"""A certificate that ends sooner is made anew, wherever one would be made if it were missing."""
+VALIDITY_DAYS: Final = 365
+CA_VALIDITY_DAYS: Final = 3650
+RENEWAL_THRESHOLD_DAYS: Final = 60
+"""Remaining validity below which `issue_certificates` renews a certificate."""
 
-ANY_NODE: Final = "paxosnode"
-"""A host name in the certificates of all nodes: Prometheus and curl can ask for it, wherever a node is."""
+SHARED_NODE_HOSTNAME: Final = "paxosnode"
+"""Host name in every node certificate, which Prometheus and curl can verify regardless of the address."""
 
-AHEAD: Final = dt.timedelta(days=1)
-"""They begin in the past: clocks differ."""
+BACKDATE: Final = dt.timedelta(days=1)
+"""Amount by which the validity period is backdated, to tolerate clock skew."""
 
 
-class Issued(NamedTuple):
-    """A certificate in the folder."""
+class CertificateInfo(NamedTuple):
+    """Summary of a certificate file."""
 
     name: str
-    """Of its files: ca, node-1, operator …"""
+    """File name without the suffix, such as "ca", "node-1" or "operator"."""
     uri: str
-    ends: dt.datetime
+    expires_at: dt.datetime
 
 
-def issue(
-    folder: Path,
+def issue_certificates(
+    directory: Path,
     cluster: str,
     nodes: Mapping[int, Iterable[str]],
     users: Iterable[str] = (OPERATOR,),
     *,
-    anew: bool = False,
-    days: int = DAYS,
+    force: bool = False,
+    days: int = VALIDITY_DAYS,
 ) -> list[str]:
-    """Make what a cluster lacks, the authority included, and what ends soon. Returns the names of what was made.
+    """Issue missing certificates and renew those that expire soon, creating the CA if necessary.
 
     Args:
-        users: who has a certificate; those who have one in the folder are looked after, too.
-        nodes: the hosts of each node. Its certificate names them for browsers; our programs do not look.
-        anew: make all of them, except for the authority.
-        days: how long the new ones last.
+        directory: The certificate directory.
+        cluster: The cluster name, used when creating the CA.
+        nodes: The host names or IP addresses of each node. Only browsers and other external tools verify them.
+        users: Users who need a certificate, in addition to those who already have one in the directory.
+        force: Whether to reissue all certificates except that of the CA.
+        days: Validity period of the new certificates.
+
+    Returns:
+        The names of the issued certificates.
 
     Raises:
-        IdentityError: the authority's key is not here, or a user cannot be called so.
-        OSError: the folder cannot be written.
+        IdentityError: The CA key is missing, or a user name is invalid.
+        OSError: The directory cannot be written.
     """
-    folder.mkdir(mode=0o755, parents=True, exist_ok=True)
-    certificate, key = folder / f"{AUTHORITY}.crt", folder / f"{AUTHORITY}.key"
-    made = []
+    directory.mkdir(mode=0o755, parents=True, exist_ok=True)
+    certificate, key = directory / f"{CA_NAME}.crt", directory / f"{CA_NAME}.key"
+    issued_names = []
     if not certificate.exists():
-        _found(certificate, key, cluster)
-        made.append(AUTHORITY)
-    wanted = {f"{NODE}-{node}": (NODE, str(node), [ANY_NODE, *hosts]) for node, hosts in nodes.items()}
-    known = {file.stem for file in folder.glob("*.crt") if USERS.fullmatch(file.stem)}
-    for user in sorted({*users, *known}):
-        if not USERS.fullmatch(user):
-            raise IdentityError(f"a user cannot be called {user!r}; use small letters and digits")
-        wanted[user] = USER, user, []
-    due = [name for name in wanted if anew or _is_due(folder / f"{name}.crt")]
-    if due and not key.exists():
-        raise IdentityError(f"{key} is not here: make certificates where the cluster was made, and copy them")
-    for name in due:
-        kind, short, hosts = wanted[name]
-        _sign(folder, name, f"{kind}/{short}", hosts, days)
-        made.append(name)
-    return made
+        _create_ca(certificate, key, cluster)
+        issued_names.append(CA_NAME)
+    subjects = {f"{NODE}-{node}": (NODE, str(node), [SHARED_NODE_HOSTNAME, *hosts]) for node, hosts in nodes.items()}
+    existing_users = {file.stem for file in directory.glob("*.crt") if USER_NAME_PATTERN.fullmatch(file.stem)}
+    for user in sorted({*users, *existing_users}):
+        if not USER_NAME_PATTERN.fullmatch(user):
+            raise IdentityError(f"invalid user name {user!r}; use lowercase letters and digits")
+        subjects[user] = USER, user, []
+    to_issue = [name for name in subjects if force or _needs_issuing(directory / f"{name}.crt")]
+    if to_issue and not key.exists():
+        raise IdentityError(f"{key} not found; issue certificates on the host that has the CA key and copy them here")
+    for name in to_issue:
+        kind, principal_name, hosts = subjects[name]
+        _issue_certificate(directory, name, f"{kind}/{principal_name}", hosts, days)
+        issued_names.append(name)
+    return issued_names
 
 
-def issued(folder: Path) -> list[Issued]:
-    """What is in the folder, the authority first."""
-    found = []
-    for file in sorted(folder.glob("*.crt"), key=lambda file: (file.stem != AUTHORITY, file.stem)):
+def list_certificates(directory: Path) -> list[CertificateInfo]:
+    """List the certificates in `directory`, with the CA first."""
+    certificates = []
+    for file in sorted(directory.glob("*.crt"), key=lambda file: (file.stem != CA_NAME, file.stem)):
         certificate = x509.load_pem_x509_certificate(file.read_bytes())
-        found.append(Issued(file.stem, _uri_of(certificate), certificate.not_valid_after_utc))
-    return found
+        certificates.append(CertificateInfo(file.stem, _get_uri(certificate), certificate.not_valid_after_utc))
+    return certificates
 
 
-def _is_due(file: Path) -> bool:
+def _needs_issuing(file: Path) -> bool:
     if not (file.exists() and file.with_suffix(".key").exists()):
         return True
-    ends = x509.load_pem_x509_certificate(file.read_bytes()).not_valid_after_utc
-    return ends - dt.datetime.now(dt.UTC) < dt.timedelta(days=DAYS_LEFT)
+    expires_at = x509.load_pem_x509_certificate(file.read_bytes()).not_valid_after_utc
+    return expires_at - dt.datetime.now(dt.UTC) < dt.timedelta(days=RENEWAL_THRESHOLD_DAYS)
 
 
-def _found(certificate: Path, key: Path, cluster: str) -> None:
-    """Make an authority. Its name tells this cluster from all others that are called the same."""
+def _create_ca(certificate: Path, key: Path, cluster: str) -> None:
+    """Create a CA. A random suffix distinguishes it from those of other clusters with the same name."""
     name = f"{cluster.lower()}-{secrets.token_hex(8)}"
-    own = ec.generate_private_key(ec.SECP256R1())
-    builder = _builder(_named(name), _named(name), own.public_key(), f"spiffe://{name}", [], AUTHORITY_DAYS)
+    private_key = ec.generate_private_key(ec.SECP256R1())
+    builder = _make_builder(
+        _make_x509_name(name), _make_x509_name(name), private_key.public_key(), f"spiffe://{name}", [], CA_VALIDITY_DAYS
+    )
     builder = builder.add_extension(x509.BasicConstraints(True, 0), True)
-    builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(own.public_key()), False)
-    builder = builder.add_extension(_usage(signs_certificates=True), True)
-    _write_key(key, own)
-    _write(certificate, builder.sign(own, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), 0o644)
+    builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(private_key.public_key()), False)
+    builder = builder.add_extension(_make_key_usage(signs_certificates=True), True)
+    _write_key(key, private_key)
+    _write_atomically(
+        certificate, builder.sign(private_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), 0o644
+    )
 
 
-def _sign(folder: Path, name: str, path: str, hosts: list[str], days: int) -> None:
-    authority = x509.load_pem_x509_certificate((folder / f"{AUTHORITY}.crt").read_bytes())
-    signer = serialization.load_pem_private_key((folder / f"{AUTHORITY}.key").read_bytes(), None)
-    assert isinstance(signer, ec.EllipticCurvePrivateKey)
-    own = ec.generate_private_key(ec.SECP256R1())
-    uri = f"{_uri_of(authority)}/{path}"
-    builder = _builder(_named(name), authority.subject, own.public_key(), uri, hosts, days)
+def _issue_certificate(directory: Path, name: str, path: str, hosts: list[str], days: int) -> None:
+    ca_certificate = x509.load_pem_x509_certificate((directory / f"{CA_NAME}.crt").read_bytes())
+    ca_key = serialization.load_pem_private_key((directory / f"{CA_NAME}.key").read_bytes(), None)
+    assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
+    private_key = ec.generate_private_key(ec.SECP256R1())
+    uri = f"{_get_uri(ca_certificate)}/{path}"
+    builder = _make_builder(_make_x509_name(name), ca_certificate.subject, private_key.public_key(), uri, hosts, days)
     builder = builder.add_extension(x509.BasicConstraints(False, None), True)
-    builder = builder.add_extension(_usage(signs_certificates=False), True)
+    builder = builder.add_extension(_make_key_usage(signs_certificates=False), True)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     builder = builder.add_extension(x509.ExtendedKeyUsage(usages), False)
-    builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), False)
-    signed = builder.sign(signer, hashes.SHA256())
-    with (folder / DATES).open("a", encoding="ascii") as dates:
-        dates.write(f"{name} {signed.serial_number >> SERIAL_BITS}\n")
-    _write_key(folder / f"{name}.key", own)
-    _write(folder / f"{name}.crt", signed.public_bytes(serialization.Encoding.PEM), 0o644)
+    builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), False)
+    certificate = builder.sign(ca_key, hashes.SHA256())
+    with (directory / ISSUE_LOG_FILE).open("a", encoding="ascii") as issue_log:
+        issue_log.write(f"{name} {certificate.serial_number >> SERIAL_RANDOM_BITS}\n")
+    _write_key(directory / f"{name}.key", private_key)
+    _write_atomically(directory / f"{name}.crt", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
 
 
-def _builder(
+def _make_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, uri: str, hosts: list[str], days: int
 ) -> x509.CertificateBuilder:
     now_ms = time.time_ns() // 1_000_000
@@ -158,14 +174,14 @@ def _builder(
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(key)
-        .serial_number(now_ms << SERIAL_BITS | secrets.randbits(SERIAL_BITS))
-        .not_valid_before(now - AHEAD)
+        .serial_number(now_ms << SERIAL_RANDOM_BITS | secrets.randbits(SERIAL_RANDOM_BITS))
+        .not_valid_before(now - BACKDATE)
         .not_valid_after(now + dt.timedelta(days=days))
         .add_extension(x509.SubjectAlternativeName(names), False)
     )
 
 
-def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
+def _make_key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not signs_certificates,
         key_cert_sign=signs_certificates,
@@ -179,32 +195,32 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _named(name: str) -> x509.Name:
+def _make_x509_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
 
 
-def _uri_of(certificate: x509.Certificate) -> str:
+def _get_uri(certificate: x509.Certificate) -> str:
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return names.get_values_for_type(x509.UniformResourceIdentifier)[0]
 
 
 def _write_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
-    private = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    _write(file, key.private_bytes(serialization.Encoding.PEM, *private), 0o600)
+    key_format = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    _write_atomically(file, key.private_bytes(serialization.Encoding.PEM, *key_format), 0o600)
 
 
-def _write(file: Path, data: bytes, mode: int) -> None:
-    """Write a file that is there as a whole, or not at all."""
-    unfinished = file.with_name(f".{file.name}.{secrets.token_hex(4)}")
-    with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
+def _write_atomically(file: Path, data: bytes, mode: int) -> None:
+    """Create or replace a file atomically, with the given permissions."""
+    temp_file = file.with_name(f".{file.name}.{secrets.token_hex(4)}")
+    with open(os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
         out.write(data)
-    unfinished.replace(file)
+    temp_file.replace(file)
 
 
-def main(folder: str, cluster: str, *words: str) -> None:
-    """Make what is missing, or with `--anew` everything, and say what was made, for playbooks."""
-    hosts = {int(word.partition("=")[0]): word.partition("=")[2].split(",") for word in words if word != "--anew"}
-    print(" ".join(issue(Path(folder), cluster, hosts, anew="--anew" in words)))
+def main(directory: str, cluster: str, *args: str) -> None:
+    """Issue the certificates that are due, or all of them with `--force`, and print their names."""
+    hosts = {int(arg.partition("=")[0]): arg.partition("=")[2].split(",") for arg in args if arg != "--force"}
+    print(" ".join(issue_certificates(Path(directory), cluster, hosts, force="--force" in args)))
 
 
 if __name__ == "__main__":

@@ -1,14 +1,12 @@
-"""Who we are to others, and whom we believe: certificates that the cluster's own authority has signed.
+"""Loading of TLS credentials, and verification of certificates signed by the cluster's CA.
 
-A certificate names its owner by one URI, as SPIFFE writes it. Nothing else in it is read, least of all the names of
-hosts: a node may move to another address.
+A certificate identifies its subject by one SPIFFE URI. Host names are ignored, so a node can change its address::
 
     spiffe://local-3f9ab2c41d07e58a/node/3      node 3 of that cluster
     spiffe://local-3f9ab2c41d07e58a/user/ann    a person or a program
 
-An identity is three files in one folder, `certs` beside cluster.yml: NAME.crt, NAME.key, and ca.crt with whom to trust.
-Users may have a token instead: NAME.token, one line. `paxos_twisted.server.clients.authentication` knows what it is
-worth.
+An identity consists of NAME.crt, NAME.key and ca.crt in the `certs` directory next to cluster.yml. A user may instead
+have a one-line NAME.token, which `paxos_twisted.server.clients.authentication` verifies.
 """
 
 import math
@@ -21,265 +19,284 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from paxos_twisted.common.principal import NODE, OPERATOR, RENEW, USER, Stranger, Who
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, AuthenticationError, Principal
+from paxos_twisted.common.sanitize import escape_control_chars
 
-FOLDER: Final = "certs"
-"""Beside cluster.yml."""
+CERT_DIR_NAME: Final = "certs"
+"""Name of the certificate directory next to cluster.yml."""
 
-AUTHORITY: Final = "ca"
+CA_NAME: Final = "ca"
 
-PROMETHEUS: Final = "prometheus"
-"""May see the pages of nodes without having been let in: they are needed most when the cluster can decide nothing."""
+PROMETHEUS_USER: Final = "prometheus"
+"""Built-in monitoring user. It needs no user table entry, so monitoring also works without a quorum."""
 
 
-USERS: Final = re.compile(rf"(?!{AUTHORITY}$|{NODE}-)[a-z0-9][a-z0-9._-]{{0,62}}")
-"""What a user can be called. His files stand beside those of the authority and the nodes."""
+USER_NAME_PATTERN: Final = re.compile(rf"(?!{CA_NAME}$|{NODE}-)[a-z0-9][a-z0-9._-]{{0,62}}")
+"""Pattern of valid user names. It excludes names that would collide with CA or node files."""
 
 NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
-"""X509_V_FLAG_NO_CHECK_TIME: we look at dates ourselves, as a node's may be over."""
+"""X509_V_FLAG_NO_CHECK_TIME. Expiry is checked by `Credentials.verify`, which gives nodes a grace period."""
 
-SERIAL_BITS: Final = 64
-"""Random bits of a certificate's serial number. Before them stands when it was issued, in milliseconds since 1970: so
-"all that were issued before" can be taken back, and no node has to keep a list."""
+SERIAL_RANDOM_BITS: Final = 64
+"""Number of random low bits in a certificate's serial number.
 
-DATES: Final = f"{AUTHORITY}.dates"
-"""The file with a line for each certificate that was made: its name and that date, be it right or wrong."""
+The high bits are the issue time in Unix milliseconds. This allows revoking all certificates issued before a given time
+without keeping a revocation list.
+"""
 
-REVOKED: Final = f"{AUTHORITY}.revoked"
-"""The file with a line for each node whose certificate was taken back, such as "node-4". There may be none."""
+ISSUE_LOG_FILE: Final = f"{CA_NAME}.dates"
+"""File that records the name and issue time of each certificate, one per line."""
+
+REVOCATION_FILE: Final = f"{CA_NAME}.revoked"
+"""Optional file that lists the nodes with revoked certificates, one per line, such as "node-4"."""
 
 DAY_S: Final = 86_400
 NODE_GRACE_S: Final = 30 * DAY_S
-"""So long after its end a node's certificate is accepted: a date alone must not end a cluster."""
+"""Time for which an expired node certificate is still accepted, so that expiry causes no sudden outage."""
 
-TOKEN: Final = ".token"
-"""What the name of a file with a token ends with."""
+TOKEN_SUFFIX: Final = ".token"
 
-WARN_S: Final = 30 * DAY_S
-"""So long before its end the owner of a certificate is told."""
+EXPIRY_WARNING_S: Final = 30 * DAY_S
+"""Remaining validity at which expiry warnings start."""
 
-LOOK_S: Final = 10.0
-"""New files are noticed after so long at the latest, by whoever makes or takes a connection."""
+RELOAD_INTERVAL_S: Final = 10.0
+"""Minimum interval between checks for changed credential files. Checks happen when credentials are used."""
 
 
 class IdentityError(ValueError):
-    """A certificate, a key or an authority cannot be used. The text is a sentence for people."""
+    """A certificate, key or CA is unusable. The message is suitable for end users."""
 
 
-GUEST: Final = Who("", "somebody", "without a certificate")
-"""Whoever shows none on an encrypted connection."""
+ANONYMOUS: Final = Principal("", "client", "without a certificate")
+"""The principal of a TLS client that presents no certificate."""
 
 Certificate = Mapping[str, Any]
-"""As `ssl.SSLObject.getpeercert` returns it."""
+"""A decoded certificate, as returned by `ssl.SSLObject.getpeercert`."""
 
 
-class Papers(NamedTuple):
-    """An identity as it stood in its files at one time, tried out."""
+class Credentials(NamedTuple):
+    """An immutable, validated set of TLS credentials."""
 
     file: Path
-    who: Who
-    ends_s: float
-    """When the certificate ends, since 1970."""
-    dials: ssl.SSLContext
-    accepts: ssl.SSLContext
-    """The other side may show a certificate, or be a GUEST."""
+    principal: Principal
+    expires_s: float
+    """Expiry time of the certificate in Unix seconds."""
+    client_context: ssl.SSLContext
+    server_context: ssl.SSLContext
+    """Context for inbound connections. Client certificates are optional."""
     revoked: frozenset[str] = frozenset()
-    """Nodes that we do not believe any more, by `Who.name`."""
+    """The `Principal.name` of each node whose certificate is revoked."""
 
-    def recognise(self, certificate: Certificate) -> Who:
-        """Who has shown this certificate, which an authority that we trust has signed.
-
-        Raises:
-            Stranger: it names nobody of this cluster, or has ended.
-        """
-        who = who_in(certificate)
-        if who is None:
-            raise Stranger("its certificate names neither a node nor a user")
-        if who.cluster != self.who.cluster:
-            raise Stranger(f"it belongs to cluster {visible(who.cluster)}, not to {self.who.cluster}")
-        ends_s = end_of(certificate)
-        if time.time() - ends_s > (NODE_GRACE_S if who.kind == NODE else 0):
-            raise Stranger(f"the certificate of {visible(str(who))} ended on {day(ends_s)}; {RENEW}")
-        return who
-
-    def recognise_node(self, certificate: Certificate, node: int | None) -> Who:
-        """The same of somebody whom we have dialled: `node`, or any node.
+    def verify(self, certificate: Certificate) -> Principal:
+        """Return the principal of a certificate whose signature TLS has already verified.
 
         Raises:
-            Stranger: it is another one, or a user, or nobody of this cluster; or its certificate was taken back.
+            AuthenticationError: The certificate has expired or identifies no principal of this cluster.
         """
-        who = self.recognise(certificate)
-        if who.kind != NODE or who.name != str(node or who.name):
-            raise Stranger(f"it is {visible(str(who))}, not {'a node' if node is None else f'node {node}'}")
-        if who.name in self.revoked:
-            raise Stranger(f"it is {who}, whose certificate was taken back")
-        return who
+        principal = parse_principal(certificate)
+        if principal is None:
+            raise AuthenticationError("the certificate identifies neither a node nor a user")
+        if principal.cluster != self.principal.cluster:
+            raise AuthenticationError(
+                f"the certificate belongs to cluster {escape_control_chars(principal.cluster)}, "
+                f"not to {self.principal.cluster}"
+            )
+        expires_s = parse_expiry(certificate)
+        if time.time() - expires_s > (NODE_GRACE_S if principal.kind == NODE else 0):
+            raise AuthenticationError(
+                f"the certificate of {escape_control_chars(str(principal))} "
+                f"expired on {format_date(expires_s)}; {RENEW_HINT}"
+            )
+        return principal
+
+    def verify_node(self, certificate: Certificate, node: int | None) -> Principal:
+        """Verify that a server's certificate belongs to `node`, or to any node if that is None.
+
+        Raises:
+            AuthenticationError: The certificate is expired, revoked or belongs to a different principal.
+        """
+        principal = self.verify(certificate)
+        if principal.kind != NODE or principal.name != str(node or principal.name):
+            raise AuthenticationError(
+                f"the certificate identifies {escape_control_chars(str(principal))}, "
+                f"not {'a node' if node is None else f'node {node}'}"
+            )
+        if principal.name in self.revoked:
+            raise AuthenticationError(f"the certificate of {principal} has been revoked")
+        return principal
 
     @property
-    def warning(self) -> str:
-        """What its owner should know of its end; empty: nothing yet."""
-        left_s = self.ends_s - time.time()
-        if left_s > WARN_S:
+    def expiry_warning(self) -> str:
+        """A warning if the certificate has expired or expires soon, and otherwise an empty string."""
+        remaining_s = self.expires_s - time.time()
+        if remaining_s > EXPIRY_WARNING_S:
             return ""
-        return f"{self.file} {'ends' if left_s > 0 else 'ended'} on {day(self.ends_s)}; {RENEW}"
+        return (
+            f"{self.file} {'expires' if remaining_s > 0 else 'expired'} on {format_date(self.expires_s)}; {RENEW_HINT}"
+        )
 
 
-MAKE: Final = (
-    "where the cluster was made, type: paxosctl certs make. (With security: clear in cluster.yml none are needed; then "
-    "nothing is encrypted, and everybody may do everything)"
+ISSUE_HINT: Final = (
+    "run `paxosctl cert issue` on the host that has the CA key, or set `security: plaintext` in "
+    "cluster.yml to disable encryption and access control"
 )
 
 
-def who_in(certificate: Certificate) -> Who | None:
-    """Whom a certificate names; None: nobody whom we could know."""
+def parse_principal(certificate: Certificate) -> Principal | None:
+    """Return the principal in a certificate's SPIFFE URI, or None if it has no valid one."""
     uris = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     parts = uris[0].removeprefix("spiffe://").split("/") if len(uris) == 1 else []
     if len(parts) != 3 or parts[1] not in (NODE, USER) or not all(parts):
         return None
-    issued_ms = int(certificate.get("serialNumber", "0"), 16) >> SERIAL_BITS
-    return Who(parts[0], parts[1], parts[2], issued_ms if issued_ms < 1 << 48 else 0)
+    issued_ms = int(certificate.get("serialNumber", "0"), 16) >> SERIAL_RANDOM_BITS
+    return Principal(parts[0], parts[1], parts[2], issued_ms if issued_ms < 1 << 48 else 0)
 
 
-def dates_of(folder: Path, name: str) -> list[int]:
-    """When certificates of this name were issued, as far as the folder tells; the latest date last."""
+def read_issue_times(directory: Path, name: str) -> list[int]:
+    """Return the recorded issue times of the certificates for `name`, in ascending Unix milliseconds."""
     try:
-        text = (folder / DATES).read_text("ascii", "replace")
+        text = (directory / ISSUE_LOG_FILE).read_text("ascii", "replace")
     except OSError:
         return []
     return sorted(map(int, re.findall(rf"^{re.escape(name)} (\d{{1,14}})$", text, re.MULTILINE)))
 
 
-def _revoked_in(folder: Path) -> frozenset[str]:
-    """The nodes whose certificates were taken back, as far as the folder tells.
+def _read_revoked_nodes(directory: Path) -> frozenset[str]:
+    """Return the node IDs in the directory's revocation file, as strings.
 
     Raises:
-        IdentityError: the file is there, and cannot be read or holds something else.
+        IdentityError: The file exists but is unreadable or malformed.
     """
-    file, entry = folder / REVOKED, re.compile(rf"{NODE}-([1-9]\d*)")
+    file, entry_pattern = directory / REVOCATION_FILE, re.compile(rf"{NODE}-([1-9]\d*)")
     try:
         text = file.read_text("ascii", "replace")
     except FileNotFoundError:
         return frozenset()
     except OSError as error:
         raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
-    if entry.sub("", text).strip():
-        raise IdentityError(f"{file} is damaged: each line must name a node, such as {NODE}-4")
-    return frozenset(entry.findall(text))
+    if entry_pattern.sub("", text).strip():
+        raise IdentityError(f"{file} is malformed: each line must name a node, such as {NODE}-4")
+    return frozenset(entry_pattern.findall(text))
 
 
-def end_of(certificate: Certificate) -> float:
-    """When it ends, in seconds since 1970."""
+def parse_expiry(certificate: Certificate) -> float:
+    """Return a certificate's expiry time in Unix seconds."""
     return float(ssl.cert_time_to_seconds(certificate["notAfter"]))
 
 
-def day(time_s: float) -> str:
-    """A date for people."""
+def format_date(time_s: float) -> str:
+    """Format a Unix time as a human-readable UTC date."""
     return time.strftime("%-d %B %Y", time.gmtime(time_s))
 
 
-def why_not(error: ssl.SSLError) -> str:
-    """Why there is no encrypted connection, as a sentence about the other side: "it …"."""
+def describe_tls_error(error: ssl.SSLError) -> str:
+    """Return a human-readable explanation of a failed TLS connection."""
     reason = error.reason or str(error)
     if isinstance(error, ssl.SSLCertVerificationError):
-        return "its certificate was signed by another authority than ours: it belongs to another cluster"
+        return "the remote certificate was signed by a different CA and belongs to another cluster"
     if "UNKNOWN_CA" in reason or ("CERTIFICATE" in reason and "ALERT" in reason):
-        return f"it does not accept our certificate ({_plain(reason)})"
+        return f"the remote end rejected our certificate ({_format_reason(reason)})"
     if reason in ("WRONG_VERSION_NUMBER", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"):
-        return "it does not speak TLS: another program listens there, or its cluster.yml says security: clear"
-    return f"the encrypted connection failed ({_plain(reason)})"
+        return "the remote end does not use TLS; it is another program, or its cluster.yml has security: plaintext"
+    return f"the TLS connection failed ({_format_reason(reason)})"
 
 
-def _plain(reason: str) -> str:
+def _format_reason(reason: str) -> str:
     return reason.lower().replace("_", " ")
 
 
 class Identity:
-    """The papers of one node or user. They are read again when their files have changed; if the new ones cannot be
-    used, those before stay, and `on_trouble` is told why. Once a day it is told, too, that their end is near.
+    """The credentials of a node or user, reloaded when their files change.
+
+    If the new files are invalid, the previous credentials remain in use.
 
     Args:
-        file: the certificate; with a `token` that of the authority.
+        file: The certificate, or the CA certificate if `token` is given.
+        on_warning: Receives reload errors, and a daily warning when the certificate is about to expire.
+        token: The authentication token of a user without a certificate.
 
     Raises:
-        IdentityError: they cannot be used now.
+        IdentityError: The credentials cannot be loaded.
     """
 
-    def __init__(self, file: Path, on_trouble: Callable[[str], object] = lambda text: None, *, token: str = "") -> None:
+    def __init__(self, file: Path, on_warning: Callable[[str], object] = lambda text: None, *, token: str = "") -> None:
         self.token = token
-        self.on_trouble = on_trouble
+        self.on_warning = on_warning
         self._file = file
-        self._seen = _stamps(file)
-        self._papers = read(file)
-        self._look_at_s = time.monotonic() + LOOK_S
-        self._warn_at_s = 0.0
-        self._witnesses: dict[int, str] = {}  # who was the first to say that a node's certificate was taken back
+        self._file_stats = _stat_files(file)
+        self._credentials = load_credentials(file)
+        self._next_check_s = time.monotonic() + RELOAD_INTERVAL_S
+        self._next_warning_s = 0.0
+        self._witnesses: dict[int, str] = {}  # Node -> first node to report its revocation.
 
     @property
     def user(self) -> str:
-        """The name of a user; empty: a node."""
+        """The user name, or "" for a node."""
         if self.token:
             return self.token.partition(":")[0]
-        who = self.papers.who
-        return who.name if who.kind == USER else ""
+        principal = self.credentials.principal
+        return principal.name if principal.kind == USER else ""
 
     @property
-    def papers(self) -> Papers:
-        """As they are now."""
-        if time.monotonic() >= self._look_at_s:
-            self._look_at_s = time.monotonic() + LOOK_S
-            stamps = _stamps(self._file)
-            if stamps != self._seen:
-                self._seen = stamps
+    def credentials(self) -> Credentials:
+        """The current credentials, reloaded first if a periodic check finds that the files have changed."""
+        if time.monotonic() >= self._next_check_s:
+            self._next_check_s = time.monotonic() + RELOAD_INTERVAL_S
+            file_stats = _stat_files(self._file)
+            if file_stats != self._file_stats:
+                self._file_stats = file_stats
                 try:
-                    self._papers = _successor(self._papers)
+                    self._credentials = _reload_credentials(self._credentials)
                 except IdentityError as error:
-                    self.on_trouble(f"new certificates are not used: {error}")
-            if time.monotonic() >= self._warn_at_s and (warning := self._papers.warning):
-                self._warn_at_s = time.monotonic() + DAY_S
-                self.on_trouble(warning)
-        return self._papers
+                    self.on_warning(f"ignoring new certificates: {error}")
+            if time.monotonic() >= self._next_warning_s and (warning := self._credentials.expiry_warning):
+                self._next_warning_s = time.monotonic() + DAY_S
+                self.on_warning(warning)
+        return self._credentials
 
     def revoke(self, nodes: Iterable[int], witness: str) -> None:
-        """The node `witness` says that the certificates of these were taken back. We believe what two nodes have said:
-        one may be the thief, who wants us to leave the true ones."""
+        """Record that the node `witness` reports the certificates of `nodes` as revoked.
+
+        A revocation takes effect only when two different nodes have reported it. Otherwise, an attacker with one stolen
+        key could make a client distrust the legitimate nodes.
+        """
         confirmed = {str(node) for node in nodes if self._witnesses.setdefault(node, witness) != witness}
-        self._papers = self._papers._replace(revoked=self._papers.revoked | confirmed)
+        self._credentials = self._credentials._replace(revoked=self._credentials.revoked | confirmed)
 
 
-def _successor(old: Papers) -> Papers:
-    """What stands in the same files now, unless others would refuse it in place of the old one."""
-    new = read(old.file)
-    if str(new.who) != str(old.who):
-        raise IdentityError(f"{new.file} names {visible(str(new.who))}, not {old.who}")
-    if new.ends_s < min(old.ends_s, time.time()):
-        raise IdentityError(new.warning)
+def _reload_credentials(old: Credentials) -> Credentials:
+    """Reload the credentials, rejecting a different principal or an expired certificate that ends earlier."""
+    new = load_credentials(old.file)
+    if str(new.principal) != str(old.principal):
+        raise IdentityError(f"{new.file} identifies {escape_control_chars(str(new.principal))}, not {old.principal}")
+    if new.expires_s < min(old.expires_s, time.time()):
+        raise IdentityError(new.expiry_warning)
     return new._replace(revoked=old.revoked | new.revoked)
 
 
-def my_identity(folder: Path, given: str | None = None) -> Identity:
-    """The identity that a program of this account shows to the cluster whose `certs` are in `folder`.
+def load_client_identity(directory: Path, path: str | None = None) -> Identity:
+    """Load the identity that a client presents to the cluster.
 
-    It is the one whose certificate or token is in the file `given`, or named by PAXOS_IDENTITY; the token PAXOS_TOKEN;
-    else the operator's, or the only user's. On the machine of a node, where there is none, it is the node's own.
-
-    Raises:
-        IdentityError: there is none, or no key that can be read; or there are several.
-    """
-    given = given or os.environ.get("PAXOS_IDENTITY")
-    if not given and (token := os.environ.get("PAXOS_TOKEN")):
-        return with_token(folder, token)
-    file = Path(given) if given else _own_file(folder)
-    return with_token(file.parent, _read_token(file)) if file.suffix == TOKEN else Identity(file)
-
-
-def with_token(folder: Path, token: str) -> Identity:
-    """The identity of a user who has no certificate, but a token.
+    The first available source is used: the certificate or token file `path`, the file in PAXOS_IDENTITY, the token in
+    PAXOS_TOKEN, and finally the credentials in `directory` of the operator, the only user or a node.
 
     Raises:
-        IdentityError: nobody says whom to trust.
+        IdentityError: No readable credentials exist, or the choice is ambiguous.
     """
-    return Identity(folder / f"{AUTHORITY}.crt", token=token.strip())
+    path = path or os.environ.get("PAXOS_IDENTITY")
+    if not path and (token := os.environ.get("PAXOS_TOKEN")):
+        return make_token_identity(directory, token)
+    file = Path(path) if path else _find_default_credentials(directory)
+    return make_token_identity(file.parent, _read_token(file)) if file.suffix == TOKEN_SUFFIX else Identity(file)
+
+
+def make_token_identity(directory: Path, token: str) -> Identity:
+    """Create the identity of a user who authenticates with a token.
+
+    Raises:
+        IdentityError: The CA certificate in `directory` is missing or invalid.
+    """
+    return Identity(directory / f"{CA_NAME}.crt", token=token.strip())
 
 
 def _read_token(file: Path) -> str:
@@ -291,113 +308,116 @@ def _read_token(file: Path) -> str:
         raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
 
 
-def _own_file(folder: Path) -> Path:
-    found = [file for file in sorted(folder.glob("*.crt")) if os.access(file.with_suffix(".key"), os.R_OK)]
-    found += [file for file in sorted(folder.glob(f"*{TOKEN}")) if os.access(file, os.R_OK)]
-    nodes = [file for file in found if file.stem.startswith(f"{NODE}-")]
-    users = [file for file in found if file not in nodes and file.stem != AUTHORITY]
+def _find_default_credentials(directory: Path) -> Path:
+    candidates = [file for file in sorted(directory.glob("*.crt")) if os.access(file.with_suffix(".key"), os.R_OK)]
+    candidates += [file for file in sorted(directory.glob(f"*{TOKEN_SUFFIX}")) if os.access(file, os.R_OK)]
+    nodes = [file for file in candidates if file.stem.startswith(f"{NODE}-")]
+    users = [file for file in candidates if file not in nodes and file.stem != CA_NAME]
     for file in users:
         if file.stem == OPERATOR:
             return file
     if len(users) > 1:
         names = ", ".join(file.name for file in users)
-        raise IdentityError(f"{folder} holds {names}; say which one is yours: PAXOS_IDENTITY={users[0]}")
+        raise IdentityError(f"{directory} contains {names}; select one, for example with PAXOS_IDENTITY={users[0]}")
     if not (users or nodes):
         raise IdentityError(
-            f"{folder} holds no certificate whose key you may read, and the cluster's connections are encrypted. Copy "
-            f"ca.crt, NAME.crt and NAME.key from where the cluster was made (docs/security.md#certificates)"
+            f"{directory} contains no certificate with a readable key, but the cluster requires TLS. Copy "
+            "ca.crt, NAME.crt and NAME.key from the host that has the CA key "
+            "(docs/security.md#certificates)"
         )
     return (users or nodes)[0]
 
 
-def node_file(folder: Path, node: int) -> Path:
-    """Where the certificate of a node is."""
-    return folder / f"{NODE}-{node}.crt"
+def get_node_cert_path(directory: Path, node: int) -> Path:
+    """Return the path of a node's certificate."""
+    return directory / f"{NODE}-{node}.crt"
 
 
-def read(file: Path) -> Papers:
-    """Read an identity, and try it out: it must be able to prove itself to itself.
+def load_credentials(file: Path) -> Credentials:
+    """Load credentials and validate them with an in-memory TLS handshake.
 
     Raises:
-        IdentityError: it cannot be used.
+        IdentityError: A file is missing, invalid or insufficiently protected.
     """
-    key, authority = file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt")
-    is_guest = file == authority  # who has a token in place of a certificate
-    for part in (file,) if is_guest else (file, key, authority):
+    key, ca_file = file.with_suffix(".key"), file.with_name(f"{CA_NAME}.crt")
+    is_token_user = file == ca_file  # Token users have no certificate of their own.
+    for path in (file,) if is_token_user else (file, key, ca_file):
         try:
-            mode = stat.S_IMODE(part.stat().st_mode)
-            part.open("rb").close()
+            mode = stat.S_IMODE(path.stat().st_mode)
+            path.open("rb").close()
         except FileNotFoundError as error:
-            raise IdentityError(f"{part} does not exist; {MAKE}") from error
+            raise IdentityError(f"{path} does not exist; {ISSUE_HINT}") from error
         except OSError as error:
-            raise IdentityError(f"{part} cannot be read: {error.strerror}") from error
-        if part is key and mode & 0o027:
+            raise IdentityError(f"{path} cannot be read: {error.strerror}") from error
+        if path is key and mode & 0o027:
             raise IdentityError(f"{key} is accessible to other users (mode {mode:04o}); run: chmod 600 {key}")
     try:
-        dials = _context(ssl.PROTOCOL_TLS_CLIENT, authority)
-        accepts = _context(ssl.PROTOCOL_TLS_SERVER, authority)
-        accepts.verify_mode = ssl.CERT_OPTIONAL
+        client_context = _make_context(ssl.PROTOCOL_TLS_CLIENT, ca_file)
+        server_context = _make_context(ssl.PROTOCOL_TLS_SERVER, ca_file)
+        server_context.verify_mode = ssl.CERT_OPTIONAL
     except (ssl.SSLError, ValueError) as error:
-        raise IdentityError(f"{authority} holds no certificate") from error
-    revoked = _revoked_in(file.parent)
-    if is_guest:
-        if not dials.get_ca_certs():
-            raise IdentityError(f"{authority} is not a CA certificate")
-        names: Any = dials.get_ca_certs()[0].get("subjectAltName", ())
+        raise IdentityError(f"{ca_file} contains no certificate") from error
+    revoked = _read_revoked_nodes(file.parent)
+    if is_token_user:
+        if not client_context.get_ca_certs():
+            raise IdentityError(f"{ca_file} is not a CA certificate")
+        names: Any = client_context.get_ca_certs()[0].get("subjectAltName", ())
         cluster = dict(names).get("URI", "").removeprefix("spiffe://")
-        return Papers(file, Who(cluster, *GUEST[1:]), math.inf, dials, accepts, revoked=revoked)
+        return Credentials(
+            file, Principal(cluster, *ANONYMOUS[1:]), math.inf, client_context, server_context, revoked=revoked
+        )
     try:
-        for context in dials, accepts:
-            context.load_cert_chain(file, key, password=b"")  # else it would ask at the terminal, and wait
+        for context in client_context, server_context:
+            context.load_cert_chain(file, key, password=b"")  # The empty password prevents an interactive prompt.
     except ssl.SSLError as error:
-        same = "KEY_VALUES_MISMATCH" in str(error)
-        text = f"{key} is not the key of {file}" if same else f"{file} or {key} is damaged, or has a passphrase"
+        is_mismatch = "KEY_VALUES_MISMATCH" in str(error)
+        text = f"{key} does not match {file}" if is_mismatch else f"{file} or {key} is corrupt or has a passphrase"
         raise IdentityError(text) from error
-    except OSError as error:  # it is being replaced
+    except OSError as error:  # The file may be in the middle of being replaced.
         raise IdentityError(f"{file} or {key} cannot be read: {error.strerror}") from error
     try:
-        certificate = _seen_by_itself(dials, accepts)
+        certificate = _run_self_handshake(client_context, server_context)
     except ssl.SSLError as error:
-        raise IdentityError(f"{file} was not signed by {authority}") from error
-    who = who_in(certificate)
-    if who is None:
-        raise IdentityError(f"{file} names neither a node nor a user of a cluster")
-    return Papers(file, who, end_of(certificate), dials, accepts, revoked)
+        raise IdentityError(f"{file} was not signed by {ca_file}") from error
+    principal = parse_principal(certificate)
+    if principal is None:
+        raise IdentityError(f"{file} identifies neither a node nor a user of a cluster")
+    return Credentials(file, principal, parse_expiry(certificate), client_context, server_context, revoked)
 
 
-def _context(kind: int, authority: Path) -> ssl.SSLContext:
-    context = ssl.SSLContext(kind)
+def _make_context(protocol: int, ca_file: Path) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # `Papers.recognise` looks at names
+    context.check_hostname = False  # `Credentials.verify` checks the SPIFFE URI instead.
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= NO_CHECK_TIME
-    context.set_ecdh_curve("prime256v1")  # with OpenSSL 3.0 a handshake takes two to three times as long by default
-    if kind == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0  # nobody is recognised by an earlier visit, when other certificates may have counted
-    context.load_verify_locations(authority)
+    context.set_ecdh_curve("prime256v1")  # OpenSSL 3.0's default makes handshakes two to three times slower.
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0  # Disable resumption, which could outlive a change of certificates.
+    context.load_verify_locations(ca_file)
     return context
 
 
-def _seen_by_itself(dials: ssl.SSLContext, accepts: ssl.SSLContext) -> Certificate:
-    """The certificate of a context, as the other side sees it."""
+def _run_self_handshake(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> Certificate:
+    """Perform an in-memory handshake and return the server certificate that the client receives."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = dials.wrap_bio(to_client, to_server)
-    server = accepts.wrap_bio(to_server, to_client, server_side=True)
-    for end in client, server, client, server:
+    client = client_context.wrap_bio(to_client, to_server)
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
+    for endpoint in client, server, client, server:
         try:
-            end.do_handshake()
+            endpoint.do_handshake()
         except ssl.SSLWantReadError:
             continue
     return client.getpeercert() or {}
 
 
-def _stamps(file: Path) -> list[tuple[int, ...] | None]:
-    """What changes when the files do, or who may read them."""
-    stamps: list[tuple[int, ...] | None] = []
-    for part in file, file.with_suffix(".key"), file.with_name(f"{AUTHORITY}.crt"), file.with_name(REVOKED):
+def _stat_files(file: Path) -> list[tuple[int, ...] | None]:
+    """Return file metadata that changes whenever the credentials or their permissions do."""
+    file_stats: list[tuple[int, ...] | None] = []
+    for path in file, file.with_suffix(".key"), file.with_name(f"{CA_NAME}.crt"), file.with_name(REVOCATION_FILE):
         try:
-            found = part.stat()
-            stamps.append((found.st_ctime_ns, found.st_ino, found.st_mode))
+            stat_result = path.stat()
+            file_stats.append((stat_result.st_ctime_ns, stat_result.st_ino, stat_result.st_mode))
         except OSError:
-            stamps.append(None)
-    return stamps
+            file_stats.append(None)
+    return file_stats

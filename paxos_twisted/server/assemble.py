@@ -1,4 +1,4 @@
-"""Makes the parts of a node from what its log held, and joins them."""
+"""Construction and wiring of a node's components from its recovered log."""
 
 import os
 import random
@@ -12,46 +12,46 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import Engine, LinkState
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
-from paxos_twisted.consensus.read_index import ReadingMessage
+from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.observability.applied_log import AppliedLog
-from paxos_twisted.observability.events import Durations, Events
+from paxos_twisted.observability.events import DurationRecorder, EventReporter
 from paxos_twisted.observability.metrics import Metrics
-from paxos_twisted.replica.cluster_clock import AgreedTime
+from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.fail_stop import Inputs
-from paxos_twisted.replica.interfaces import Shell
+from paxos_twisted.replica.fail_stop import FailStopDriver
+from paxos_twisted.replica.interfaces import DriverHost
 from paxos_twisted.replica.proposer_time import ProposerTime
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.clients.port import ClientPort
-from paxos_twisted.server.clients.reply_delay import AnswerDelay
-from paxos_twisted.server.connections import Connections
+from paxos_twisted.server.clients.reply_delay import ReplyDelay
+from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.handshake import LocalNode
-from paxos_twisted.server.peers.faults import FaultLayer, Rule
-from paxos_twisted.server.peers.manager import PeerLinks
-from paxos_twisted.server.runtime_options import NO_EXTRAS, Extras
+from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
+from paxos_twisted.server.peers.manager import PeerManager
+from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
 from paxos_twisted.server.state_hash import StateHasher
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.recovery import Recovered
+from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from paxos_twisted.transport.transport import Sockets
+from paxos_twisted.transport.transport import SocketFactory
 
 
-class Parts(NamedTuple):
-    """What a node consists of once its log has been read."""
+class NodeComponents(NamedTuple):
+    """The components that a node builds after log recovery, and again for each new epoch."""
 
     driver: Driver
-    links: PeerLinks
+    links: PeerManager
     clients: ClientPort
     hasher: StateHasher
-    date: AgreedTime
+    cluster_clock: ClusterClock
 
 
-def message_type(config: Config) -> Any:
-    """The union of all messages between the nodes of this cluster."""
-    return ENGINES[config.shared.engine].message_type | TransferMessage | ReadingMessage
+def peer_message_type(config: Config) -> Any:
+    """Return the union of all peer message types for the configured engine."""
+    return ENGINES[config.shared.engine].message_type | TransferMessage | ReadIndexMessage
 
 
 def assemble(
@@ -60,65 +60,71 @@ def assemble(
     node: NodeId,
     identity: Identity | None,
     application: Application,
-    recovered: Recovered,
+    recovered: RecoveryResult,
     store: SqliteStore,
-    inputs: Inputs,
-    shell: Shell,
-    sockets: Sockets,
-    connections: Connections,
+    inputs: FailStopDriver,
+    shell: DriverHost,
+    sockets: SocketFactory,
+    connections: ConnectionRegistry,
     metrics: Metrics,
-    events: Events,
+    events: EventReporter,
     on_link: Callable[[NodeId, LinkState], None],
-    extras: Extras = NO_EXTRAS,
-    before: Parts | None = None,
-    learned: ReplicatedState | None = None,
-) -> Parts:
-    """Make and join the parts. Nothing is sent or dialled yet. `before`: those of the epoch before, of which state and
-    clients stay; unless the node has `learned` another state, of this `application`.
+    runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS,
+    previous: NodeComponents | None = None,
+    learner_state: ReplicatedState | None = None,
+) -> NodeComponents:
+    """Build and connect a node's components without starting any network activity.
+
+    On an epoch transition, `previous` contains the components of the old epoch, whose replicated state and client port
+    are reused. A promoted learner also passes `learner_state`, which must belong to `application`, and gets a new
+    client port.
 
     Raises:
-        SnapshotError: the snapshot does not decode, though its digest is right: it is of another version.
+        SnapshotError: The snapshot has a valid digest but cannot be decoded by this version.
     """
     shared = config.shared
-    kind = ENGINES[shared.engine]
-    if before is None:
+    engine_spec = ENGINES[shared.engine]
+    if previous is None:
         state = ReplicatedState(
-            application, shared.session_expiry, is_ordered=kind.is_ordered, state_mib=shared.state_mib
+            application,
+            shared.session_ttl_slots,
+            is_ordered=engine_spec.is_totally_ordered,
+            state_quota_mib=shared.state_quota_mib,
         )
     else:
-        state = learned or before.driver.state
-    recovered.fill(state)
-    engine: Engine = kind.make(
+        state = learner_state or previous.driver.state
+    recovered.restore_state(state)
+    engine: Engine = engine_spec.factory(
         node,
         config.members,
         shared.settings,
         random.Random(os.urandom(16)),
         recovered.records,
-        recovered.lost,
+        recovered.lost_headers,
         recovered.floor,
         state.applied,
         application=application,
-        part=state.engine_part,
-        named=[seat.node for seat in recovered.standing.seats],
+        engine_state=state.engine_state,
+        member_order=[member.node for member in recovered.metadata.members],
     )
-    local = LocalNode(
+    local_node = LocalNode(
         node=node,
         members=config.members,
         cluster=shared.cluster,
         application=shared.application,
-        settings=shared.digest(),
+        settings_digest=shared.digest(),
         epoch=state.epoch,
-        rescue=recovered.standing.rescue,
-        format=application.format,
+        forced_recovery_id=recovered.metadata.forced_recovery_id,
+        format_version=application.format,
         identity=identity,
     )
-    standing = recovered.standing
-    if extras.is_newest_copy:
-        standing = msgspec.structs.replace(standing, place=store.place)
-    links = PeerLinks(
-        local=local,
+    metadata = recovered.metadata
+    if runtime_options.trust_copy:
+        metadata = msgspec.structs.replace(metadata, file_id=store.file_id)
+    links = PeerManager(
+        local_node=local_node,
         addresses={peer.id: peer.address for peer in config.nodes if peer.id != node},
-        message_type=message_type(config),
+        message_type=peer_message_type(config),
         sockets=sockets,
         connections=connections,
         receive=inputs.on_message,
@@ -126,26 +132,26 @@ def assemble(
         rng=random.Random(os.urandom(16)),
     )
     clients = (
-        before.clients
-        if before and learned is None
+        previous.clients
+        if previous and learner_state is None
         else ClientPort(
-            local=local,
+            local_node=local_node,
             application=application,
             addresses=config.addresses,
             connections=connections,
-            requests=inputs,
-            applied=lambda: state.birth,
+            request_sink=inputs,
+            applied_slot=lambda: state.session_start,
             metrics=metrics,
-            delay=_answer_delay(extras, application, connections),
-            takes_reads=not shared.reads_take_slots,
+            reply_delay=_make_reply_delay(runtime_options, application, connections),
+            supports_read_index=not shared.reads_use_log,
             users=state.users,
         )
     )
     clients.addresses, clients.is_draining = config.addresses, False
-    clients.tell_members(standing.seats)
-    state.is_awaited = clients.is_here
-    _apply_test_settings(extras, engine, links, recovered)
-    date = AgreedTime(
+    clients.announce_members(metadata.members)
+    state.is_awaited = clients.is_connected
+    _apply_test_settings(runtime_options, engine, links, recovered)
+    cluster_clock = ClusterClock(
         lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000, len(config.members)
     )
     inputs.driver = driver = Driver(
@@ -155,36 +161,42 @@ def assemble(
         disk=store,
         network=links,
         clients=clients,
-        shell=shell,
+        host=shell,
         addresses=config.addresses,
-        snapshot_every=shared.snapshot_every,
-        snapshot=recovered.newest,
+        snapshot_interval_slots=shared.snapshot_interval_slots,
+        snapshot=recovered.current_snapshot,
         floor=recovered.floor,
         last_record=recovered.last_seq,
-        identity=recovered.identity,
-        place=store.place,
-        standing=standing,
-        goes_on=before is not None,
-        obstacle=links.obstacle,
-        meter=Durations(metrics, events),
+        storage_id=recovered.storage_id,
+        file_id=store.file_id,
+        metadata=metadata,
+        is_epoch_transition=previous is not None,
+        bootstrap_blocker=links.bootstrap_blocker,
+        metrics=DurationRecorder(metrics, events),
         clock=time.perf_counter,
-        time=ProposerTime(application, date, random.Random(os.urandom(16))),
-        feeds=clients.feeds,
-        on_applied=None if extras.applied_log is None else AppliedLog(extras.applied_log).on_applied,
+        time=ProposerTime(application, cluster_clock, random.Random(os.urandom(16))),
+        subscriptions=clients.subscriptions,
+        on_applied=None if runtime_options.applied_log is None else AppliedLog(runtime_options.applied_log).on_applied,
     )
-    clients.has_left = lambda: bool(driver.participation.standing.forgotten)
-    return Parts(driver, links, clients, StateHasher(connections.clock, state, driver.coverage), date)
+    clients.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
+    return NodeComponents(
+        driver, links, clients, StateHasher(connections.clock, state, driver.executed_set_hash), cluster_clock
+    )
 
 
-def _answer_delay(extras: Extras, application: Application, connections: Connections) -> AnswerDelay | None:
-    if not extras.answer_delay_ms or not application.waiting_operations:
+def _make_reply_delay(
+    runtime_options: RuntimeOptions, application: Application, connections: ConnectionRegistry
+) -> ReplyDelay | None:
+    if not runtime_options.reply_delay_ms or not application.delayable_operations:
         return None
-    return AnswerDelay(connections.clock, extras.answer_delay_ms / 1000, application.waiting_operations)
+    return ReplyDelay(connections.clock, runtime_options.reply_delay_ms / 1000, application.delayable_operations)
 
 
-def _apply_test_settings(extras: Extras, engine: Engine, links: PeerLinks, recovered: Recovered) -> None:
-    if extras.loss:
-        rule = Rule(loss=extras.loss)
+def _apply_test_settings(
+    runtime_options: RuntimeOptions, engine: Engine, links: PeerManager, recovered: RecoveryResult
+) -> None:
+    if runtime_options.loss:
+        rule = FaultRule(loss=runtime_options.loss)
         links.set_faults(FaultLayer((rule,), random.Random(os.urandom(16)), links.now_ms()))
-    if extras.skip_slots and isinstance(engine, MultiPaxos) and not recovered.last_seq:
-        engine.proposer.skips = extras.skip_slots
+    if runtime_options.skip_slots and isinstance(engine, MultiPaxos) and not recovered.last_seq:
+        engine.proposer.skipped_slots = runtime_options.skip_slots

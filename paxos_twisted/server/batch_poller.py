@@ -1,10 +1,10 @@
-"""One event for everything that comes to a node: from its connections, and from the thread of its disk.
+"""Batching of socket reads and storage callbacks into a single reactor event.
 
-Twisted sets up a logging context around each event, and a timer for what is to follow. Either takes longer than to read
-a request. So what a node reads waits in a poller of its own, and it is this poller that the reactor watches: it is
-readable when anything in it is.
+Twisted sets up a logging context for each event, and follow-up work needs a timer. Each costs more than reading a
+request. The node therefore registers its descriptors with a nested epoll instance, and the reactor watches only that
+instance, which is readable whenever one of its descriptors is:
 
-    reactor: "the poller is readable"  →  read, read, read …  →  the turn ends
+    nested poller is readable  →  read every ready descriptor  →  end the turn
 """
 
 import os
@@ -17,45 +17,46 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.portability import HAS_EPOLL
-from paxos_twisted.server.turn import Turn
+from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.transport.interfaces import Reactor
 
 _log = Logger()
 
-NEXT_S: Final = 0.001
-"""While a command is under way that is alone, the next event comes within this time: the disk has written, another node
-has voted. To wait for it here is cheaper than to go round the reactor in between. Where there are many commands, more
-of them gather meanwhile, and are cheaper together."""
+POLL_TIMEOUT_S: Final = 0.001
+"""Time to wait for a follow-up event before returning to the reactor.
 
-STAY_S: Final = 0.002
-"""After this time the reactor has its turn all the same: for the clock, and for HTTP."""
+With a single command in flight, the next event (an fsync completion or a vote) usually arrives within this time, and
+waiting is cheaper than a reactor iteration. Under load the poller does not wait, so that larger batches build up.
+"""
 
-
-def gathered(reactor: Reactor, turn: Turn) -> Reactor:
-    """Return what the sockets of a node take for their reactor: this one itself where there is no epoll."""
-    return cast(Reactor, _Gathered(reactor, turn)) if HAS_EPOLL else reactor
+TIME_SLICE_S: Final = 0.002
+"""Time after which the poller yields to the reactor, so that timers and other descriptors are serviced."""
 
 
-class _Gathered:
-    """Reads sockets, and leaves everything else to the reactor, for which it is a socket itself. [IReadDescriptor]"""
+def make_batching_reactor(reactor: Reactor, turn: TurnScheduler) -> Reactor:
+    """Return a reactor proxy that batches reads, or `reactor` itself if epoll is unavailable."""
+    return cast(Reactor, _BatchPoller(reactor, turn)) if HAS_EPOLL else reactor
+
+
+class _BatchPoller:
+    """Reactor proxy that polls readers itself and delegates everything else. Implements `IReadDescriptor`."""
 
     disconnected = False
 
-    def __init__(self, reactor: Any, turn: Turn) -> None:
+    def __init__(self, reactor: Any, turn: TurnScheduler) -> None:
         self._reactor = reactor
         self._turn = turn
         self._poller = select.epoll()
         self._readers: dict[int, Any] = {}
-        self._found: list[tuple[int, int]] = []
-        self._left = 0.0  # when `doRead` ended last
+        self._ready_events: list[tuple[int, int]] = []
+        self._last_read_at = 0.0  # When `doRead` last returned.
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._reactor, name)
 
-    # What transports call
+    # Called by transports
 
     def addReader(self, reader: Any) -> None:
-        """Call `doRead` when there is something to read."""
         fd = reader.fileno()
         if fd not in self._readers:
             self._poller.register(fd, select.EPOLLIN)
@@ -64,106 +65,106 @@ class _Gathered:
                 self._reactor.addReader(self)
 
     def removeReader(self, reader: Any) -> None:
-        """Do so no more."""
         fd = reader.fileno()
         if self._readers.get(fd) is not reader:
-            self._reactor.removeReader(reader)  # it may have been handed over
+            self._reactor.removeReader(reader)  # `_read_ready` may have moved it to the real reactor.
             return
         self._poller.unregister(fd)
         del self._readers[fd]
         if not self._readers:
             self._reactor.removeReader(self)
 
-    # What the reactor calls
+    # Called by the reactor
 
     def doRead(self) -> None:
-        """Read what there is, and end the turn. If single events follow each other, wait here for the next one."""
+        """Read all ready descriptors and end the turn, then keep polling while events arrive one at a time."""
         clock, poll, readers = self._reactor.seconds, self._poller.poll, self._readers
         now = clock()
-        until = now + STAY_S if now < self._left + NEXT_S else now
-        self._found = poll(0, len(readers))
-        while self._found:
-            if self._turn.take(self._read) or len(self._found) > 1 or not readers or clock() >= until:
+        deadline = now + TIME_SLICE_S if now < self._last_read_at + POLL_TIMEOUT_S else now
+        self._ready_events = poll(0, len(readers))
+        while self._ready_events:
+            if (
+                self._turn.run_turn(self._read_ready)
+                or len(self._ready_events) > 1
+                or not readers
+                or clock() >= deadline
+            ):
                 break
-            self._found = poll(NEXT_S, len(readers))
-        self._left = clock()
+            self._ready_events = poll(POLL_TIMEOUT_S, len(readers))
+        self._last_read_at = clock()
 
-    def _read(self) -> None:
-        """Read each socket that has something once.
+    def _read_ready(self) -> None:
+        """Read each ready descriptor once.
 
-        One that has ended, or is in trouble, is handed over to the reactor, which sees the same and knows what to do.
+        A closed or failed descriptor is moved to the real reactor, which detects the same condition and cleans up.
         """
-        find = self._readers.get
-        for fd, event in self._found:
-            reader = find(fd)
+        get_reader = self._readers.get
+        for fd, event in self._ready_events:
+            reader = get_reader(fd)
             if reader is None:
-                continue  # closed by what another one has brought
+                continue  # Closed while an earlier event was handled.
             try:
-                is_over = event != select.EPOLLIN or reader.doRead()
-            except Exception:  # as the reactor does: it is logged, and ends this connection alone
+                is_disconnected = event != select.EPOLLIN or reader.doRead()
+            except Exception:  # Like the reactor, log the error and drop only this connection.
                 _log.failure("reading from {reader} failed", reader=reader)
                 reader.connectionLost(Failure())  # type: ignore[no-untyped-call]
                 continue
-            if is_over:
+            if is_disconnected:
                 self.removeReader(reader)
                 self._reactor.addReader(reader)
 
     def fileno(self) -> int:
-        """The poller's descriptor."""
         return self._poller.fileno()
 
     def logPrefix(self) -> str:
-        """Names it in Twisted's log."""
         return "connections"
 
     def connectionLost(self, reason: Failure) -> None:
-        """The reactor ends, and all connections with it."""
+        """Disconnect all readers when the reactor shuts down."""
         for reader in list(self._readers.values()):
             reader.connectionLost(reason)
 
 
-class Calls:
-    """What another thread wants to be called here: something to read, like a socket. [IReadDescriptor]"""
+class CrossThreadCallQueue:
+    """Pipe-based equivalent of `callFromThread` that the batch poller can watch. Implements `IReadDescriptor`."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._waiting: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
-        self._out, self._in = os.pipe()
-        os.set_blocking(self._out, False)
-        os.set_blocking(self._in, False)
+        self._pending: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        self._read_fd, self._write_fd = os.pipe()
+        os.set_blocking(self._read_fd, False)
+        os.set_blocking(self._write_fd, False)
         self._reactor.addReader(self)
 
-    def soon(self, function: Callable[..., object], *arguments: Any) -> None:
-        """For the other thread: call this soon, after all that was asked for before."""
-        self._waiting.append((function, arguments))
-        os.write(self._in, b"!")
+    def call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Schedule a call on the reactor thread, in FIFO order. This method is thread-safe."""
+        self._pending.append((function, arguments))
+        os.write(self._write_fd, b"!")
 
     def close(self) -> None:
-        """The other thread has ended."""
+        """Release the pipe after the producing thread has exited."""
         self._reactor.removeReader(self)
         self.connectionLost()
 
     def doRead(self) -> None:
-        """Call."""
-        os.read(self._out, 4096)  # first: what is added from now on is told again
-        waiting = self._waiting
-        while waiting:
-            function, arguments = waiting.popleft()
+        """Run all pending calls."""
+        os.read(self._read_fd, 4096)  # Drain first, so that calls added from now on cause another wakeup.
+        pending = self._pending
+        while pending:
+            function, arguments = pending.popleft()
             try:
                 function(*arguments)
             except Exception:
-                _log.failure("{function}, called for a thread, failed", function=function)
+                _log.failure("cross-thread call to {function} failed", function=function)
 
     def fileno(self) -> int:
-        """What becomes readable."""
-        return self._out
+        return self._read_fd
 
     def logPrefix(self) -> str:
-        """Names it in Twisted's log."""
         return "calls"
 
     def connectionLost(self, reason: object = None) -> None:
-        """The reactor ends."""
-        os.close(self._in)
-        os.close(self._out)
-        self._in = self._out = -1  # a late call must not write into another file
+        """Close both ends of the pipe."""
+        os.close(self._write_fd)
+        os.close(self._read_fd)
+        self._write_fd = self._read_fd = -1  # A late call must not write to a reused descriptor.

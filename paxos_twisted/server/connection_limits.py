@@ -1,18 +1,18 @@
-"""Room for strangers: who may be connected to a node, how much it holds for them, and who goes when there is no more.
+"""Limits on inbound connections and the memory they use.
 
-Whoever comes is let in. What goes instead:
+New connections are always accepted. At a limit, the node evicts an existing connection:
 
-    places of            at the limit goes
-    newcomers            the oldest (these connections are unauthenticated or closing)
-    clients              the one that was silent for longest
-    operators            nobody: a further one takes the place of a client
-    bytes of all these   of those who hold more than half an equal share, the one that was silent for longest
+    limit              evicted connection
+    unauthenticated    the oldest (this pool also holds closing connections)
+    clients            the least recently active
+    operators          none; additional operators count as clients
+    total memory       the least recently active of those that use more than half an equal share
 
-Where there are several users, it is always a connection of the one who has most.
-Operators have shown the operator's certificate or token. Peers are in none of these lists: there is one of each.
+With several users, the evicted connection belongs to the user with the highest usage. Operators authenticate with the
+operator's certificate or token. Authenticated peers are exempt, since each has one inbound connection.
 
-Nothing is added up for each frame. Room only counts what moves through all connections, and looks at what they hold
-after every sixteenth part of the budget: it cannot have grown by more than that.
+Memory is not tracked per frame. The limiter counts total traffic and measures usage after every sixteenth of the
+budget, which bounds how much the buffers can grow between checks.
 """
 
 from collections import Counter, OrderedDict
@@ -22,83 +22,89 @@ from typing import TYPE_CHECKING, Final
 
 from paxos_twisted.common.limits import (
     CLIENT_CONNECTIONS_MAX,
+    CLIENT_MEMORY_BYTES_MAX,
     DESCRIPTORS_RESERVED,
     HANDSHAKES_MAX,
     OPERATOR_CONNECTIONS_MAX,
-    STRANGERS_BYTES_MAX,
 )
-from paxos_twisted.statemachine.users import giving_way
+from paxos_twisted.statemachine.users import select_evictions
 
 if TYPE_CHECKING:
     from paxos_twisted.server.framing import FrameConnection
 
-LOOK_BYTES: Final = STRANGERS_BYTES_MAX // 16
-"""After so much has moved, Room looks at what is held."""
+MEMORY_CHECK_INTERVAL_BYTES: Final = CLIENT_MEMORY_BYTES_MAX // 16
+"""Bytes of traffic between two checks of the memory budget."""
 
-DESCRIPTORS_WANTED: Final = (
-    2 * HANDSHAKES_MAX + CLIENT_CONNECTIONS_MAX + OPERATOR_CONNECTIONS_MAX + DESCRIPTORS_RESERVED
-)
-"""Open files with which a node has all its places. What is closed is gone in the next turn only, so newcomers count
-twice."""
+DESIRED_FD_LIMIT: Final = 2 * HANDSHAKES_MAX + CLIENT_CONNECTIONS_MAX + OPERATOR_CONNECTIONS_MAX + DESCRIPTORS_RESERVED
+"""File descriptor limit at which all connection pools have their full capacity.
+
+Unauthenticated connections count twice because an evicted socket is closed only in the next reactor turn.
+"""
 
 
-class Places(OrderedDict["FrameConnection", None]):
-    """Connections of one kind, the one that was silent for longest first."""
+class ConnectionLru(OrderedDict["FrameConnection", None]):
+    """A pool of connections, ordered from least to most recently active."""
 
-    def __init__(self, name: str, most: int) -> None:
+    def __init__(self, name: str, capacity: int) -> None:
         super().__init__()
         self.name = name
-        self.most = most
-        self.by_user: Counter[int] = Counter()
+        self.capacity = capacity
+        self.counts_by_user: Counter[int] = Counter()
 
 
-class Room:
-    """Keeps the lists above.
+class ConnectionLimiter:
+    """Enforcer of the connection and memory limits.
 
     Args:
-        close: counts (reason, text) and closes a connection at once.
-        descriptors: how many files this process may have open.
+        evict: Called with (connection, reason, detail) to record an eviction and abort the connection.
+        fd_limit: The process's limit on open file descriptors.
     """
 
-    def __init__(self, close: Callable[["FrameConnection", str, str], None], descriptors: int) -> None:
-        free = max(descriptors - DESCRIPTORS_RESERVED - OPERATOR_CONNECTIONS_MAX, 8)
-        newcomers = min(HANDSHAKES_MAX, free // 4)
-        self.newcomers = Places("newcomers", newcomers)
-        self.clients = Places("clients", min(CLIENT_CONNECTIONS_MAX, free - 2 * newcomers))
-        self.operators = Places("operators", OPERATOR_CONNECTIONS_MAX)
-        self.moved = 0
-        """Bytes that came or were sent since the last look."""
-        self.holds: Callable[[], Iterable[tuple[FrameConnection, int]]] = tuple
-        """What is held for connections elsewhere, in bytes: requests that wait, sessions, followed topics."""
-        self._close = close
+    def __init__(self, evict: Callable[["FrameConnection", str, str], None], fd_limit: int) -> None:
+        available_fds = max(fd_limit - DESCRIPTORS_RESERVED - OPERATOR_CONNECTIONS_MAX, 8)
+        max_unauthenticated = min(HANDSHAKES_MAX, available_fds // 4)
+        self.unauthenticated = ConnectionLru("unauthenticated", max_unauthenticated)
+        self.clients = ConnectionLru("clients", min(CLIENT_CONNECTIONS_MAX, available_fds - 2 * max_unauthenticated))
+        self.operators = ConnectionLru("operators", OPERATOR_CONNECTIONS_MAX)
+        self.bytes_since_check = 0
+        """Bytes received or sent since the last memory check."""
+        self.external_memory_usage: Callable[[], Iterable[tuple[FrameConnection, int]]] = tuple
+        """Callback that yields (connection, bytes) for queued requests, sessions and subscriptions."""
+        self._evict = evict
 
-    def admit(self, connection: "FrameConnection", places: Places, user: int = 0) -> None:
-        """Give a connection a place of this kind, in place of the one that it has. If all are taken, another goes."""
-        self.leave(connection)
-        if len(places) >= places.most:
-            ((greedy, _),) = places.by_user.most_common(1)
-            silent = next(one for one in places if one.user == greedy)
-            self.leave(silent)
-            text = f"{silent.address} was silent for longest when all {places.most} places of {places.name} were taken"
-            self._close(silent, "full", text)
-        places[connection] = None
-        places.by_user[user] += 1
-        connection.places, connection.user = places, user
+    def admit(self, connection: "FrameConnection", pool: ConnectionLru, user_id: int = 0) -> None:
+        """Move a connection into `pool`, evicting another connection if the pool is full."""
+        self.release(connection)
+        if len(pool) >= pool.capacity:
+            ((heaviest_user, _),) = pool.counts_by_user.most_common(1)
+            victim = next(candidate for candidate in pool if candidate.user_id == heaviest_user)
+            self.release(victim)
+            detail = f"evicted idle connection {victim.address}: {pool.name} pool is full (limit {pool.capacity})"
+            self._evict(victim, "full", detail)
+        pool[connection] = None
+        pool.counts_by_user[user_id] += 1
+        connection.pool, connection.user_id = pool, user_id
 
-    def leave(self, connection: "FrameConnection") -> None:
-        """A connection has ended, or is that of a peer."""
-        if connection.places is not None:
-            del connection.places[connection]
-            connection.places.by_user[connection.user] -= 1
-            connection.places = None
+    def release(self, connection: "FrameConnection") -> None:
+        """Remove a connection from its pool, if it is in one."""
+        if connection.pool is not None:
+            del connection.pool[connection]
+            connection.pool.counts_by_user[connection.user_id] -= 1
+            connection.pool = None
 
-    def look(self) -> None:
-        """Close connections until what all of them hold is within the budget."""
-        self.moved = 0
-        held = {one: one.held_bytes for places in (self.newcomers, self.clients, self.operators) for one in places}
-        for connection, size in self.holds():
-            if connection in held:
-                held[connection] += size
-        for greedy in giving_way(held, attrgetter("user"), STRANGERS_BYTES_MAX):
-            self.leave(greedy)
-            self._close(greedy, "memory", f"{held[greedy]} bytes were held for {greedy.address} when room was short")
+    def enforce_memory_limit(self) -> None:
+        """Evict connections until their total memory usage is within the budget."""
+        self.bytes_since_check = 0
+        usage = {
+            candidate: candidate.buffered_bytes
+            for pool in (self.unauthenticated, self.clients, self.operators)
+            for candidate in pool
+        }
+        for connection, size in self.external_memory_usage():
+            if connection in usage:
+                usage[connection] += size
+        for victim in select_evictions(usage, attrgetter("user_id"), CLIENT_MEMORY_BYTES_MAX):
+            self.release(victim)
+            self._evict(
+                victim, "memory", f"evicted {victim.address} ({usage[victim]} bytes): client memory limit reached"
+            )

@@ -1,4 +1,4 @@
-"""All TCP connections of a node together: what they share, how they end together, and what went wrong with them."""
+"""Tracking, shutdown and rejection counting for a node's framed TCP connections."""
 
 from collections.abc import MutableMapping
 from typing import TYPE_CHECKING
@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from paxos_twisted.server.connection_limits import DESCRIPTORS_WANTED, Room
-from paxos_twisted.server.turn import Turn
+from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT, ConnectionLimiter
+from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.transport.interfaces import Clock
 
 if TYPE_CHECKING:
@@ -16,69 +16,77 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-class Connections:
-    """The connections that are alive, and the clock and the turn that they share.
+class ConnectionRegistry:
+    """The open connections of a node, and the clock, turn scheduler and limiter that they share.
 
     Args:
-        rejected: where to count connections closed for a reason, by (side, reason). side: "client" (and strangers),
-            "peer" or "http". reason: a word of `Rejected.reason`, or "frame" (nonsense came), "timeout" (nothing came),
-            "slow" (the other side does not read), "certificate" (it does not prove a name that we accept), "full" and
-            "memory" (see `Room`).
-        descriptors: how many files this process may have open.
+        clock: The reactor's clock.
+        turn: The scheduler that flushes output at the end of each reactor turn.
+        rejection_counts: Counters keyed by (side, reason). The side is "client" (which includes unauthenticated
+            connections), "peer" or "http". The reason is a `HandshakeRejected.reason` code, "frame" (malformed input),
+            "timeout", "slow" (output is not being read), "certificate" (authentication failed), or "full" or "memory"
+            (see `ConnectionLimiter`).
+        fd_limit: The process's limit on open file descriptors.
     """
 
     def __init__(
         self,
         clock: Clock,
-        turn: Turn,
-        rejected: MutableMapping[tuple[str, str], int],
-        descriptors: int = DESCRIPTORS_WANTED,
+        turn: TurnScheduler,
+        rejection_counts: MutableMapping[tuple[str, str], int],
+        fd_limit: int = DESIRED_FD_LIMIT,
     ) -> None:
         self.clock = clock
         self.turn = turn
-        self.rejected = rejected
-        self.alive: dict[FrameConnection, None] = {}
-        """A set that keeps its order."""
-        self.room = Room(self._make_room, descriptors)
-        self._waiting: list[Deferred[None]] = []
+        self.rejection_counts = rejection_counts
+        self.active: dict[FrameConnection, None] = {}
+        """The open connections, as an ordered set."""
+        self.limiter = ConnectionLimiter(self._evict, fd_limit)
+        self._close_waiters: list[Deferred[None]] = []
 
     def add(self, connection: "FrameConnection") -> None:
-        """A connection was made."""
-        self.alive[connection] = None
+        """Register a new connection."""
+        self.active[connection] = None
 
     def remove(self, connection: "FrameConnection") -> None:
-        """A connection is lost."""
-        self.alive.pop(connection, None)
-        self.room.leave(connection)
-        if not self.alive:
-            waiting, self._waiting = self._waiting, []
-            for deferred in waiting:
+        """Unregister a closed connection, and notify `finish_all` callers if it was the last one."""
+        self.active.pop(connection, None)
+        self.limiter.release(connection)
+        if not self.active:
+            waiters, self._close_waiters = self._close_waiters, []
+            for deferred in waiters:
                 deferred.callback(None)
 
     def finish_all(self) -> Deferred[None]:
-        """Close all connections, with what is still to be written. Fires when all are gone: after LINGER_S at most."""
-        for connection in list(self.alive):
-            self.room.leave(connection)  # nobody comes any more: all may read their last words
+        """Flush and close all connections.
+
+        Returns:
+            A Deferred that fires when all connections are closed, after at most `LINGER_S`.
+        """
+        for connection in list(self.active):
+            self.limiter.release(connection)  # Keep closing connections from evicting each other before they flush.
             connection.finish()
-        if not self.alive:
+        if not self.active:
             return succeed(None)
         deferred: Deferred[None] = Deferred()
-        self._waiting.append(deferred)
+        self._close_waiters.append(deferred)
         return deferred
 
     def abort_all(self) -> None:
-        """Close all connections at once."""
-        for connection in list(self.alive):
+        """Close all connections immediately, discarding unsent data."""
+        for connection in list(self.active):
             connection.abort()
 
-    def _make_room(self, connection: "FrameConnection", reason: str, text: str) -> None:
-        self.count("client", reason, text)
+    def _evict(self, connection: "FrameConnection", reason: str, detail: str) -> None:
+        self.record_rejection("client", reason, detail)
         connection.abort()
 
-    def count(self, side: str, reason: str, text: str = "") -> None:
-        """Count and log why a connection is about to be closed. (The log's observer keeps floods out.) Without a text
-        the caller has logged it."""
+    def record_rejection(self, side: str, reason: str, detail: str = "") -> None:
+        """Count a rejected connection, and log `detail` unless it is empty.
+
+        The log observer rate-limits these messages.
+        """
         key = (side, reason)
-        self.rejected[key] = self.rejected.get(key, 0) + 1
-        if text:
-            _log.warn("closed a connection: {text}", text=text)
+        self.rejection_counts[key] = self.rejection_counts.get(key, 0) + 1
+        if detail:
+            _log.warn("closing connection: {text}", text=detail)

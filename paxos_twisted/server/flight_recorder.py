@@ -1,7 +1,7 @@
-"""The last messages, events and calls of a node, for the live page, which makes a film of those of all nodes.
+"""Ring buffers of a node's recent messages, events and client calls, for the live UI.
 
-It always runs, so that one can look at what happened a moment ago. So it notes numbers; words are made for who looks,
-and once a second for a sample.
+The recorder is always on, so that incidents can be inspected afterwards. To keep it cheap, it stores raw fields and
+builds segments only on request, and once per second for a sample.
 """
 
 import time
@@ -14,294 +14,326 @@ from typing import Any, Final, cast
 
 from twisted.logger import Logger
 
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, ClientId, NodeId
 from paxos_twisted.consensus.multipaxos.messages import Learn
-from paxos_twisted.observability.event_log import Happening, Happenings
-from paxos_twisted.observability.message_metadata import FAMILY, NUMBERED, fields_of, kind_of
-from paxos_twisted.observability.recording import Event, role_of
-from paxos_twisted.observability.recording_segment import Reel
-from paxos_twisted.observability.trace_templates import UNSEEN, event_sentence, sentence
-from paxos_twisted.protocol.client import Read
-from paxos_twisted.server.assemble import Parts
+from paxos_twisted.observability.event_log import EventLog, NodeEvent
+from paxos_twisted.observability.message_metadata import (
+    COMPACT_FAMILIES,
+    MESSAGE_FAMILIES,
+    get_message_kind,
+    get_recorded_fields,
+)
+from paxos_twisted.observability.recording import RecordedEvent, get_role
+from paxos_twisted.observability.recording_segment import RecordingSegment
+from paxos_twisted.observability.trace_templates import UNRECORDED_MESSAGES, describe_event, describe_message
+from paxos_twisted.protocol.client import ReadRequest
+from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.peers.faults import format_rule
-from paxos_twisted.server.peers.manager import PeerLinks
-from paxos_twisted.server.recording_sampler import ROWS_MAX, Gap, Noted, some_calls, some_messages
-from paxos_twisted.statemachine.users import OWN_MAX
+from paxos_twisted.server.peers.manager import PeerManager
+from paxos_twisted.server.recording_sampler import ROWS_MAX, CallRow, Gap, sample_calls, sample_messages
+from paxos_twisted.statemachine.users import RANDOM_MASK
 
-MESSAGES_KEPT: Final = 20_000
-"""A second or two of a node at full load, some minutes of an idle one. They take 4 MB."""
+MESSAGES_MAX: Final = 20_000
+"""Capacity of the message buffer (about 4 MB): a second or two at full load, or several minutes when idle."""
 
-CALLS_KEPT: Final = 10_000
-"""More than a second has."""
+CALLS_MAX: Final = 10_000
+"""Capacity of the call buffer, which covers more than one second."""
 
-CALL_NS: Final = 10_000_000
+CALL_SAMPLE_INTERVAL_NS: Final = 10_000_000
+"""Average time between recorded calls while no viewer is polling. Unused credit accumulates for one second."""
+
 SECOND_NS: Final = 1_000_000_000
-"""While nobody looks, one call is noted for each `CALL_NS`. What is not used of that is saved up for a second."""
 
-RARE: Final = ("election", "phase 1")
-"""Families of messages around which a sample keeps all others."""
+RARE_FAMILIES: Final = ("election", "phase 1")
+"""Message families whose surrounding traffic is always included in a sample."""
 
-CLIENTS_SHOWN: Final = 8
-"""Of many more clients only some are shown: those with the lowest ids, so that all nodes choose the same ones."""
+SAMPLED_CLIENTS: Final = 8
+"""Approximate number of clients to record. Those with the lowest IDs are chosen, so all nodes agree."""
 
-ABOUT_PEERS: Final = {
-    "link_refused": ("fault", "Node {node} is dead."),
-    "suspected": ("lost", ""),
-    "silent": ("fault", "Node {node} is silent."),
-    "restored": ("return", "Node {node} is heard again."),
-    "started": ("return", "Node {node} is started."),
+PEER_EVENT_TEMPLATES: Final = {
+    "link_refused": ("fault", "Node {node} is down.", "down"),
+    "suspected": ("lost", "", ""),
+    "silent": ("fault", "Node {node} is unresponsive.", "unresponsive"),
+    "restored": ("recovery", "Node {node} is reachable again.", "reachable"),
+    "started": ("recovery", "Node {node} started.", "started"),
 }
-"""What everybody should notice: its kind, and a sentence that is the same whichever node tells it. That a connection is
-lost is no news by itself; but if the page does not reach the node either, that was when it died."""
+"""UI event kind, message template and node status by event name. The text does not depend on the reporting node.
 
-SHOWN_ANYWAY: Final = frozenset({"link_up", "link_lost", "joined", "leader"})
-"""Events that the pictures tell, or other events."""
+A lost connection has no text. The UI uses it as the time of the crash if it cannot reach that node either.
+"""
 
-Mark = tuple[int, tuple[str, int, int]]
-"""A moment, and the node's role, leader and round then."""
+REDUNDANT_EVENTS: Final = frozenset({"link_up", "link_lost", "joined", "leader"})
+"""Events that are omitted because the diagrams or other events already convey them."""
+
+RoleCheckpoint = tuple[int, tuple[str, int, int]]
+"""A monotonic time in nanoseconds, and the node's (role, leader, round) at that time."""
 
 log = Logger()
 
 
-class Tape:
-    """Notes what passes through the parts of a node. [paxos_twisted.server.clients.port.Listener]"""
+class FlightRecorder:
+    """Recorder of one node's peer messages and client calls. Implements `RequestObserver`."""
 
-    def __init__(self, parts: Parts, happenings: Happenings) -> None:
-        driver, links = parts.driver, parts.links
+    def __init__(self, components: NodeComponents, event_log: EventLog) -> None:
+        driver, links = components.driver, components.links
         self._driver = driver
         self._node = driver.node
-        self._port = parts.clients
-        self._happenings = happenings
+        self._port = components.clients
+        self._event_log = event_log
         self._engine = driver.engine
-        self._told = self._sampled = time.monotonic_ns(), self._role_now()  # where the next reel and sample begin
-        self._turns: deque[int] = deque(maxlen=ROWS_MAX)  # when rare messages came or left
+        self._segment_start = self._sample_start = time.monotonic_ns(), self._current_role()
+        self._rare_message_times: deque[int] = deque(maxlen=ROWS_MAX)
         self._messages: deque[tuple[int, NodeId | tuple[NodeId, ...], Any, int | None]]
-        self._messages = deque(maxlen=MESSAGES_KEPT)
-        self._calls: deque[Noted] = deque(maxlen=CALLS_KEPT)
-        self._open: dict[int, list[int]] = {}  # client -> seq of its newest calls that have no answer
-        self._due_ns = 0  # no calls are noted before
+        self._messages = deque(maxlen=MESSAGES_MAX)
+        self._calls: deque[CallRow] = deque(maxlen=CALLS_MAX)
+        self._pending_calls: dict[int, list[int]] = {}  # Client ID -> sequence numbers that await a reply.
+        self._next_call_sample_ns = 0
         self._links = links
-        self._listen(links)
-        parts.clients.listener = self
+        self._install_hooks(links)
+        components.clients.observer = self
 
-    # Noting
+    # Recording
 
-    def _listen(self, links: PeerLinks) -> None:
-        """Note each message. This is done some thousand times a second, so it is written for speed."""
-        keepers = {kind: _keeper(kind, self._turns.append) for kind in links.kinds}
-        note, engine, receive, now_ns = self._messages.append, self._engine, links.receive, time.monotonic_ns
+    def _install_hooks(self, links: PeerManager) -> None:
+        """Record sent and received messages. The hooks are on the hot path, so they use only local lookups."""
+        extractors = {kind: _make_extractor(kind, self._rare_message_times.append) for kind in links.message_types}
+        record, engine, receive, now_ns = self._messages.append, self._engine, links.receive, time.monotonic_ns
 
-        def sent(receivers: tuple[NodeId, ...], message: Any) -> None:
-            keep = keepers[type(message)]
-            if keep is None:
-                note((now_ns(), receivers, message, engine.adu))
-            elif keep is not _forget:
-                note((now_ns(), receivers, keep(message), engine.adu))
+        def on_send(receivers: tuple[NodeId, ...], message: Any) -> None:
+            extract = extractors[type(message)]
+            if extract is None:
+                record((now_ns(), receivers, message, engine.adu))
+            elif extract is not _ignore:
+                record((now_ns(), receivers, extract(message), engine.adu))
 
-        def received(sender: NodeId, message: Any) -> None:
-            keep = keepers[type(message)]
-            if keep is None:
-                note((now_ns(), sender, message, None))
-            elif keep is not _forget:
-                note((now_ns(), sender, keep(message), None))
+        def on_receive(sender: NodeId, message: Any) -> None:
+            extract = extractors[type(message)]
+            if extract is None:
+                record((now_ns(), sender, message, None))
+            elif extract is not _ignore:
+                record((now_ns(), sender, extract(message), None))
             receive(sender, message)
 
-        links.on_send.append(sent)
-        links.receive = received
+        links.send_hooks.append(on_send)
+        links.receive = on_receive
 
-    def on_came(self, client: ClientId) -> None:
-        """A client has connected: maybe another node did not answer it."""
-        if client & OWN_MAX <= self._highest():
+    def on_client_connected(self, client: ClientId) -> None:
+        """Record a client connection, which may indicate a failover from another node."""
+        if client & RANDOM_MASK <= self._max_sampled_client_id():
             self._calls.append((time.monotonic_ns(), client, -1, None))
-            self._due_ns = 0  # what it asks next ends its wait
+            self._next_call_sample_ns = 0  # Always record the next call, which ends the client's outage.
 
-    def _highest(self) -> int:
-        port = self._port  # who only reads has no session
-        return OWN_MAX // max(len(port.callers) // CLIENTS_SHOWN, len(port.streams) // CLIENTS_SHOWN, 1)
+    def _max_sampled_client_id(self) -> int:
+        port = self._port  # Count connections too, because read-only clients have no session.
+        return RANDOM_MASK // max(len(port.sessions) // SAMPLED_CLIENTS, len(port.streams) // SAMPLED_CLIENTS, 1)
 
-    def on_asked(self, calls: Sequence[Any]) -> None:
-        """Clients ask for something. Of the calls that one of them makes at once, the first stands for all."""
+    def on_calls_submitted(self, calls: Sequence[Any]) -> None:
+        """Record incoming calls. Of consecutive calls from one client, only the first is recorded."""
         now_ns = time.monotonic_ns()
-        if now_ns < self._due_ns:
+        if now_ns < self._next_call_sample_ns:
             return
-        waiting, highest, client = self._open, self._highest(), None
+        pending, max_client_id, client = self._pending_calls, self._max_sampled_client_id(), None
         for call in calls:
             if call.client == client:
                 continue
             client = call.client
-            if client & OWN_MAX <= highest:
-                mine = waiting.get(client)
-                if mine is None:
-                    if len(waiting) >= CALLS_KEPT:  # many have gone without an answer
-                        waiting.clear()
-                    waiting[client] = mine = []
-                elif len(mine) >= LIMITS.session_window:
-                    del mine[0]
-                mine.append(call.seq)
+            if client & RANDOM_MASK <= max_client_id:
+                pending_seqs = pending.get(client)
+                if pending_seqs is None:
+                    if len(pending) >= CALLS_MAX:  # Drop the entries of clients that left without a reply.
+                        pending.clear()
+                    pending[client] = pending_seqs = []
+                elif len(pending_seqs) >= LIMITS.session_window:
+                    del pending_seqs[0]
+                pending_seqs.append(call.seq)
                 self._calls.append((now_ns, client, call.seq, None))
-                if now_ns > self._told[0] + SECOND_NS:
-                    self._due_ns = max(self._due_ns, now_ns - SECOND_NS) + CALL_NS
+                if now_ns > self._segment_start[0] + SECOND_NS:
+                    self._next_call_sample_ns = (
+                        max(self._next_call_sample_ns, now_ns - SECOND_NS) + CALL_SAMPLE_INTERVAL_NS
+                    )
 
-    def on_answered(self, calls: Sequence[Any]) -> None:
-        """These are answered, wherever they were asked. What a client has asked before, it has given up, or its answer
-        comes at the same time."""
-        waiting = self._open
-        if not waiting:
+    def on_calls_completed(self, calls: Sequence[Any]) -> None:
+        """Record completed calls, treating each client's earlier calls as completed or abandoned."""
+        pending = self._pending_calls
+        if not pending:
             return
-        is_ordered = self._driver.is_ordered and type(calls[0]) is not Read
-        slot = self._driver.state.applied - len(calls)  # they were applied just now
+        is_ordered = self._driver.is_ordered and type(calls[0]) is not ReadRequest
+        slot = self._driver.state.applied - len(calls)  # These are the most recently applied commands.
         now_ns = time.monotonic_ns()
         for call in calls:
             slot += 1
             if call is None:
                 continue
-            mine = waiting.get(call.client)
-            if mine is not None and call.seq in mine:
-                if len(mine) > 1 and (later := [seq for seq in mine if seq > call.seq]):
-                    waiting[call.client] = later
+            pending_seqs = pending.get(call.client)
+            if pending_seqs is not None and call.seq in pending_seqs:
+                if len(pending_seqs) > 1 and (newer_seqs := [seq for seq in pending_seqs if seq > call.seq]):
+                    pending[call.client] = newer_seqs
                 else:
-                    del waiting[call.client]
+                    del pending[call.client]
                 self._calls.append((now_ns, call.client, call.seq, slot if is_ordered else NO_SLOT))
 
-    # Telling
+    # Export
 
-    def reel(self) -> Reel:
-        """What was noted since the last one. Of much, the newest messages, and as many older ones that are no
-        heartbeats."""
-        start, self._told = self._told, (time.monotonic_ns(), self._role_now())
-        rows = _since(start[0], self._messages)
-        if len(rows) > ROWS_MAX:  # nobody has looked for long; heartbeats would be most of it
-            others = [row for row in rows[:-ROWS_MAX] if FAMILY.get(type(row[2])) != "heartbeat"]
-            rows = others[-ROWS_MAX:] + rows[-ROWS_MAX:]
-        return self._reel(start, self._told, rows, _since(start[0], self._calls)[-2 * ROWS_MAX :], [])
+    def take_segment(self) -> RecordingSegment:
+        """Return everything recorded since the previous segment.
 
-    def sample(self, *, goes_on: bool = False) -> Reel:
-        """Some of what was noted since the last sample. `goes_on`: the next one will tell of this time, too."""
-        start, end = self._sampled, (time.monotonic_ns(), self._role_now())
-        if not goes_on:
-            self._sampled = end
-        suspicions = [one.time_ns for one in self._happenings.since(start[0]) if one.event == "suspected"]
-        turns = [*suspicions, *(turn_ns for turn_ns in self._turns if turn_ns > start[0])]
-        rows, gaps = some_messages(_since(start[0], self._messages), start[0], turns)
-        return self._reel(start, end, rows, some_calls(_since(start[0], self._calls), gaps), gaps)
+        A long segment is truncated to the newest `ROWS_MAX` messages plus as many older ones, excluding heartbeats.
+        """
+        start, self._segment_start = self._segment_start, (time.monotonic_ns(), self._current_role())
+        rows = _entries_since(start[0], self._messages)
+        if len(rows) > ROWS_MAX:  # After a long pause in polling, most older rows are heartbeats.
+            older_rows = [row for row in rows[:-ROWS_MAX] if MESSAGE_FAMILIES.get(type(row[2])) != "heartbeat"]
+            rows = older_rows[-ROWS_MAX:] + rows[-ROWS_MAX:]
+        return self._build_segment(
+            start, self._segment_start, rows, _entries_since(start[0], self._calls)[-2 * ROWS_MAX :], []
+        )
 
-    def _reel(self, start: Mark, end: Mark, rows: list[Any], calls: list[Noted], gaps: list[Gap]) -> Reel:
+    def take_sample(self, *, peek: bool = False) -> RecordingSegment:
+        """Return a downsampled segment that covers the time since the previous sample.
+
+        Args:
+            peek: If true, the next sample covers this interval again.
+        """
+        start, end = self._sample_start, (time.monotonic_ns(), self._current_role())
+        if not peek:
+            self._sample_start = end
+        suspicions = [entry.time_ns for entry in self._event_log.since(start[0]) if entry.event == "suspected"]
+        rare_event_times = [*suspicions, *(time_ns for time_ns in self._rare_message_times if time_ns > start[0])]
+        rows, gaps = sample_messages(_entries_since(start[0], self._messages), start[0], rare_event_times)
+        return self._build_segment(start, end, rows, sample_calls(_entries_since(start[0], self._calls), gaps), gaps)
+
+    def _build_segment(
+        self, start: RoleCheckpoint, end: RoleCheckpoint, rows: list[Any], calls: list[CallRow], gaps: list[Gap]
+    ) -> RecordingSegment:
         start_ns, end_ns = start[0], end[0]
-        port, ahead_ns = self._port, date_ns(0)
+        port, wall_offset_ns = self._port, to_wall_time_ns(0)
         kinds: dict[type, int] = {}
         messages: list[Any] = []
         decided: list[tuple[int, int]] = []
-        before = NO_SLOT - 1
-        for noted_ns, others, kept, adu in rows:
-            kind, *numbers = kept if type(kept) is tuple else _numbers(cast(Hashable, type(kept)))(kept)
-            at = (noted_ns - start_ns) // 1000
-            messages.append((at, others, kinds.setdefault(kind, len(kinds)), *numbers))
-            if adu is not None and adu != before:
-                before = adu
-                decided.append((at, adu))
+        last_adu = NO_SLOT - 1
+        for recorded_ns, peers, entry, adu in rows:
+            kind, *fields = entry if type(entry) is tuple else _make_field_getter(cast(Hashable, type(entry)))(entry)
+            offset_us = (recorded_ns - start_ns) // 1000
+            messages.append((offset_us, peers, kinds.setdefault(kind, len(kinds)), *fields))
+            if adu is not None and adu != last_adu:
+                last_adu = adu
+                decided.append((offset_us, adu))
         decided.append(((end_ns - start_ns) // 1000, self._engine.adu))
-        happenings = self._happenings.since(start_ns)
-        return Reel(
+        node_events = self._event_log.since(start_ns)
+        return RecordingSegment(
             node=self._node,
-            start=(start_ns + ahead_ns) // 1000,
-            end=(end_ns + ahead_ns) // 1000,
-            kinds=[kind_of(kind) for kind in kinds],
+            start=(start_ns + wall_offset_ns) // 1000,
+            end=(end_ns + wall_offset_ns) // 1000,
+            kinds=[get_message_kind(kind) for kind in kinds],
             messages=messages,
-            roles=self._roles(happenings, start, end),
+            roles=self._role_timeline(node_events, start, end),
             decided=decided,
-            events=self._events(happenings, start_ns),
-            calls=[((at_ns - start_ns) // 1000, _name(client), seq, ends) for at_ns, client, seq, ends in calls],
-            waiting=[_name(client) for client in self._open if port.is_here(client)],
-            answers=sum(
+            events=self._convert_events(node_events, start_ns),
+            calls=[
+                ((time_ns - start_ns) // 1000, _short_client_id(client), seq, slot)
+                for time_ns, client, seq, slot in calls
+            ],
+            waiting=[_short_client_id(client) for client in self._pending_calls if port.is_connected(client)],
+            replies=sum(
                 count for (_, outcome), count in port.metrics.client_requests.items() if outcome in ("ok", "rejected")
             ),
             clients=len(port.streams),
             gaps=[((from_ns - start_ns) // 1000, (to_ns - start_ns) // 1000) for from_ns, to_ns in gaps],
         )
 
-    def faults(self) -> list[str]:
-        """The rules for this node's messages, if somebody has ordered any."""
+    def fault_rules(self) -> list[str]:
+        """Return the active message fault rules in text form."""
         return [] if self._links.faults is None else [format_rule(rule) for rule in self._links.faults.rules]
 
-    def story(self) -> list[Event]:
-        """All events that are kept, with dates: microseconds since 1970."""
-        return self._events(self._happenings.since(0), -date_ns(0))
+    def all_events(self) -> list[RecordedEvent]:
+        """Return all retained events, with timestamps in microseconds since the Unix epoch."""
+        return self._convert_events(self._event_log.since(0), -to_wall_time_ns(0))
 
-    def _events(self, happenings: list[Happening], zero_ns: int) -> list[Event]:
-        events = (self._event(one, zero_ns) for one in happenings)
+    def _convert_events(self, node_events: list[NodeEvent], origin_ns: int) -> list[RecordedEvent]:
+        events = (self._convert_event(entry, origin_ns) for entry in node_events)
         return [event for event in events if event is not None]
 
-    def _roles(self, happenings: list[Happening], start: Mark, end: Mark) -> list[tuple[int, str, int, int]]:
+    def _role_timeline(
+        self, node_events: list[NodeEvent], start: RoleCheckpoint, end: RoleCheckpoint
+    ) -> list[tuple[int, str, int, int]]:
         start_ns, roles = start[0], [(0, *start[1])]
-        for one in happenings:
-            at = (one.time_ns - start_ns) // 1000
-            if one.event in ("campaign", "phase1"):
-                roles.append((at, "candidate", NO_NODE, NO_ROUND))
-            elif one.event == "leader":
-                leads = one.peer == self._node
-                roles.append((at, "leader" if leads else "follower", one.peer or NO_NODE, one.rnd or NO_ROUND))
+        for entry in node_events:
+            offset_us = (entry.time_ns - start_ns) // 1000
+            if entry.event in ("campaign", "phase1"):
+                roles.append((offset_us, "candidate", NO_NODE, NO_ROUND))
+            elif entry.event == "leader":
+                is_leader = entry.peer == self._node
+                roles.append(
+                    (offset_us, "leader" if is_leader else "follower", entry.peer or NO_NODE, entry.rnd or NO_ROUND)
+                )
         return [*roles, ((end[0] - start_ns) // 1000, *end[1])]
 
-    def _role_now(self) -> tuple[str, int, int]:
+    def _current_role(self) -> tuple[str, int, int]:
         engine = self._engine
-        return role_of(engine, self._node), engine.leader, engine.round
+        return get_role(engine, self._node), engine.leader, engine.round
 
-    def _event(self, happening: Happening, zero_ns: int) -> Event | None:
-        name = "silent" if (happening.event, happening.cause) == ("suspected", "timeout") else happening.event
-        if name in SHOWN_ANYWAY and not (name == "leader" and happening.peer == self._node):
+    def _convert_event(self, node_event: NodeEvent, origin_ns: int) -> RecordedEvent | None:
+        name = "silent" if (node_event.event, node_event.cause) == ("suspected", "timeout") else node_event.event
+        if name in REDUNDANT_EVENTS and not (name == "leader" and node_event.peer == self._node):
             return None
-        node, kind, text = int(self._node), name, f"Node {self._node} {event_sentence(happening, self._node)}."
-        if name in ABOUT_PEERS:
-            node = happening.peer or node
-            kind, text = ABOUT_PEERS[name]
+        node, kind, text = int(self._node), name, f"Node {self._node} {describe_event(node_event, self._node)}."
+        status = ""
+        if name in PEER_EVENT_TEMPLATES:
+            node = node_event.peer or node
+            kind, text, status = PEER_EVENT_TEMPLATES[name]
             text = text.format(node=node)
-        return Event((happening.time_ns - zero_ns) // 1000, node, kind, text)
+        return RecordedEvent((node_event.time_ns - origin_ns) // 1000, node, kind, text, status)
 
 
-def _since(start_ns: int, noted: deque[Any]) -> list[Any]:
-    """The entries after a moment."""
-    return list(takewhile(lambda one: one[0] > start_ns, reversed(noted)))[::-1]
+def _entries_since(start_ns: int, entries: deque[Any]) -> list[Any]:
+    """Return the entries recorded after `start_ns`, oldest first."""
+    return list(takewhile(lambda entry: entry[0] > start_ns, reversed(entries)))[::-1]
 
 
-def _name(client: int) -> str:
-    """As `paxosctl watch` calls it: nobody could speak for a client with so little of its id."""
+def _short_client_id(client: int) -> str:
+    """Abbreviate a client ID as `paxosctl watch` does. The prefix is too short to allow impersonation."""
     return f"{client:016x}"[:4]
 
 
-def _keeper(kind: type, on_turn: Callable[[int], None]) -> Callable[[Any], tuple[Any, ...]] | None:
-    """What to keep of a message: None: itself; else its type and numbers, without the commands that it carries, or its
-    words. `on_turn` is told the time of each rare one."""
+def _make_extractor(kind: type, on_rare_message: Callable[[int], None]) -> Callable[[Any], tuple[Any, ...]] | None:
+    """Return a function that reduces a message of type `kind` to a compact tuple, or None to store it as is.
 
-    def in_words(message: Any) -> tuple[Any, ...]:
-        if FAMILY.get(kind) in RARE:
-            on_turn(time.monotonic_ns())
-        return kind, _words(message)
+    The tuple has the type, followed by either the numeric fields (without command payloads) or a description.
+    `on_rare_message` is called with the time of each message in `RARE_FAMILIES`.
+    """
 
-    if kind in UNSEEN:
-        return _forget
-    if FAMILY.get(kind) not in NUMBERED:
-        return in_words
-    carries = {"values", "body"} & set(kind.__struct_fields__)  # type: ignore[attr-defined]
-    return _numbers(kind) if carries and kind is not Learn else None  # a Learn never leaves a node with its values
+    def extract_description(message: Any) -> tuple[Any, ...]:
+        if MESSAGE_FAMILIES.get(kind) in RARE_FAMILIES:
+            on_rare_message(time.monotonic_ns())
+        return kind, _describe_message(message)
+
+    if kind in UNRECORDED_MESSAGES:
+        return _ignore
+    if MESSAGE_FAMILIES.get(kind) not in COMPACT_FAMILIES:
+        return extract_description
+    payload_fields = {"values", "body"} & set(kind.__struct_fields__)  # type: ignore[attr-defined]
+    return (
+        _make_field_getter(kind) if payload_fields and kind is not Learn else None
+    )  # A Learn is never sent with its values.
 
 
-def _forget(_: Any) -> tuple[Any, ...]:
+def _ignore(_: Any) -> tuple[Any, ...]:
     return ()
 
 
 @cache
-def _numbers(kind: type) -> Callable[[Any], tuple[Any, ...]]:
-    """Takes from a message its type and its numbers, see `Kind.numbers`."""
-    fields = fields_of(kind).values()
+def _make_field_getter(kind: type) -> Callable[[Any], tuple[Any, ...]]:
+    """Return a function that extracts a message's type and numeric fields."""
+    fields = get_recorded_fields(kind).values()
     return attrgetter("__class__", *fields) if fields else lambda message: (kind,)
 
 
-def _words(message: Any) -> str:
-    """What it says. A mistake in a sentence must not stop a node."""
+def _describe_message(message: Any) -> str:
+    """Describe a message, falling back to its type name so that a formatting bug cannot stop the node."""
     try:
-        return sentence(getattr(message, "message", message), "the next view")
+        return describe_message(getattr(message, "message", message), "the next view")
     except Exception:
-        log.failure("there are no words for a message")
+        log.failure("cannot format message for the flight recorder")
         return type(message).__name__

@@ -1,7 +1,7 @@
-"""A connection that carries frames: reads them for its role, and writes what a turn has collected with one call.
+"""Framed TCP connections that coalesce each reactor turn's output into one write.
 
-What the frames mean is the role's affair: first a handshake, then a peer's stream or a client's (see `Role`). The
-connection knows about bytes, back-pressure and about ending well.
+`FrameConnection` handles buffering, backpressure and graceful shutdown. A `FrameHandler` interprets the frames: first
+the handshake handler, then a peer or client stream.
 """
 
 from collections.abc import Iterator
@@ -12,251 +12,253 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.common.limits import LINGER_S
 from paxos_twisted.common.portability import read_tcp_rtt_ms, tune_keepalive
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.frames import HEADER_BYTES, FrameError, FrameReader
-from paxos_twisted.protocol.json_lines import line_of
-from paxos_twisted.server.connection_limits import LOOK_BYTES, Places
-from paxos_twisted.server.connections import Connections
+from paxos_twisted.protocol.json_lines import to_json_line
+from paxos_twisted.server.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, ConnectionLru
+from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.transport.interfaces import DelayedCall, Transport
-from paxos_twisted.transport.tls import Encrypted, TlsError
+from paxos_twisted.transport.tls import TlsError, TlsProtocol
 from paxos_twisted.transport.transport import unsent_bytes
 
-PUSH_BYTES: Final = 256 * 1024
-"""Handed to the transport at a time, while it takes more."""
+WRITE_CHUNK_BYTES: Final = 256 * 1024
+"""Approximate maximum size of a single write to the transport."""
 
 
-class Role(Protocol):
-    """What a connection is used for."""
+class FrameHandler(Protocol):
+    """Receiver of a connection's frames and lifecycle events."""
 
-    def on_made(self) -> None:
-        """The connection can be used."""
+    def on_connection_made(self) -> None:
+        """Handle a newly established connection."""
         ...
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
-        """Take the frames that one read brought, all of them unless the connection is closed or the role changes.
+        """Process the frames from one read.
+
+        The handler must exhaust the iterator unless it closes the connection or installs another handler.
 
         Raises:
-            FrameError: when the iterator does.
+            FrameError: The iterator encountered malformed input.
         """
         ...
 
-    def on_bad_stream(self, text: str) -> None:
-        """What came is no sequence of frames. The connection must be closed."""
+    def on_framing_error(self, detail: str) -> None:
+        """Handle input that cannot be parsed as frames. The handler must close the connection."""
         ...
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """The other side reads too slowly (or again fast enough)."""
+        """Handle the start or end of backpressure from the transport."""
         ...
 
-    def on_lost(self) -> None:
-        """The connection is gone. Told once, last."""
+    def on_connection_lost(self) -> None:
+        """Clean up after the connection has closed. No other callback follows."""
         ...
 
 
 class FrameConnection(protocol.Protocol):
-    """One TCP connection of frames. Towards its transport it is a push producer."""
+    """A TCP connection that carries length-prefixed frames, and acts as a push producer for its transport."""
 
-    def __init__(self, connections: Connections, role: Role, frame_bytes_max: int) -> None:
-        self.role = role
+    def __init__(self, connections: ConnectionRegistry, handler: FrameHandler, frame_bytes_max: int) -> None:
+        self.handler = handler
         self.reader = FrameReader(frame_bytes_max)
         self.is_open = False
-        """Connected, and neither side has begun to close."""
-        self.has_lines = False
-        """The other side gets lines of JSON instead of frames."""
+        """Whether the connection is established and not closing."""
+        self.uses_json_lines = False
+        """Whether output is sent as JSON lines instead of binary frames."""
         self.is_blocked = False
-        """The transport holds enough; what is written now stays in `_out`."""
-        self.out_bytes = 0
-        """Bytes that wait here for the end of the turn, or for a transport that takes them."""
+        """Whether the transport's buffer is full, in which case output accumulates in `_pending`."""
+        self.pending_bytes = 0
+        """Size of the output that has not yet been passed to the transport."""
         self.bytes_in = 0
         self.bytes_out = 0
         self.address = "?"
-        self.trouble = ""
-        """Why the connection could not be encrypted."""
-        self.places: Places | None = None
-        """Where `Room` has put it, …"""
-        self.user = 0
-        """… and for whom it counts there."""
-        self._out: list[bytes] = []
+        self.tls_error = ""
+        """The reason TLS failed, or an empty string."""
+        self.pool: ConnectionLru | None = None
+        """The `ConnectionLimiter` pool that contains this connection."""
+        self.user_id = 0
+        """The user whose share of the pool this connection counts against."""
+        self._pending: list[bytes] = []
         self._connections = connections
         self._turn = connections.turn
-        self._room = connections.room
-        self._linger: DelayedCall | None = None
+        self._limiter = connections.limiter
+        self._linger_timer: DelayedCall | None = None
 
     @property
-    def who(self) -> Who | None:
-        """Whom the other side's certificate names; None where there is no TLS."""
-        return getattr(self.transport, "who", None)
+    def principal(self) -> Principal | None:
+        """The principal from the remote certificate, or None for a plaintext connection."""
+        return getattr(self.transport, "principal", None)
 
     @property
-    def held_bytes(self) -> int:
-        """What is kept for this connection: an unfinished frame, and what the other side has not read."""
-        return self.reader.held_bytes + self.out_bytes + unsent_bytes(self.transport)
+    def buffered_bytes(self) -> int:
+        """The memory used by incomplete input and unsent output."""
+        return self.reader.buffered_bytes + self.pending_bytes + unsent_bytes(self.transport)
 
-    # What the role calls
+    # Called by the handler
 
-    def let_in(self) -> None:
-        """The other side is no stranger any more."""
-        if isinstance(self.transport, Encrypted):
-            self.transport.is_let_in = True
+    def mark_authenticated(self) -> None:
+        """Lift the TLS layer's restrictions on unauthenticated connections."""
+        if isinstance(self.transport, TlsProtocol):
+            self.transport.is_authenticated = True
 
     def send(self, payload: bytes) -> None:
-        """Send one frame at the end of this turn. Never raises; ignored when the connection is closing."""
+        """Queue a frame for the end of this turn. This never raises, and does nothing on a closing connection."""
         if not self.is_open:
             return
-        out = self._out
-        if not out:
-            self._turn.push_soon(self)
-        if self.has_lines:
-            payload = line_of(payload)
-            out.append(payload)
+        pending = self._pending
+        if not pending:
+            self._turn.schedule_write(self)
+        if self.uses_json_lines:
+            payload = to_json_line(payload)
+            pending.append(payload)
         else:
-            out += (len(payload).to_bytes(HEADER_BYTES, "big"), payload)
-            self.out_bytes += HEADER_BYTES
+            pending += (len(payload).to_bytes(HEADER_BYTES, "big"), payload)
+            self.pending_bytes += HEADER_BYTES
         size = len(payload)
-        self.out_bytes += size
-        self._room.moved += size
+        self.pending_bytes += size
+        self._limiter.bytes_since_check += size
 
     def finish(self, payload: bytes | None = None) -> None:
-        """Say what is still to be said, then close. What comes in from now on is ignored.
+        """Send any pending output and an optional last frame, then close gracefully.
 
-        The connection is half-closed and then read until the other side closes too (LINGER_S at most): closing a socket
-        with unread input resets it, and the reset would overtake our last words.
+        The connection is half-closed, and input is discarded until the remote side closes or `LINGER_S` expires.
+        Closing a socket with unread input would send a TCP reset, which could destroy the final frames.
         """
         if not self.is_open:
             return
         if payload is not None:
             self.send(payload)
         self.is_open = False
-        if self.places is not None:
-            self._room.admit(self, self._room.newcomers)
-        wire = self._wire
-        wire.unregisterProducer()
-        if self._out:
-            wire.write(b"".join(self._out))
-            self._forget_output()
-        wire.resumeProducing()
-        wire.loseWriteConnection()
-        self._linger = self._connections.clock.callLater(LINGER_S, wire.abortConnection)
+        if self.pool is not None:
+            self._limiter.admit(self, self._limiter.unauthenticated)
+        transport = self._tcp_transport
+        transport.unregisterProducer()
+        if self._pending:
+            transport.write(b"".join(self._pending))
+            self._discard_output()
+        transport.resumeProducing()
+        transport.loseWriteConnection()
+        self._linger_timer = self._connections.clock.callLater(LINGER_S, transport.abortConnection)
 
     def abort(self) -> None:
-        """Close at once and forget what was to be sent. Never raises; the role's `on_lost` comes in a later turn."""
+        """Close immediately and discard buffered data. The handler is notified in a later turn."""
         self.is_open = False
-        self._forget_all()
-        self._wire.abortConnection()
+        self._discard_buffers()
+        self._tcp_transport.abortConnection()
 
     def pause_reading(self) -> None:
-        """Let what the other side sends wait at the other side."""
+        """Stop reading from the socket, which applies TCP backpressure to the sender."""
         if self.is_open:
-            self._wire.pauseProducing()
+            self._tcp_transport.pauseProducing()
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume reading from the socket."""
         if self.is_open:
-            self._wire.resumeProducing()
+            self._tcp_transport.resumeProducing()
 
-    # What the turn calls
+    # Called by the turn scheduler
 
-    def push(self) -> None:
-        """Write what has been collected, as long as the transport takes it."""
-        out = self._out
-        while out and not self.is_blocked:
-            if self.out_bytes <= PUSH_BYTES:
-                data = b"".join(out)
-                out.clear()
+    def write_pending(self) -> None:
+        """Write pending output until none is left or the transport applies backpressure."""
+        pending = self._pending
+        while pending and not self.is_blocked:
+            if self.pending_bytes <= WRITE_CHUNK_BYTES:
+                data = b"".join(pending)
+                pending.clear()
             else:
                 size = stop = 0
-                while size < PUSH_BYTES and stop < len(out):
-                    size += len(out[stop])
+                while size < WRITE_CHUNK_BYTES and stop < len(pending):
+                    size += len(pending[stop])
                     stop += 1
-                data = b"".join(out[:stop])
-                del out[:stop]
-            self.out_bytes -= len(data)
+                data = b"".join(pending[:stop])
+                del pending[:stop]
+            self.pending_bytes -= len(data)
             self.bytes_out += len(data)
-            self._wire.write(data)
+            self._tcp_transport.write(data)
 
-    # What Twisted calls
+    # Called by Twisted
 
     def connectionMade(self) -> None:
-        self._wire = cast(Transport, self.transport)
-        self._wire.setTcpNoDelay(True)
-        self._wire.setTcpKeepAlive(True)
-        self._wire.registerProducer(self, True)
-        self.address = _address(self._wire)
+        self._tcp_transport = cast(Transport, self.transport)
+        self._tcp_transport.setTcpNoDelay(True)
+        self._tcp_transport.setTcpKeepAlive(True)
+        self._tcp_transport.registerProducer(self, True)
+        self.address = _format_peer_address(self._tcp_transport)
         self.is_open = True
         self._connections.add(self)
-        self.role.on_made()
+        self.handler.on_connection_made()
 
     def dataReceived(self, data: bytes) -> None:
         if self.is_open:
             size = len(data)
             self.bytes_in += size
             try:
-                self.role.on_frames(self.reader.feed(data))
+                self.handler.on_frames(self.reader.feed(data))
             except FrameError as error:
-                self.role.on_bad_stream(str(error))
-            room = self._room
-            room.moved += size
-            if room.moved >= LOOK_BYTES:
-                room.look()
+                self.handler.on_framing_error(str(error))
+            limiter = self._limiter
+            limiter.bytes_since_check += size
+            if limiter.bytes_since_check >= MEMORY_CHECK_INTERVAL_BYTES:
+                limiter.enforce_memory_limit()
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         self.is_open = False
-        self._forget_all()
-        if self._linger is not None and self._linger.active():
-            self._linger.cancel()
+        self._discard_buffers()
+        if self._linger_timer is not None and self._linger_timer.active():
+            self._linger_timer.cancel()
         self._connections.remove(self)
         if reason is not None and isinstance(reason.value, TlsError):
-            self.trouble = str(reason.value)
-        self.role.on_lost()
-        del self.role  # it knows this connection, and garbage collection, which is rare here, would have to find both
+            self.tls_error = str(reason.value)
+        self.handler.on_connection_lost()
+        del self.handler  # Break the reference cycle; the cyclic GC runs rarely in this process.
 
     def pauseProducing(self) -> None:
-        """The transport holds enough. (We are a producer towards it.)"""
+        """Hold back output because the transport's buffer is full."""
         self.is_blocked = True
-        self.role.on_blocked(True)
+        self.handler.on_blocked(True)
 
     def resumeProducing(self) -> None:
-        """The transport takes more."""
+        """Resume output after the transport's buffer has drained."""
         self.is_blocked = False
-        if self._out:
-            self._turn.push_soon(self)
-        self.role.on_blocked(False)
+        if self._pending:
+            self._turn.schedule_write(self)
+        self.handler.on_blocked(False)
 
     def stopProducing(self) -> None:
-        """The connection is lost; `connectionLost` follows."""
+        """Do nothing, because `connectionLost` follows and cleans up."""
 
     def __repr__(self) -> str:
         return f"<connection with {self.address}>"
 
-    def _forget_output(self) -> None:
-        self._out.clear()
-        self.out_bytes = 0
+    def _discard_output(self) -> None:
+        self._pending.clear()
+        self.pending_bytes = 0
 
-    def _forget_all(self) -> None:
-        self._forget_output()
-        self.reader.forget()
+    def _discard_buffers(self) -> None:
+        self._discard_output()
+        self.reader.clear()
 
 
-def notice_silence(connection: FrameConnection, seconds: int) -> None:
-    """Let the kernel end a connection whose other side's kernel has not answered for so many seconds (at least 3).
+def set_dead_peer_timeout(connection: FrameConnection, seconds: int) -> None:
+    """Make the kernel drop the connection if the remote host is unresponsive for `seconds` (at least 3).
 
-    A machine that lost power, or a cut cable, closes nothing. Without this the stream would hang until TCP's own
-    retransmission, which backs off to two minutes, finds the machine again. Does nothing where it is not offered.
+    Power loss or a network failure does not close a connection. Without keepalives and a user timeout, recovery would
+    depend on TCP retransmission, which backs off to two minutes. Unsupported socket options are skipped.
     """
-    handle = getattr(connection.transport, "getHandle", None)
-    if handle is None:
+    get_handle = getattr(connection.transport, "getHandle", None)
+    if get_handle is None:
         return
-    tune_keepalive(handle(), interval_s=seconds // 3, probes=2, user_timeout_s=seconds)
+    tune_keepalive(get_handle(), interval_s=seconds // 3, probes=2, user_timeout_s=seconds)
 
 
 def round_trip_ms(connection: FrameConnection) -> float | None:
-    """The smoothed round trip time of a connection as the kernel measures it, or None where it does not tell."""
-    handle = getattr(connection.transport, "getHandle", None)
-    if handle is None or not connection.is_open:
+    """Return the kernel's smoothed round-trip time for a connection, or None if it is unavailable."""
+    get_handle = getattr(connection.transport, "getHandle", None)
+    if get_handle is None or not connection.is_open:
         return None
-    return read_tcp_rtt_ms(handle())
+    return read_tcp_rtt_ms(get_handle())
 
 
-def _address(wire: Transport) -> str:
-    peer = wire.getPeer()
+def _format_peer_address(transport: Transport) -> str:
+    peer = transport.getPeer()
     return f"{getattr(peer, 'host', '?')}:{getattr(peer, 'port', '?')}"

@@ -1,147 +1,168 @@
-"""Who may connect: the first frame of a connection against what this node is. Pure; the tables are in the tests."""
+"""Decoding and validation of peer and client handshakes, without I/O."""
 
 import msgspec
 
-from paxos_twisted.common.format_version import NEWEST
-from paxos_twisted.common.principal import NODE, Who
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.principal import NODE, Principal
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
     ClientHello,
+    HandshakeRejected,
     Hello,
-    PeerGreeting,
+    PeerHandshakeReply,
     PeerHello,
     PeerWelcome,
-    Rejected,
 )
 from paxos_twisted.security.identity import Identity
 
-_hello: msgspec.msgpack.Decoder[Hello] = msgspec.msgpack.Decoder(Hello)
-_peer_greeting: msgspec.msgpack.Decoder[PeerGreeting] = msgspec.msgpack.Decoder(PeerGreeting)
+_hello_decoder: msgspec.msgpack.Decoder[Hello] = msgspec.msgpack.Decoder(Hello)
+_peer_reply_decoder: msgspec.msgpack.Decoder[PeerHandshakeReply] = msgspec.msgpack.Decoder(PeerHandshakeReply)
 
 
-class GreetingError(Exception):
-    """The first frame is none that we know. The text says why."""
+class HandshakeError(Exception):
+    """The first frame of a connection is not a valid handshake message."""
 
 
 class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
-    """What this node says of itself, and measures others by."""
+    """The properties that this node announces in handshakes and checks incoming handshakes against."""
 
     node: NodeId
     members: tuple[NodeId, ...]
     cluster: str
     application: str
-    settings: str
-    """Digest of what must be equal on all nodes."""
+    settings_digest: str
+    """Digest of the settings that must be identical on all nodes."""
     epoch: int = 0
-    """How often the members have changed."""
-    rescue: str = ""
-    """Which rescue the cluster has come from."""
-    format: int = NEWEST
-    """See `paxos_twisted.common.format_version`."""
+    """The membership epoch, which each reconfiguration increments."""
+    forced_recovery_id: str = ""
+    """ID of the cluster's last forced recovery, or an empty string."""
+    format_version: int = LATEST_FORMAT
+    """The cluster format version (see `paxos_twisted.common.format_version`)."""
     identity: Identity | None = None
-    """With what this node proves its name to peers and clients, and looks at theirs; None: nobody proves anything."""
+    """The TLS identity for mutual authentication, or None if TLS is disabled."""
 
-    def hello_to(self, peer: NodeId) -> PeerHello:
-        """The greeting for a peer."""
+    def make_peer_hello(self, peer: NodeId) -> PeerHello:
+        """Build the handshake message to send to `peer`."""
         return PeerHello(
-            version=self.format,
+            version=self.format_version,
             cluster=self.cluster,
             sender=self.node,
             receiver=peer,
-            settings=self.settings,
+            settings=self.settings_digest,
             epoch=self.epoch,
-            rescue=self.rescue,
+            forced_recovery_id=self.forced_recovery_id,
         )
 
-    def check_peer(self, hello: PeerHello, who: Who | None = None) -> Rejected | None:
-        """Why this peer may not connect, or None. Whether it may take part is decided when it has introduced itself.
-        `who`: whom its certificate names."""
-        if self.identity is not None and (who is None or (who.kind, who.name) != (NODE, str(hello.sender))):
-            return Rejected("certificate", f"{visible(str(who))} says that it is node {hello.sender}")
-        if hello.cluster != self.cluster:
-            return _cluster(hello.cluster, self)
-        if hello.receiver != self.node:
-            text = f"node {hello.sender} looks for node {hello.receiver} here, but this is node {self.node}"
-            return Rejected("node", text)
-        if hello.rescue != self.rescue:
-            left = self.node if hello.rescue > self.rescue else hello.sender
-            when = max(hello.rescue, self.rescue).rpartition(" ")[0]
-            text = (
-                f"the cluster was rescued without node {left} ({when}). To let it in again, type: paxosctl members set"
+    def check_peer(self, hello: PeerHello, principal: Principal | None = None) -> HandshakeRejected | None:
+        """Validate a peer's handshake, and return a rejection or None.
+
+        Whether the peer may participate in consensus is decided later, by the join handshake.
+
+        Args:
+            hello: The peer's first message.
+            principal: The subject of the peer's certificate, or None without TLS.
+        """
+        if self.identity is not None and (
+            principal is None or (principal.kind, principal.name) != (NODE, str(hello.sender))
+        ):
+            return HandshakeRejected(
+                "certificate",
+                f"certificate mismatch: {escape_control_chars(str(principal))} claims to be node {hello.sender}",
             )
-            return Rejected("epoch" if left == self.node else "rescue", text)
+        if hello.cluster != self.cluster:
+            return _cluster_mismatch(hello.cluster, self)
+        if hello.receiver != self.node:
+            detail = f"node {hello.sender} expected node {hello.receiver} at this address, but found node {self.node}"
+            return HandshakeRejected("node", detail)
+        if hello.forced_recovery_id != self.forced_recovery_id:
+            excluded_node = self.node if hello.forced_recovery_id > self.forced_recovery_id else hello.sender
+            recovered_at = max(hello.forced_recovery_id, self.forced_recovery_id).rpartition(" ")[0]
+            detail = (
+                f"the cluster was force-recovered without node {excluded_node} ({recovered_at}); to add it back, run "
+                "`paxosctl member apply`"
+            )
+            return HandshakeRejected("epoch" if excluded_node == self.node else "forced-recovery", detail)
         if hello.epoch != self.epoch:
-            times = f"{self.epoch} times for node {self.node}, {hello.epoch} times for node {hello.sender}"
-            return Rejected("epoch", f"the members have changed {times}: who is behind asks the others")
-        if hello.version != self.format:
-            return _format(hello.version, hello.sender, self)
+            epochs = f"node {self.node} is in epoch {self.epoch}, node {hello.sender} is in epoch {hello.epoch}"
+            return HandshakeRejected("epoch", f"membership epoch mismatch: {epochs}; the lagging node will catch up")
+        if hello.version != self.format_version:
+            return _format_mismatch(hello.version, hello.sender, self)
         if hello.sender not in self.members or hello.sender == self.node:
             members = ", ".join(map(str, self.members))
-            return Rejected("node", f"node {self.node} expects nodes {members} without itself, not node {hello.sender}")
-        if hello.settings != self.settings:
-            text = (
-                f"nodes {hello.sender} and {self.node} have different settings (engine, application, alpha, timeouts, "
-                "members …): give both the same cluster file. If one of them has moved, type: paxosctl members set"
+            return HandshakeRejected(
+                "node", f"node {hello.sender} is not a peer of node {self.node} (members: {members})"
             )
-            return Rejected("settings", text)
+        if hello.settings != self.settings_digest:
+            detail = (
+                f"nodes {hello.sender} and {self.node} have different settings (such as engine, "
+                "application, alpha, timeouts or members); use the same configuration file on both, or "
+                "run `paxosctl member apply` if an address has changed"
+            )
+            return HandshakeRejected("settings", detail)
         return None
 
-    def check_client(self, hello: ClientHello) -> Rejected | None:
-        """Why this client may not connect, or None."""
+    def check_client(self, hello: ClientHello) -> HandshakeRejected | None:
+        """Validate a client's handshake, and return a rejection or None."""
         if hello.version != PROTOCOL_VERSION:
-            return _version(hello.version, self.node)
+            return _version_mismatch(hello.version, self.node)
         if hello.cluster != self.cluster:
-            return _cluster(hello.cluster, self)
+            return _cluster_mismatch(hello.cluster, self)
         if hello.application != self.application:
-            text = f"node {self.node} runs the application {self.application!r}, not {hello.application!r}"
-            return Rejected("application", text)
+            detail = f"node {self.node} runs the application {self.application!r}, not {hello.application!r}"
+            return HandshakeRejected("application", detail)
         return None
 
 
-def read_hello(payload: bytes) -> Hello:
-    """Decode the first frame of a connection that somebody opened to us.
+def decode_hello(payload: bytes) -> Hello:
+    """Decode the first frame of an inbound connection.
 
     Raises:
-        GreetingError: it is no ClientHello and no PeerHello.
+        HandshakeError: The frame is neither a `ClientHello` nor a `PeerHello`.
     """
     try:
-        return _hello.decode(payload)
+        return _hello_decoder.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise GreetingError(
-            f"the first frame must be a greeting of protocol version {PROTOCOL_VERSION}: {error}"
+        raise HandshakeError(
+            f"the first frame must be a handshake for protocol version {PROTOCOL_VERSION}: {error}"
         ) from None
 
 
-def read_peer_greeting(payload: bytes, peer: NodeId, local: LocalNode) -> PeerWelcome | Rejected:
-    """Decode a peer's answer to our PeerHello. An answer of another node or format comes back as a Rejected.
+def decode_peer_reply(payload: bytes, peer: NodeId, local_node: LocalNode) -> PeerWelcome | HandshakeRejected:
+    """Decode the reply to a `PeerHello`, converting a node ID or format mismatch into a rejection.
 
     Raises:
-        GreetingError: it is no answer to a PeerHello.
+        HandshakeError: The frame is not a valid reply.
     """
     try:
-        greeting = _peer_greeting.decode(payload)
+        reply = _peer_reply_decoder.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise GreetingError(f"node {peer} answers our greeting with something unknown: {error}") from None
-    if isinstance(greeting, PeerWelcome):
-        if greeting.version != local.format:
-            return _format(greeting.version, peer, local)
-        if greeting.receiver != peer:
-            return Rejected("node", f"node {greeting.receiver} answers at the address of node {peer}")
-    return greeting
+        raise HandshakeError(f"invalid handshake reply from node {peer}: {error}") from None
+    if isinstance(reply, PeerWelcome):
+        if reply.version != local_node.format_version:
+            return _format_mismatch(reply.version, peer, local_node)
+        if reply.receiver != peer:
+            return HandshakeRejected("node", f"found node {reply.receiver} at the address of node {peer}")
+    return reply
 
 
-def _version(theirs: int, node: NodeId) -> Rejected:
-    text = f"node {node} speaks protocol version {PROTOCOL_VERSION}, not {theirs}: use a client of the same release"
-    return Rejected("version", text)
+def _version_mismatch(remote_version: int, node: NodeId) -> HandshakeRejected:
+    detail = (
+        f"node {node} uses protocol version {PROTOCOL_VERSION}, not {remote_version}; use a client of the same release"
+    )
+    return HandshakeRejected("version", detail)
 
 
-def _format(theirs: int, peer: NodeId, local: LocalNode) -> Rejected:
-    text = f"node {peer} has format {theirs}, and node {local.node} format {local.format}"
-    what = "a new cluster begins with one version, and a new node has to be let in: paxosctl members set"
-    return Rejected("version", f"{text}: {what}")
+def _format_mismatch(remote_version: int, peer: NodeId, local_node: LocalNode) -> HandshakeRejected:
+    detail = (
+        f"node {peer} uses format {remote_version}, but node {local_node.node} uses format {local_node.format_version}"
+    )
+    hint = "bootstrap all nodes with the same release, or add the new node with `paxosctl member apply`"
+    return HandshakeRejected("version", f"{detail}; {hint}")
 
 
-def _cluster(theirs: str, local: LocalNode) -> Rejected:
-    return Rejected("cluster", f"node {local.node} belongs to cluster {local.cluster!r}, not {theirs!r}")
+def _cluster_mismatch(remote_cluster: str, local_node: LocalNode) -> HandshakeRejected:
+    return HandshakeRejected(
+        "cluster", f"node {local_node.node} belongs to cluster {local_node.cluster!r}, not {remote_cluster!r}"
+    )

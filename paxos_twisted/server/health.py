@@ -1,58 +1,60 @@
-"""What a node notes about itself as time passes: how late its ticks are, how far its peers, how full its disk."""
+"""Periodic measurement of tick lateness, peer round-trip times and free disk space."""
 
 from typing import Final
 
 from twisted.logger import Logger
 
-from paxos_twisted.observability.application_metrics import group_of
-from paxos_twisted.observability.engine_metrics import engine_group
+from paxos_twisted.observability.application_metrics import make_application_group
+from paxos_twisted.observability.engine_metrics import make_engine_metrics
 from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.replica.driver import TICK_MS, Driver
-from paxos_twisted.server.assemble import Parts
+from paxos_twisted.server.assemble import NodeComponents
 
-RTT_EVERY_S: Final = 1.0
-"""How often the round-trip times of the peer links, as TCP measures them, are counted."""
+RTT_SAMPLE_INTERVAL_S: Final = 1.0
+"""Time between samples of the kernel's round-trip estimates for peer links."""
 
 log = Logger()
 
 
-class Vitals:
-    """Times are seconds of the monotonic clock."""
+class HealthMonitor:
+    """Collector of a node's health metrics. All times are monotonic seconds."""
 
     def __init__(self, metrics: Metrics, now_s: float) -> None:
         self._metrics = metrics
-        self._ticked_s = self._rtt_due_s = now_s
-        self._has_room = True
+        self._last_tick_s = self._next_rtt_sample_s = now_s
+        self._has_free_space = True
         self._driver: Driver | None = None
 
-    def follow(self, driver: Driver) -> None:
-        """Let the metrics tell of this driver's peers, engine and application. Clients wait while an epoch begins, so
-        this is left to the next tick or scrape."""
+    def bind_driver(self, driver: Driver) -> None:
+        """Point the peer, engine and application metrics at `driver`.
+
+        This runs lazily, on the next tick or scrape, to keep it off the critical path of an epoch transition.
+        """
         if driver is self._driver:
             return
         self._driver, metrics, application = driver, self._metrics, driver.state.application
         metrics.set_peers(tuple(str(peer) for peer in sorted(driver.addresses) if peer != driver.node))
-        groups, before = metrics.collector.groups, metrics.collector.before
-        del groups[1:], before[1:]  # those of the epoch before
-        if (own := engine_group(driver.engine, metrics.labels)) is not None:
-            groups.append(own)
-            before.append(own.refresh)
-        group = group_of(application)(metrics.labels, application)
-        groups.append(group)
-        before.append(lambda: driver.contain("metrics", group.refresh))
+        groups, refresh_hooks = metrics.collector.groups, metrics.collector.before_scrape
+        del groups[1:], refresh_hooks[1:]  # Drop the previous epoch's metric groups.
+        if (engine_metrics := make_engine_metrics(driver.engine, metrics.labels)) is not None:
+            groups.append(engine_metrics)
+            refresh_hooks.append(engine_metrics.refresh)
+        app_metrics = make_application_group(application)(metrics.labels, application)
+        groups.append(app_metrics)
+        refresh_hooks.append(lambda: driver.call_guarded("metrics", app_metrics.refresh))
 
-    def on_tick(self, now_s: float, parts: Parts) -> None:
-        """Note what is due."""
-        self.follow(parts.driver)
-        # Heartbeats leave with ticks: what a tick is late, they are.
-        self._metrics.heartbeat_lateness.observe(max(now_s - self._ticked_s - TICK_MS / 1000, 0.0))
-        self._ticked_s = now_s
-        if now_s >= self._rtt_due_s:
-            self._rtt_due_s = now_s + RTT_EVERY_S
-            for peer, link in parts.links.links.items():
+    def on_tick(self, now_s: float, components: NodeComponents) -> None:
+        """Record the measurements that are due, and log changes in free disk space."""
+        self.bind_driver(components.driver)
+        # Heartbeats are sent on ticks, so tick lateness is heartbeat lateness.
+        self._metrics.heartbeat_lateness.observe(max(now_s - self._last_tick_s - TICK_MS / 1000, 0.0))
+        self._last_tick_s = now_s
+        if now_s >= self._next_rtt_sample_s:
+            self._next_rtt_sample_s = now_s + RTT_SAMPLE_INTERVAL_S
+            for peer, link in components.links.links.items():
                 if (rtt_ms := link.rtt_ms()) is not None:
                     self._metrics.peer_rtt[str(peer)].observe(rtt_ms / 1000)
-        if parts.driver.reports.has_room is not self._has_room:
-            self._has_room = parts.driver.reports.has_room
-            word = "has room again" if self._has_room else "is nearly full: it takes only what makes room"
-            log.warn("the disk {word}", word=word)
+        if components.driver.progress_reporter.has_free_space is not self._has_free_space:
+            self._has_free_space = components.driver.progress_reporter.has_free_space
+            status = "recovered" if self._has_free_space else "is low; rejecting writes that grow the state"
+            log.warn("free disk space {status}", status=status)

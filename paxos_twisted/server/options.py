@@ -3,7 +3,7 @@
 Options and configuration are validated before the reactor runs. Both commands report errors on stderr and exit with 2.
 """
 # mypy: disallow-untyped-calls=False
-# (twisted.application and twisted.python.usage have few annotations)
+# twisted.application and twisted.python.usage are mostly unannotated.
 
 import errno
 import os
@@ -24,39 +24,39 @@ from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-de
 import paxos_twisted
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import monotonic_reactor
-from paxos_twisted.common.nonblocking_output import FileNumber, Output, finish
+from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter, flush_all_writers
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
-from paxos_twisted.config.option_aliases import Spelling, respell
+from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted.observability import logs
 from paxos_twisted.security.identity import IdentityError
-from paxos_twisted.server.runtime_options import NO_EXTRAS, Extras, check_skip_slots, parse_slots
+from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions, check_skip_slots, parse_slots
 
 DESCRIPTION = "A replica of a Paxos-Twisted cluster."
 
-SPELLINGS = {
-    "-uid": Spelling("--uid"),
-    "-port": Spelling("--port"),
-    "-skip_slots": Spelling("--skip-slots"),
-    "-loss": Spelling("--loss"),
+OPTION_ALIASES = {
+    "-uid": OptionAlias("--uid"),
+    "-port": OptionAlias("--port"),
+    "-skip_slots": OptionAlias("--skip-slots"),
+    "-loss": OptionAlias("--loss"),
 }
-"""Options as the chat's and the auction's texts write them. (-c is understood anyway.)"""
+"""Single-dash option aliases used by the chat and auction course texts."""
 
 TWISTD_OPTIONS = ("-n", "--nodaemon", "--pidfile", "-l", "--logfile", "--syslog")
 """Options of twistd that are often misplaced after the plugin name."""
 
 EXIT_USAGE = 2
-"""The command line or the configuration is wrong."""
+"""Exit status for an invalid command line or configuration."""
 
 
 class Options(usage.Options):
-    """The options of one node. After parsing, `config` and `node_id` say what to run."""
+    """Command-line options of a node. Parsing sets `config`, `node_id` and `runtime_options`."""
 
     longdesc = (
-        "Run one node of a cluster. Generate a configuration with `paxosctl config make --out cluster.yml`, then start "
-        "each new node with --node-id and --first-start. Options for twistd (-n, --pidfile, --logfile) go before "
+        "Run one node of a cluster. Generate a configuration with `paxosctl config generate --out cluster.yml`, then "
+        "start each new node with --node-id and --init. Options for twistd (-n, --pidfile, --logfile) go before "
         "`paxosnode`, and each daemon needs its own PID file and log file. See docs/operations.md for a three-node "
         "example."
     )
@@ -69,10 +69,15 @@ class Options(usage.Options):
         ["data-dir", "d", None, "Override the configured data directory."],
         ["listen", None, None, "Bind to this host:port. Peers and clients still connect to the configured address."],
         ["http", None, None, "Override the configured HTTP listen address."],
-        ["service", None, None, "Additional host:port on which to accept clients while this node is the leader."],
-        ["on-lead", None, None, "Shell command to run when this node becomes the leader."],
-        ["on-follow", None, None, "Shell command to run at startup and when this node loses leadership."],
-        ["answer-delay", None, None, "Testing: delay the reply to each auction bid, e.g. 100ms."],
+        [
+            "service-address",
+            None,
+            None,
+            "Additional host:port on which to accept clients while this node is the leader.",
+        ],
+        ["on-promote", None, None, "Shell command to run when this node becomes the leader."],
+        ["on-demote", None, None, "Shell command to run at startup and when this node loses leadership."],
+        ["reply-delay", None, None, "Testing: delay the reply to each auction bid, e.g. 100ms."],
         ["applied-log", None, None, "Testing: write every applied command to this file as JSON lines."],
         ["loss", None, None, "Testing: drop this fraction of peer messages, e.g. 0.05."],
         ["skip-slots", None, None, "Testing: slots for the first leader of a new cluster to skip, e.g. 1,2,3."],
@@ -80,9 +85,9 @@ class Options(usage.Options):
     ]
     optFlags: ClassVar[list[list[Any]]] = [
         ["check", None, "Validate the configuration, print it with all defaults, and exit."],
-        ["first-start", None, "Initialize the data directory of a new node. Omit when restarting."],
+        ["init", None, "Initialize the data directory of a new node. Omit when restarting."],
         [
-            "newest-copy",
+            "unsafe-trust-copy",
             None,
             "Start from a copied or moved data directory without confirmation from all peers. Acknowledged writes can "
             "be lost if a newer copy exists.",
@@ -100,14 +105,14 @@ class Options(usage.Options):
     environ: ClassVar[Mapping[str, str]] = os.environ
 
     config: Config
-    """The configuration, with what the command line says about this node."""
+    """The cluster configuration, with the command-line overrides for this node applied."""
     node_id: NodeId | None
-    """None only with --check."""
-    extras: Extras = NO_EXTRAS
+    """The ID of the node to run. It can be None only with `--check`."""
+    runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
 
     def getSynopsis(self) -> str:
-        """The first line of the help."""
-        if isinstance(self.parent, _Foreground):
+        """Return the usage line for the command that was invoked."""
+        if isinstance(self.parent, _ForegroundOptions):
             return "Usage: paxosnode [options]"
         return str(super().getSynopsis())
 
@@ -116,7 +121,7 @@ class Options(usage.Options):
         print(f"paxosnode, version {paxos_twisted.__version__}")
         raise SystemExit(0)
 
-    # Twisted takes a method with a name like these for a short option.
+    # `usage.Options` derives short options from single-letter `opt_` methods.
     opt_V = opt_version
     opt_h = usage.Options.opt_help
 
@@ -127,25 +132,25 @@ class Options(usage.Options):
             SystemExit: The options are invalid. A `UsageError` would make twistd print the entire help text first.
             UsageError: The options are invalid, and the caller is not twistd.
         """
-        arguments = respell(sys.argv[1:] if options is None else options, SPELLINGS)
+        arguments = expand_aliases(sys.argv[1:] if options is None else options, OPTION_ALIASES)
         try:
             super().parseOptions(arguments)
         except usage.UsageError as error:
             if not isinstance(self.parent, ServerOptions):
                 raise
             command, hint = "twistd paxosnode", ""
-            if isinstance(self.parent, _Foreground):
+            if isinstance(self.parent, _ForegroundOptions):
                 command = "paxosnode"
-            elif any(word.partition("=")[0] in TWISTD_OPTIONS for word in arguments):
+            elif any(argument.partition("=")[0] in TWISTD_OPTIONS for argument in arguments):
                 hint = "; options for twistd go before 'paxosnode'"
-            _exit([f"{command}: {error}{hint}", f"Try: {command} --help"])
+            _exit_with_errors([f"{command}: {error}{hint}", f"Try: {command} --help"])
 
     def postOptions(self) -> None:
-        """Check everything.
+        """Validate the options and load the configuration.
 
         Raises:
-            UsageError: the command line is wrong.
-            SystemExit: after --check, or when the configuration cannot be used (its problems are on stderr).
+            UsageError: The command line is invalid.
+            SystemExit: `--check` has finished, or the configuration is invalid. Errors are printed to stderr.
         """
         if not __debug__:
             raise usage.UsageError("python -O is not supported because the node relies on assertions")
@@ -153,36 +158,36 @@ class Options(usage.Options):
         if path is None:
             raise usage.UsageError(
                 f"{CONFIG_NOT_FOUND}\n"
-                "Pass --config FILE, set PAXOS_CONFIG, or create one: paxosctl config make --out cluster.yml"
+                "Pass --config FILE, set PAXOS_CONFIG, or create one: paxosctl config generate --out cluster.yml"
             )
-        self.node_id = self._given_node_id(path)
-        listen, http = self._given_address("listen"), self._given_address("http")
+        self.node_id = self._parse_node_id(path)
+        listen, http = self._parse_address_option("listen"), self._parse_address_option("http")
         if self["log-level"] not in logs.LEVELS:
             raise usage.UsageError(f'--log-level: "{self["log-level"]}" is not one of {", ".join(logs.LEVELS)}')
         try:
             self.config = load(path)
-            self.extras = self._given_extras()
+            self.runtime_options = self._parse_runtime_options()
             if self.node_id is not None:
                 data_dir = Path(self["data-dir"]) if self["data-dir"] else None
                 self.config = self.config.with_node(self.node_id, data_dir=data_dir, listen=listen, http=http)
                 self.config.check_node(self.node_id)
                 if not self["check"]:
-                    self._check_first_start(self.node_id)
-                    self._check_alone(self.node_id)
+                    self._check_data_dir(self.node_id)
+                    self._check_not_running(self.node_id)
                     if isinstance(self.parent, ServerOptions) and not self.parent["nodaemon"]:
                         self._check_ports(self.node_id)
         except ConfigError as error:
-            _exit(error.problems)
+            _exit_with_errors(error.problems)
         for warning in self.config.warnings:
             print(f"warning: {warning}", file=sys.stderr)
         if self["check"]:
-            sys.stdout.write(self.config.effective(self.node_id))
+            sys.stdout.write(self.config.render_effective(self.node_id))
             raise SystemExit(0)
-        self._choose_log()
+        self._configure_logging()
 
-    def _given_node_id(self, config_path: Path) -> NodeId | None:
+    def _parse_node_id(self, config_path: Path) -> NodeId | None:
         if self["uid"] or self["port"]:
-            return self._named_otherwise(config_path)
+            return self._resolve_uid_or_port(config_path)
         text = self["node-id"] or self.environ.get("PAXOS_NODE_ID")
         if not text:
             if not self["check"]:
@@ -195,7 +200,7 @@ class Options(usage.Options):
             raise usage.UsageError(f'--node-id: "{text}" is not a number')
         return NodeId(int(text))
 
-    def _named_otherwise(self, config_path: Path) -> NodeId:
+    def _resolve_uid_or_port(self, config_path: Path) -> NodeId:
         option, text = ("uid", self["uid"]) if self["uid"] else ("port", self["port"])
         if self["node-id"] or (self["uid"] and self["port"]):
             raise usage.UsageError("--node-id, --uid and --port are mutually exclusive")
@@ -204,88 +209,89 @@ class Options(usage.Options):
         try:
             nodes = load(config_path).nodes
         except ConfigError as error:
-            _exit(error.problems)
+            _exit_with_errors(error.problems)
         if option == "uid":
-            found = [node.id for uid, node in enumerate(reversed(nodes)) if uid == int(text)]
-            known = f"0 to {len(nodes) - 1}"
+            matches = [node.id for uid, node in enumerate(reversed(nodes)) if uid == int(text)]
+            valid_values = f"0 to {len(nodes) - 1}"
         else:
-            found = [node.id for node in nodes if node.address.port == int(text)]
-            known = ", ".join(str(node.address.port) for node in nodes)
-        if len(found) != 1:
-            raise usage.UsageError(f"--{option}: {text} does not match exactly one node; the nodes have {known}")
-        return found[0]
+            matches = [node.id for node in nodes if node.address.port == int(text)]
+            valid_values = ", ".join(str(node.address.port) for node in nodes)
+        if len(matches) != 1:
+            raise usage.UsageError(f"--{option}: {text} does not match exactly one node; the nodes have {valid_values}")
+        return matches[0]
 
-    def _given_extras(self) -> Extras:
-        skips: frozenset[int] = frozenset()
+    def _parse_runtime_options(self) -> RuntimeOptions:
+        skip_slots: frozenset[int] = frozenset()
         try:
-            delay = parse_duration(self["answer-delay"]) if self["answer-delay"] else 0
+            delay_ms = parse_duration(self["reply-delay"]) if self["reply-delay"] else 0
             loss = float(self["loss"] or 0)
             if not 0 <= loss < 1:
                 raise ValueError(f"--loss: {self['loss']} must be at least 0 and less than 1; use 0.05 for 5%")
-            if self["on-lead"] and self.config.shared.engine == "epaxos":
-                raise ValueError("--on-lead is not supported by the epaxos engine, which has no leader")
+            if self["on-promote"] and self.config.shared.engine == "epaxos":
+                raise ValueError("--on-promote is not supported by the epaxos engine, which has no leader")
             if self["skip-slots"]:
-                skips = parse_slots(self["skip-slots"])
+                skip_slots = parse_slots(self["skip-slots"])
                 if self.node_id is not None:
                     check_skip_slots(self.config.shared.engine, self.config.members, self.node_id)
         except ValueError as error:
             raise usage.UsageError(str(error)) from error
-        return Extras(
-            service=self._given_address("service"),
-            on_lead=self["on-lead"] or "",
-            on_follow=self["on-follow"] or "",
+        return RuntimeOptions(
+            service_address=self._parse_address_option("service-address"),
+            on_promote=self["on-promote"] or "",
+            on_demote=self["on-demote"] or "",
             applied_log=Path(self["applied-log"]) if self["applied-log"] else None,
-            answer_delay_ms=delay,
+            reply_delay_ms=delay_ms,
             loss=loss,
-            is_newest_copy=bool(self["newest-copy"]),
-            skip_slots=skips,
+            trust_copy=bool(self["unsafe-trust-copy"]),
+            skip_slots=skip_slots,
         )
 
-    def _given_address(self, option: str) -> Address | None:
+    def _parse_address_option(self, option: str) -> Address | None:
         try:
             return parse_address(self[option]) if self[option] else None
         except ValueError as error:
             raise usage.UsageError(f"--{option}: {error}") from error
 
-    def _check_first_start(self, node_id: NodeId) -> None:
-        """A node that starts with an empty disk has forgotten its promises, so that is never done by accident.
-        [rule 53]"""
-        from paxos_twisted.storage.directory import DATABASE, contents  # noqa: PLC0415 (the help works without it)
+    def _check_data_dir(self, node_id: NodeId) -> None:
+        """Require `--init` if and only if the data directory is empty [rule 53].
 
-        folder = self.config.node(node_id).data_dir
-        found = contents(folder)
-        if not found and not self["first-start"]:
+        A node that restarts with an empty disk has lost its promises, so this must never happen by accident.
+        """
+        from paxos_twisted.storage.directory import DATABASE_FILE, list_contents  # noqa: PLC0415  # Keep --help fast.
+
+        data_dir = self.config.node(node_id).data_dir
+        entries = list_contents(data_dir)
+        if not entries and not self["init"]:
             raise ConfigError(
                 [
-                    f"{self.config.path}: node {node_id} has no data in {folder}. If it is new, add --first-start.",
-                    "If the node has lost its data, add it back to the cluster with paxosctl members set "
-                    "(docs/operations.md#change-the-members).",
+                    f"{self.config.path}: node {node_id} has no data in {data_dir}. If it is new, add --init.",
+                    "If the node has lost its data, add it back to the cluster with paxosctl member apply "
+                    "(docs/operations.md#change-the-membership).",
                 ]
             )
-        if found and self["first-start"] and DATABASE not in found:
+        if entries and self["init"] and DATABASE_FILE not in entries:
             raise ConfigError(
                 [
-                    f"{self.config.path}: cannot use --first-start: {folder} is not empty ({', '.join(found[:5])}) "
+                    f"{self.config.path}: cannot use --init: {data_dir} is not empty ({', '.join(entries[:5])}) "
                     "but has no database. If initialization or `paxosctl restore` was interrupted, empty the directory "
                     "and try again."
                 ]
             )
-        if found and self["first-start"]:
+        if entries and self["init"]:
             raise ConfigError(
                 [
-                    f"{self.config.path}: cannot use --first-start: node {node_id} has data in {folder} "
-                    f"({', '.join(found[:5])}). Omit the option to restart it."
+                    f"{self.config.path}: cannot use --init: node {node_id} has data in {data_dir} "
+                    f"({', '.join(entries[:5])}). Omit the option to restart it."
                 ]
             )
 
-    def _check_alone(self, node_id: NodeId) -> None:
-        """The data directory's lock keeps a second process out. It is looked at before ports are, which would only say
-        that they are in use."""
-        from paxos_twisted.storage.directory import owner_of  # noqa: PLC0415 (the help works without it)
+    def _check_not_running(self, node_id: NodeId) -> None:
+        """Fail if another process has locked the data directory. This gives a clearer error than a port conflict."""
+        from paxos_twisted.storage.directory import get_lock_holder  # noqa: PLC0415  # Keep --help fast.
 
-        owner = owner_of(self.config.node(node_id).data_dir)
-        if owner is not None:
-            raise ConfigError([f"{self.config.path}: node {node_id} is already running with PID {owner}"])
+        pid = get_lock_holder(self.config.node(node_id).data_dir)
+        if pid is not None:
+            raise ConfigError([f"{self.config.path}: node {node_id} is already running with PID {pid}"])
 
     def _check_ports(self, node_id: NodeId) -> None:
         """Report port conflicts before daemonizing, after which twistd exits with 0 and errors only reach the log."""
@@ -301,91 +307,92 @@ class Options(usage.Options):
                         [f"{self.config.path}: node {node_id} cannot listen on {address}: address already in use"]
                     ) from error
 
-    def _choose_log(self) -> None:
-        """Let our observer write the log, wherever twistd was told to log, unless it was given an observer."""
-        twistd = self.parent
-        if twistd is None:
+    def _configure_logging(self) -> None:
+        """Install the node's log observer for twistd's log destination, unless `--logger` was given."""
+        twistd_options = self.parent
+        if twistd_options is None:
             return
-        if twistd.get("logger"):
+        if twistd_options.get("logger"):
             if self["json-log"]:
                 raise usage.UsageError("--json-log cannot be combined with twistd's --logger")
             return
-        file = twistd.get("logfile") or ("-" if twistd.get("nodaemon") else "twistd.log")
-        if file == "-" and not twistd.get("nodaemon"):
+        file = twistd_options.get("logfile") or ("-" if twistd_options.get("nodaemon") else "twistd.log")
+        if file == "-" and not twistd_options.get("nodaemon"):
             raise usage.UsageError("a daemon cannot log to stdout; pass -n or --logfile FILE to twistd")
-        _log_choice.update(
-            lines=logs.Lines(self.node_id, as_json=bool(self["json-log"])),
+        _log_config.update(
+            lines=logs.LogFormatter(self.node_id, as_json=bool(self["json-log"])),
             level=self["log-level"],
-            syslog=twistd.get("prefix") if twistd.get("syslog") else None,
+            syslog=twistd_options.get("prefix") if twistd_options.get("syslog") else None,
             file=file,
         )
-        twistd["logger"] = f"{log_observer.__module__}.{log_observer.__name__}"
+        twistd_options["logger"] = f"{log_observer.__module__}.{log_observer.__name__}"
 
 
-_log_choice: dict[str, Any] = {}
-"""twistd knows the observer by name and calls it without arguments; so what was chosen waits here."""
+_log_config: dict[str, Any] = {}
+"""Arguments for `log_observer`, which twistd looks up by name and calls without arguments."""
 
 
 def log_observer() -> ILogObserver:
-    """The observer that the options chose. Called by twistd when it begins to log."""
-    lines = _log_choice["lines"]
-    output = Output(_log_sink(_log_choice["syslog"], _log_choice["file"]), lines.lost)
-    return logs.observer(lines, output.write, level=_log_choice["level"])  # type: ignore[return-value]  # zope's
+    """Create the configured log observer. This is called by twistd when it starts logging."""
+    formatter = _log_config["lines"]
+    output = NonBlockingWriter(_make_log_sink(_log_config["syslog"], _log_config["file"]), formatter.format_drop_notice)
+    return logs.make_log_observer(formatter, output.write, level=_log_config["level"])  # type: ignore[return-value]
 
 
-def _log_sink(prefix: str | None, file: str) -> Callable[[bytes], object]:
-    """What takes the lines of the log, however long it needs."""
+def _make_log_sink(prefix: str | None, file: str) -> Callable[[bytes], object]:
+    """Return a function that writes log data to syslog, a file or stdout. The function may block."""
     if prefix is not None:
         syslog.openlog(prefix)
         return lambda data: [syslog.syslog(line) for line in data.decode().splitlines()]
     if file != "-":
         return LogFile.fromFullPath(file).write  # type: ignore[no-any-return]
-    if sys.__stdout__ is None:  # closed: its number belongs to some other file by now
+    if sys.__stdout__ is None:  # Stdout is closed, and its descriptor may have been reused.
         return lambda data: None
-    return FileNumber(sys.__stdout__.fileno()).write
+    return FileDescriptorWriter(sys.__stdout__.fileno()).write
 
 
 def makeService(options: Options) -> Service:
-    """The services of the node, for twistd.
+    """Create the node's service tree for twistd.
 
     Raises:
-        SystemExit: the data directory of a first start cannot be made; the reason is on stderr.
+        SystemExit: The TLS identity or the data directory is unusable. The error is printed to stderr.
     """
-    from paxos_twisted.server.service import make_node  # noqa: PLC0415 (the help works without it)
+    from paxos_twisted.server.service import make_node  # noqa: PLC0415  # Keep --help fast.
     from paxos_twisted.storage.errors import StoreError  # noqa: PLC0415
 
     assert options.node_id is not None
     reactor = monotonic_reactor()
-    reactor.addSystemEventTrigger("after", "shutdown", finish)  # twistd ends the process by a signal
+    # twistd exits by signal, which skips atexit hooks.
+    reactor.addSystemEventTrigger("after", "shutdown", flush_all_writers)
     try:
         return make_node(
             options.config,
             options.node_id,
             reactor=reactor,
-            first_start=bool(options["first-start"]),
-            extras=options.extras,
+            init=bool(options["init"]),
+            runtime_options=options.runtime_options,
         )
     except (IdentityError, StoreError, OSError, sqlite3.Error) as error:
-        _exit([f"node {options.node_id}: {error}"])
+        _exit_with_errors([f"node {options.node_id}: {error}"])
 
 
-def _exit(problems: Sequence[str]) -> NoReturn:
+def _exit_with_errors(problems: Sequence[str]) -> NoReturn:
     for problem in problems:
         print(problem, file=sys.stderr)
     raise SystemExit(EXIT_USAGE)
 
 
-class _Foreground(ServerOptions):
-    """twistd's options with one subcommand: ours."""
+class _ForegroundOptions(ServerOptions):
+    """The twistd options, with `paxosnode` as the only subcommand."""
 
     @property
     def subCommands(self) -> Iterator[tuple[str, None, type[Options], str]]:
-        self.loadedPlugins: dict[str, Any] = {"paxosnode": _Maker()}
+        self.loadedPlugins: dict[str, Any] = {"paxosnode": _ServiceMaker()}
         yield ("paxosnode", None, Options, DESCRIPTION)
 
 
-class _Maker:
-    """What twistd wants of a plugin."""
+class _ServiceMaker:
+    """An `IServiceMaker` for `paxosnode` that bypasses plugin discovery."""
 
     tapname = "paxosnode"
     description = DESCRIPTION
@@ -394,7 +401,9 @@ class _Maker:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """The console script: run a node in the foreground until SIGTERM or SIGINT."""
-    twistd = _Foreground()
-    twistd.parseOptions(["--nodaemon", "--pidfile=", "paxosnode", *(sys.argv[1:] if arguments is None else arguments)])
-    runApp(twistd)
+    """Run a node in the foreground until it receives SIGTERM or SIGINT."""
+    twistd_options = _ForegroundOptions()
+    twistd_options.parseOptions(
+        ["--nodaemon", "--pidfile=", "paxosnode", *(sys.argv[1:] if arguments is None else arguments)]
+    )
+    runApp(twistd_options)

@@ -1,11 +1,11 @@
-"""A change of members, as one node goes through it. [docs/engines.md, "How members change"]
+"""A node's transition from one membership epoch to the next.
 
-the seal is applied here ────────────> a bridge, in one write ──────────┐
-  … without a recent snapshot ───────┐                                  ├──> another engine, with other links
-others are an epoch ahead ───────────┴> a new log, with the whole state ┘
+    reconfiguration applied locally ──> append one transition record ───┐
+      without a recent snapshot ─────┐                                  ├──> new engine and peer links
+    peers are in a newer epoch ──────┴> write a new log with a snapshot ┘
 
-Clients stay connected meanwhile. Their requests wait until the next members serve; if that takes long, they are told to
-ask again.
+Clients stay connected during the transition. Their requests are paused until the new members can serve them. If that
+takes too long, the clients are asked to retry.
 """
 # mypy: disallow-untyped-calls=False
 
@@ -24,440 +24,540 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
 from paxos_twisted.admin.admin_client import (
-    NO_SOURCE,
+    NO_SOURCE_ERROR,
     TIMEOUT_S,
+    AdminClient,
     LearnerStatus,
-    NodeApi,
     NodeError,
     NodeStatus,
-    all_statuses,
-    apis_of,
+    fetch_statuses,
+    make_admin_clients,
 )
 from paxos_twisted.common.address import parse_address
-from paxos_twisted.common.format_version import problem_of
+from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
-from paxos_twisted.consensus.node_metadata import Standing, gone, standing_in
-from paxos_twisted.consensus.records import SnapshotPiece, SnapshotTaken
-from paxos_twisted.protocol.command import Seal, Seat
+from paxos_twisted.consensus.node_metadata import NodeMetadata, describe_removal, metadata_for_epoch
+from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
+from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
 from paxos_twisted.replica.driver import PREPARE_TTL_MS
-from paxos_twisted.replica.epoch_transition import cross, cross_as_learner
-from paxos_twisted.replica.fail_stop import Inputs
-from paxos_twisted.replica.log_tail import Ended, Place, Tail
-from paxos_twisted.server.assemble import Parts
-from paxos_twisted.server.learner import Learned, Learner, passage_behind
-from paxos_twisted.storage.archive import Passage, PassageError
-from paxos_twisted.storage.backup import Backup, BackupError
-from paxos_twisted.storage.directory import FirstState, enter_epoch, first_state, is_full
-from paxos_twisted.storage.member_cache import Since
+from paxos_twisted.replica.epoch_transition import switch_epoch, switch_epoch_as_learner
+from paxos_twisted.replica.fail_stop import FailStopDriver
+from paxos_twisted.replica.log_tail import ClosedLog, LogPosition, LogTail
+from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.learner import CatchUpResult, Learner, fetch_log_segment
+from paxos_twisted.storage.archive import LogSegment, SegmentError
+from paxos_twisted.storage.backup import BackupError, BackupReader
+from paxos_twisted.storage.directory import InitialState, enter_epoch, is_disk_full_error, make_initial_state
+from paxos_twisted.storage.member_cache import MemberJoinTimes
 from paxos_twisted.transport.interfaces import DelayedCall
 
 if TYPE_CHECKING:
     from paxos_twisted.server.service import NodeService
 
-LOOK_S: Final = 1.0
-"""A node that may not take part looks this often whether the members have changed."""
+POLL_INTERVAL_S: Final = 1.0
+"""Time between checks for a membership change."""
 
-SOON_S: Final = 0.2
-"""A learner asks this often what is new. And a member that hears of a newer epoch gives the seal so long to come."""
+FAST_POLL_INTERVAL_S: Final = 0.2
+"""Polling interval of a learner, and the time a member waits to apply a reconfiguration that a peer reported."""
 
-PATIENCE_S: Final = 10.0
-"""For a member that gives its state: it may have much to do, and to begin again costs more."""
+SNAPSHOT_FETCH_TIMEOUT_S: Final = 10.0
+"""Timeout for snapshot downloads. It is generous because the source may be busy and a restart is expensive."""
 
 log = Logger()
 
 
-class Epoch(NamedTuple):
-    """What begins."""
+class EpochInfo(NamedTuple):
+    """Description of the epoch that a node is about to enter."""
 
     number: int
-    seats: tuple[Seat, ...]
-    rescue: str
-    """See `paxos_twisted.consensus.node_metadata.Standing`."""
+    members: tuple[MemberInfo, ...]
+    forced_recovery_id: str
+    """ID of the cluster's last forced recovery, or an empty string."""
     leader: NodeId = NO_NODE
-    """Whom the seal names, if this node has applied it."""
+    """The initial leader named by the reconfiguration, if this node applied it."""
     is_applied: bool = False
     """Whether this node applied the reconfiguration itself, rather than discovering it from a peer."""
 
 
-class Found(NamedTuple):
-    """What others know of a newer epoch."""
+class EpochDiscovery(NamedTuple):
+    """A newer epoch discovered from other nodes, and the data needed to enter it."""
 
-    epoch: Epoch
-    state: FirstState | None = None
-    """Theirs, if this node is a member."""
-    rest: Sequence[Passage] = ()
-    """What this node has not seen of its own epoch, for archives; empty: nobody knows it any more."""
-    learned: Learned | None = None
-    """In place of `state`, if this node has applied the seal as a learner."""
+    epoch: EpochInfo
+    state: InitialState | None = None
+    """A snapshot downloaded from a peer, if this node is a member of the new epoch."""
+    missed_segments: Sequence[LogSegment] = ()
+    """The end of the old epoch's log that this node missed, for archivers. It is empty if unavailable."""
+    catch_up_result: CatchUpResult | None = None
+    """The learner's own state, which is used instead of `state` when a learner is promoted."""
 
 
-class Epochs(Service):
-    """Takes a node from one epoch to the next."""
+class ReconfigurationService(Service):
+    """Service that detects membership changes and moves the node into the new epoch."""
 
     name = "epochs"
 
     def __init__(self, node: "NodeService") -> None:
-        self.ended: tuple[Ended, ...] = ()
-        """What archives may still want from before the members changed."""
+        self.ended_logs: tuple[ClosedLog, ...] = ()
+        """Log tails of earlier epochs, retained for archivers."""
         self.leader = NO_NODE
         """Initial leader of the current epoch, or NO_NODE if unknown."""
         self._node = node
-        self._since = Since(node.config.node(node.node).data_dir)
-        self.learner = Learner(node.node, node.config.shared, self._apis_at)
-        self._is_told = False  # of a newer epoch, by a peer that may have no majority without this node
-        self._named: tuple[Seat, ...] = ()  # by the operator, for an empty node whose file may be old
-        self._is_saving = False  # pieces of the learner's snapshot are on their way to the disk
-        self._prepared_until_s = 0.0  # of this node, as a learner
-        self._next: DelayedCall | None = None  # None while it looks
+        self._join_times = MemberJoinTimes(node.config.node(node.node).data_dir)
+        self.learner = Learner(node.node, node.config.shared, self._make_admin_clients)
+        self._has_epoch_hint = False  # A peer reported a newer epoch, and may need this node for a quorum.
+        # Supplied by the operator, since an empty node's configuration may be stale.
+        self._seed_members: tuple[MemberInfo, ...] = ()
+        self._is_saving = False  # Chunks of the staged snapshot are being written.
+        self._prepared_until_s = 0.0  # When the learner's staged snapshot expires.
+        self._poll_timer: DelayedCall | None = None  # None while a poll is running.
 
     def startService(self) -> None:
-        """Begin to look around."""
+        """Start polling for membership changes."""
         super().startService()
-        self._look_in(SOON_S)
+        self._schedule_poll(FAST_POLL_INTERVAL_S)
 
     def stopService(self) -> None:
-        """End it."""
+        """Stop polling and interrupt the learner."""
         super().stopService()
         self.learner.is_stopped = True
-        if self._next is not None and self._next.active():
-            self._next.cancel()
+        if self._poll_timer is not None and self._poll_timer.active():
+            self._poll_timer.cancel()
 
     def learner_status(self) -> LearnerStatus | None:
-        """For /status."""
-        parts = self._node.parts
-        if parts is None or parts.driver.participation.standing.founders:
+        """Return the learner's progress, or None if the node is still starting or has joined a cluster."""
+        components = self._node.components
+        if components is None or components.driver.join_guard.metadata.initial_members:
             return None
         return self.learner.status
 
-    def prepare(self, parts: Parts, seats: tuple[Seat, ...]) -> bool:
+    def prepare(self, components: NodeComponents, members: tuple[MemberInfo, ...]) -> bool:
         """Request a recent snapshot ahead of a membership change, and return whether this node is ready.
 
-        A node that has no state yet uses `seats` to find members from which to fetch it.
+        A node that has no state yet fetches it from one of `members`.
         """
-        driver, learner = parts.driver, self.learner
-        founders = driver.participation.standing.founders
-        if not (founders or learner.has_state):
-            self._named = seats
+        driver, learner = components.driver, self.learner
+        initial_members = driver.join_guard.metadata.initial_members
+        if not (initial_members or learner.has_state):
+            self._seed_members = members
             return True
-        if founders:
-            return not driver.participation.takes_part or driver.prepare_transition()
+        if initial_members:
+            return not driver.join_guard.is_participating or driver.prepare_transition()
         now_s = self._node.reactor.seconds()
-        is_wanted, draft = learner.wants_snapshot, learner.draft  # in this order: its thread may begin one just now
-        # Not beside a restored backup: the disk keeps only a newer snapshot.
-        can_write = driver.snapshots.base == NO_SLOT
-        if can_write and not is_wanted and draft is None:
-            is_wanted = learner.wants_snapshot = True
-            self._look_anew(0)
+        # Read the flag first: the learner thread clears it after staging a snapshot.
+        is_requested, staged = learner.is_snapshot_requested, learner.staged_snapshot
+        # Do not stage on top of a restored backup, since the store keeps only the newer snapshot.
+        can_write = driver.snapshots.base_slot == NO_SLOT
+        if can_write and not is_requested and staged is None:
+            is_requested = learner.is_snapshot_requested = True
+            self._reschedule_poll(0)
         self._prepared_until_s = now_s + PREPARE_TTL_MS / 1000
-        return not (can_write and (is_wanted or draft is None or draft.taken is None))
+        return not (can_write and (is_requested or staged is None or staged.completion_record is None))
 
     @property
-    def _has_more_pieces(self) -> bool:
+    def _has_more_chunks(self) -> bool:
         learner = self.learner
-        is_wanted, draft = learner.wants_snapshot, learner.draft  # in the same order
-        return learner.has_state and (is_wanted or (draft is not None and draft.taken is None))
+        # The order of these reads matters; see `prepare`.
+        is_requested, staged = learner.is_snapshot_requested, learner.staged_snapshot
+        return learner.has_state and (is_requested or (staged is not None and staged.completion_record is None))
 
-    def since_ms(self) -> dict[str, int]:
-        """Since when each member is one, by its id. For /status."""
-        if self._node.parts is None:
+    def join_times_ms(self) -> dict[str, int]:
+        """Return each member's join time in Unix milliseconds, keyed by node ID, and persist any new entries."""
+        if self._node.components is None:
             return {}
-        members = self._node.parts.driver.participation.standing.founders
-        if self._since.note(identity for _, identity in members):
-            self.in_thread(self._since.save)
-        return {str(node): self._since.dates_ms[identity] for node, identity in members}
+        members = self._node.components.driver.join_guard.metadata.initial_members
+        if self._join_times.update(storage_id for _, storage_id in members):
+            self.run_in_thread(self._join_times.save)
+        return {str(node): self._join_times.join_times_ms[storage_id] for node, storage_id in members}
 
-    def on_sealed(self, seal: Seal) -> None:
-        """The cluster goes on with other members, from the state as it is now. Nothing may change that any more."""
-        if problem := problem_of(seal.format):
+    def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
+        """Freeze the replicated state after a reconfiguration is applied, and schedule the epoch transition."""
+        if problem := describe_incompatibility(reconfiguration.format):
             self._node.fail(f"the next epoch {problem}", None)
             return
-        assert self._node.parts is not None
-        standing = self._node.parts.driver.participation.standing
-        parts, epoch = self._pause(), Epoch(seal.epoch + 1, seal.members, standing.rescue, seal.leader, is_applied=True)
-        # Clients still get the answers of this turn, and peers its messages.
-        self._node.reactor.callLater(0, lambda: self._run(self._pass(parts, seal, epoch)))
-        self._node.turn.soon()  # else the node would wait for the next event before it looks at its timers
+        assert self._node.components is not None
+        metadata = self._node.components.driver.join_guard.metadata
+        components, epoch = (
+            self._pause(),
+            EpochInfo(
+                reconfiguration.epoch + 1,
+                reconfiguration.members,
+                metadata.forced_recovery_id,
+                reconfiguration.leader,
+                is_applied=True,
+            ),
+        )
+        # Defer the transition so that this turn's replies and peer messages are still sent.
+        self._node.reactor.callLater(
+            0, lambda: self._run_transition(self._transition_as_member(components, reconfiguration, epoch))
+        )
+        self._node.turn.schedule_flush()  # Otherwise the poller would wait for another event before timers run.
 
-    def _pause(self) -> Parts:
-        parts = self._node.parts
-        assert parts is not None
-        hold_clients(parts, self._node.inputs)
-        self._node.inputs.is_stopped = parts.clients.is_draining = True
-        return parts
+    def _pause(self) -> NodeComponents:
+        components = self._node.components
+        assert components is not None
+        pause_clients(components, self._node.inputs)
+        self._node.inputs.is_stopped = components.clients.is_draining = True
+        return components
 
-    def _run(self, steps: Coroutine[Any, Any, None]) -> None:
-        Deferred.fromCoroutine(steps).addErrback(
-            lambda failure: self._node.fail("the next epoch cannot begin here", failure)
+    def _run_transition(self, transition: Coroutine[Any, Any, None]) -> None:
+        Deferred.fromCoroutine(transition).addErrback(
+            lambda failure: self._node.fail("epoch transition failed", failure)
         )
 
-    async def _pass(self, parts: Parts, seal: Seal, epoch: Epoch) -> None:
-        driver, state = parts.driver, parts.driver.state
-        last, formats = state.applied, (state.application.format, seal.format)
-        state.pass_seal(seal)
-        self.ended = driver.tail.end(last, state.applied)
-        standing = self._leave(parts, epoch)
-        if (written := cross(driver, standing, formats)) is not None:
-            await self._node.go_on(written)
+    async def _transition_as_member(
+        self, components: NodeComponents, reconfiguration: Reconfiguration, epoch: EpochInfo
+    ) -> None:
+        driver, state = components.driver, components.driver.state
+        last_slot, formats = state.applied, (state.application.format, reconfiguration.format)
+        state.finish_epoch(reconfiguration)
+        self.ended_logs = driver.tail.close_epoch(last_slot, state.applied)
+        metadata = self._leave_epoch(components, epoch)
+        if (new_metadata := switch_epoch(driver, metadata, formats)) is not None:
+            await self._node.switch_epoch(new_metadata)
         else:
-            await self._start_anew(parts, standing, lambda: first_state(state))
+            await self._replace_log(components, metadata, lambda: make_initial_state(state))
 
-    async def _enter(self, parts: Parts, standing: Standing, learned: Learned) -> None:
-        """The same for a learner."""
-        state, draft = learned
-        has_founded = bool(parts.driver.participation.standing.founders)  # just now; the pieces may be gone then
-        if has_founded or draft is None or draft.taken is None or draft.taken.slot >= state.applied:
-            await self._start_anew(parts, standing, lambda: first_state(state))
+    async def _transition_as_learner(
+        self, components: NodeComponents, metadata: NodeMetadata, catch_up_result: CatchUpResult
+    ) -> None:
+        """Promote the learner, using its staged snapshot if possible and writing a new log otherwise."""
+        state, staged = catch_up_result
+        # A bootstrap since the last poll may have discarded the staged chunks.
+        has_bootstrapped = bool(components.driver.join_guard.metadata.initial_members)
+        if (
+            has_bootstrapped
+            or staged is None
+            or staged.completion_record is None
+            or staged.completion_record.slot >= state.applied
+        ):
+            await self._replace_log(components, metadata, lambda: make_initial_state(state))
             return
-        standing = msgspec.structs.replace(standing, begins=state.applied)
-        formats = draft.format, state.application.format
-        await self._node.go_on(cross_as_learner(parts.driver, draft.taken, draft.runs, standing, formats), state)
+        metadata = msgspec.structs.replace(metadata, epoch_base_slot=state.applied)
+        formats = staged.format_version, state.application.format
+        await self._node.switch_epoch(
+            switch_epoch_as_learner(components.driver, staged.completion_record, staged.runs, metadata, formats), state
+        )
 
-    def _leave(self, parts: Parts, epoch: Epoch) -> Standing:
-        """End what belongs to the old epoch. Returns what this node is in the new one."""
-        node, participation = self._node.node, parts.driver.participation
-        members = sorted(seat.node for seat in epoch.seats)
-        names = ", ".join(map(str, members))
-        log.info("epoch {epoch} begins, with the members {members}", epoch=epoch.number, members=names)
-        self._node.events.happenings.note("sealed")
+    def _leave_epoch(self, components: NodeComponents, epoch: EpochInfo) -> NodeMetadata:
+        """Shut down the old epoch's components, and return the node's metadata for the new epoch."""
+        node, join_guard = self._node.node, components.driver.join_guard
+        member_ids = sorted(member.node for member in epoch.members)
+        names = ", ".join(map(str, member_ids))
+        log.info("entering epoch {epoch} with members {members}", epoch=epoch.number, members=names)
+        self._node.events.event_log.record("reconfigured")
         self.leader = epoch.leader
-        parts.links.stop()
-        parts.hasher.stop()
-        parts.clients.tell_members(epoch.seats)
-        heir = node if epoch.leader == NO_NODE else epoch.leader
-        at = next((seat for seat in epoch.seats if seat.node == heir and epoch.is_applied), None)
-        parts.clients.give_up(f"the members have changed at node {node}; repeat the request, with the same seq", at)
-        parts.driver.reads.give_up()
-        self._is_told = self._is_saving = False
-        self._named = ()
-        old = msgspec.structs.replace(participation.standing, rescue=epoch.rescue)
-        new = standing_in(epoch.number, epoch.seats, node, participation.identity, old, participation.place)
-        parts.clients.has_left = lambda: bool(new.forgotten)
-        return participation.go_on(new)
+        components.links.stop()
+        components.hasher.stop()
+        components.clients.announce_members(epoch.members)
+        successor = node if epoch.leader == NO_NODE else epoch.leader
+        redirect_target = next(
+            (member for member in epoch.members if member.node == successor and epoch.is_applied), None
+        )
+        components.clients.abort_pending(
+            f"membership changed at node {node}; retry the request with the same seq", redirect_target
+        )
+        components.driver.reads.abort_pending()
+        self._has_epoch_hint = self._is_saving = False
+        self._seed_members = ()
+        old_metadata = msgspec.structs.replace(join_guard.metadata, forced_recovery_id=epoch.forced_recovery_id)
+        new_metadata = metadata_for_epoch(
+            epoch.number, epoch.members, node, join_guard.storage_id, old_metadata, join_guard.file_id
+        )
+        components.clients.is_removed = lambda: bool(new_metadata.fence_reason)
+        return join_guard.prepare_next_epoch(new_metadata)
 
-    async def _start_anew(self, parts: Parts, standing: Standing, state: Callable[[], FirstState]) -> None:
-        node, identity = self._node, parts.driver.participation.identity
+    async def _replace_log(
+        self, components: NodeComponents, metadata: NodeMetadata, build_state: Callable[[], InitialState]
+    ) -> None:
+        node, storage_id = self._node, components.driver.join_guard.storage_id
 
         async def replace_log() -> None:
-            first = await self.in_thread(state)
-            enter = partial(enter_epoch, node.store.path, node.config.shared.cluster, node.node, identity)
-            is_told = False
+            initial_state = await self.run_in_thread(build_state)
+            write_log = partial(enter_epoch, node.store.path, node.config.shared.cluster, node.node, storage_id)
+            has_warned = False
             while True:
                 try:
-                    await self.in_thread(partial(enter, standing, first, node.store.durable_seq))
+                    await self.run_in_thread(partial(write_log, metadata, initial_state, node.store.durable_seq))
                     break
                 except (OSError, sqlite3.Error) as error:
-                    if not is_full(error) or node.is_stopping:
+                    if not is_disk_full_error(error) or node.is_stopping:
                         raise
-                if not is_told:
-                    is_told = True
-                    log.warn("the disk is full: the next epoch begins here when there is room for the state twice")
-                await deferLater(cast(IReactorTime, node.reactor), LOOK_S)
-            node.application.format = first.format
+                if not has_warned:
+                    has_warned = True
+                    log.warn("disk is full; the epoch transition needs space for two copies of the state")
+                await deferLater(cast(IReactorTime, node.reactor), POLL_INTERVAL_S)
+            node.application.format = initial_state.format
 
-        await node.start_anew(standing, lambda: Deferred.fromCoroutine(replace_log()))
+        await node.restart_with_new_log(metadata, lambda: Deferred.fromCoroutine(replace_log()))
 
-    def in_thread(self, function: Callable[[], Any]) -> "Deferred[Any]":
-        """Call what may block. Fires with its result."""
+    def run_in_thread(self, function: Callable[[], Any]) -> "Deferred[Any]":
+        """Run a blocking function in the reactor's thread pool, and return a Deferred of its result."""
         reactor: Any = self._node.reactor
         return deferToThreadPool(reactor, reactor.getThreadPool(), function)
 
-    # Behind
+    # Discovery of missed reconfigurations
 
-    def on_newer(self) -> None:
-        """A peer is in a newer epoch."""
-        self._is_told = True
-        self._look_anew(SOON_S if self._node.inputs.driver.participation.takes_part else 0)
+    def on_newer_epoch(self) -> None:
+        """Poll early because a peer has reported a newer epoch."""
+        self._has_epoch_hint = True
+        self._reschedule_poll(FAST_POLL_INTERVAL_S if self._node.inputs.driver.join_guard.is_participating else 0)
 
-    def _look_anew(self, delay_s: float) -> None:
-        if self._next is not None and self._next.active():
-            self._next.cancel()
-            self._look_in(delay_s)
+    def _reschedule_poll(self, delay_s: float) -> None:
+        if self._poll_timer is not None and self._poll_timer.active():
+            self._poll_timer.cancel()
+            self._schedule_poll(delay_s)
 
-    def _look_in(self, delay_s: float) -> None:
+    def _schedule_poll(self, delay_s: float) -> None:
         if self.running:
-            self._next = self._node.reactor.callLater(delay_s, self._look)
+            self._poll_timer = self._node.reactor.callLater(delay_s, self._poll)
 
-    def _look(self) -> None:
-        """See whether the members have changed without this node."""
-        parts, is_told, self._is_told, self._next = self._node.parts, self._is_told, False, None
-        self.since_ms()  # notes who is new
-        if parts is None or self._node.inputs.is_stopped:
-            self._look_in(SOON_S)
-        elif parts.driver.participation.takes_part and not (is_told or parts.links.is_in_other_epoch):
-            self._look_in(LOOK_S)
+    def _poll(self) -> None:
+        """Check whether this node has missed a membership change."""
+        components, has_epoch_hint, self._has_epoch_hint, self._poll_timer = (
+            self._node.components,
+            self._has_epoch_hint,
+            False,
+            None,
+        )
+        self.join_times_ms()  # Record the join times of new members.
+        if components is None or self._node.inputs.is_stopped:
+            self._schedule_poll(FAST_POLL_INTERVAL_S)
+        elif components.driver.join_guard.is_participating and not (
+            has_epoch_hint or components.links.has_epoch_mismatch
+        ):
+            self._schedule_poll(POLL_INTERVAL_S)
         else:
             if self._node.reactor.seconds() >= self._prepared_until_s:
-                self.learner.draft, self.learner.wants_snapshot = None, False
-            participation, tail = parts.driver.participation, parts.driver.tail
-            asked = participation.standing, participation.identity, (tail.log, tail.last)
-            found = self.in_thread(lambda: self._search(*asked)).addCallback(self._found, parts)
-            found.addCallback(self._write_pieces, parts)
-            found.addErrback(lambda failure: log.failure("cannot see whether the members have changed", failure))
-            found.addCallback(self._look_again, self._node.reactor.seconds())
+                self.learner.staged_snapshot, self.learner.is_snapshot_requested = None, False
+            join_guard, tail = components.driver.join_guard, components.driver.tail
+            search_args = join_guard.metadata, join_guard.storage_id, (tail.log_id, tail.last_slot)
+            deferred = self.run_in_thread(lambda: self._discover_epoch(*search_args)).addCallback(
+                self._on_discovery, components
+            )
+            deferred.addCallback(self._write_chunks, components)
+            deferred.addErrback(lambda failure: log.failure("membership poll failed", failure))
+            deferred.addCallback(self._schedule_next_poll, self._node.reactor.seconds())
 
-    def _write_pieces(self, _: object, parts: Parts) -> "Deferred[None] | None":
-        """The next ones of a learner's snapshot, if the disk has those before. It does not look meanwhile, so all that
-        were given out are written before a bridge."""
-        if self._is_saving or not self._has_more_pieces:
+    def _write_chunks(self, _: object, components: NodeComponents) -> "Deferred[None] | None":
+        """Write the next chunks of the staged snapshot, provided that the previous batch is durable.
+
+        Polling is suspended until the chunks are queued, so they always precede the epoch transition record.
+        """
+        if self._is_saving or not self._has_more_chunks:
             return None
         self._is_saving = True
-        writes = parts.driver.writes
+        writes = components.driver.writes
 
-        def write(pieces: list[SnapshotPiece]) -> None:
-            if not pieces or parts is not self._node.parts or parts.driver.participation.standing.founders:
+        def write(chunks: list[SnapshotChunkRecord]) -> None:
+            if (
+                not chunks
+                or components is not self._node.components
+                or components.driver.join_guard.metadata.initial_members
+            ):
                 self._is_saving = False
                 return
-            writes.add(*pieces)
-            writes.once_durable(on_saved)
+            writes.add(*chunks)
+            writes.call_when_durable(on_saved)
 
         def on_saved() -> None:
             self._is_saving = False
-            self._look_anew(0)
+            self._reschedule_poll(0)
 
-        return self.in_thread(self.learner.next_pieces).addCallback(write)
+        return self.run_in_thread(self.learner.next_chunks).addCallback(write)
 
-    def _look_again(self, _: object, begun_s: float) -> None:
-        if self._is_told:
-            self._look_in(0)
-        elif self.learner.is_following:
-            self._look_in(max(begun_s + SOON_S - self._node.reactor.seconds(), 0))
+    def _schedule_next_poll(self, _: object, started_s: float) -> None:
+        if self._has_epoch_hint:
+            self._schedule_poll(0)
+        elif self.learner.is_replicating:
+            self._schedule_poll(max(started_s + FAST_POLL_INTERVAL_S - self._node.reactor.seconds(), 0))
         else:
             # Members reject polls while they switch epochs. Quick retries would exhaust the learner's attempts and
             # make it discard its state. The first handshake from the new epoch ends this wait early.
-            self._look_in(LOOK_S)
+            self._schedule_poll(POLL_INTERVAL_S)
 
-    def _apis_at(self, seats: Sequence[Seat]) -> dict[NodeId, NodeApi]:
-        """The pages of the other nodes: of those of the configuration, and of these."""
+    def _make_admin_clients(self, members: Sequence[MemberInfo]) -> dict[NodeId, AdminClient]:
+        """Return admin clients for `members` and all configured nodes, excluding this node."""
         node = self._node
         apis = {
-            seat.node: NodeApi(seat.node, parse_address(seat.http), PATIENCE_S, node.identity)
-            for seat in seats
-            if seat.http
+            member.node: AdminClient(member.node, parse_address(member.http), SNAPSHOT_FETCH_TIMEOUT_S, node.identity)
+            for member in members
+            if member.http
         }
-        apis = apis_of(node.config, PATIENCE_S, node.identity) | apis
-        return {other: api for other, api in apis.items() if other != node.node}
+        apis = make_admin_clients(node.config, SNAPSHOT_FETCH_TIMEOUT_S, node.identity) | apis
+        return {peer: api for peer, api in apis.items() if peer != node.node}
 
-    def _search(self, standing: Standing, identity: str, place: Place) -> Found | None:
-        """In a thread: ask the others. A new node learns meanwhile. `place`: how far this node is in its own epoch."""
+    def _discover_epoch(self, metadata: NodeMetadata, storage_id: str, position: LogPosition) -> EpochDiscovery | None:
+        """Query other nodes for a newer epoch, and advance the learner if this node is new.
+
+        This blocks and must run in a thread. `position` is the end of this node's log in its current epoch.
+        """
         learner = self.learner
-        if standing.founders:
-            learner.forget()
+        if metadata.initial_members:
+            learner.discard_state()
         if not learner.has_state:
-            apis = self._apis_at([*standing.seats, *self._node.later.seats(standing)] or self._named)
-            seen = self._statuses(apis)
-            found = _newest(seen, apis, standing, identity, place)
-            if standing.has_taken_part and (found is None or found.state is None):
-                known = standing if found is None else msgspec.structs.replace(standing, epoch=found.epoch.number)
-                return self._search_file(apis, known, identity, place) or found
-            if not standing.founders and (found is None or found.state is None):
-                has_source = any(one.ready for one in seen)
-                if not has_source or learner.status.trouble == NO_SOURCE:
-                    learner.status = LearnerStatus(trouble="" if has_source else NO_SOURCE)
-                learner.begin(seen, identity)
-            return found
-        if (ended := learner.follow(identity)) is None:
+            apis = self._make_admin_clients(
+                [*metadata.members, *self._node.last_known_members.get_members(metadata)] or self._seed_members
+            )
+            statuses = self._fetch_statuses(apis)
+            discovery = _find_newest_epoch(statuses, apis, metadata, storage_id, position)
+            if metadata.has_participated and (discovery is None or discovery.state is None):
+                latest_metadata = (
+                    metadata if discovery is None else msgspec.structs.replace(metadata, epoch=discovery.epoch.number)
+                )
+                return self._discover_from_config(apis, latest_metadata, storage_id, position) or discovery
+            if not metadata.initial_members and (discovery is None or discovery.state is None):
+                has_source = any(status.ready for status in statuses)
+                if not has_source or learner.status.error == NO_SOURCE_ERROR:
+                    learner.status = LearnerStatus(error="" if has_source else NO_SOURCE_ERROR)
+                learner.fetch_state(statuses, storage_id)
+            return discovery
+        if (outcome := learner.catch_up(storage_id)) is None:
             return None
-        seal, learned = ended
-        return Found(Epoch(seal.epoch + 1, seal.members, learner.rescue, seal.leader, is_applied=True), learned=learned)
+        reconfiguration, catch_up_result = outcome
+        return EpochDiscovery(
+            EpochInfo(
+                reconfiguration.epoch + 1,
+                reconfiguration.members,
+                learner.forced_recovery_id,
+                reconfiguration.leader,
+                is_applied=True,
+            ),
+            catch_up_result=catch_up_result,
+        )
 
-    def _search_file(
-        self, asked: dict[NodeId, NodeApi], standing: Standing, identity: str, place: Place
-    ) -> Found | None:
-        """All members that this node knows may have gone while it was away. Other nodes of its file count only if they
-        have this data directory for a member: they might belong to another cluster of the same name."""
+    def _discover_from_config(
+        self, queried_apis: dict[NodeId, AdminClient], metadata: NodeMetadata, storage_id: str, position: LogPosition
+    ) -> EpochDiscovery | None:
+        """Query the remaining nodes in the configuration file, in case all known members have been replaced.
+
+        Such a node is trusted only if it lists `storage_id` as a member, because it could belong to a different cluster
+        with the same name.
+        """
         node = self._node
         apis = {
-            other: api
-            for other, api in apis_of(node.file, PATIENCE_S, node.identity).items()
-            if other != node.node and (other not in asked or api.address != asked[other].address)
+            peer: api
+            for peer, api in make_admin_clients(node.file_config, SNAPSHOT_FETCH_TIMEOUT_S, node.identity).items()
+            if peer != node.node and (peer not in queried_apis or api.address != queried_apis[peer].address)
         }
-        seen = [status for status in self._statuses(apis) if identity in [one.identity for one in status.members]]
-        return _newest(seen, apis, standing, identity, place)
+        statuses = [
+            status
+            for status in self._fetch_statuses(apis)
+            if storage_id in [member.storage_id for member in status.members]
+        ]
+        return _find_newest_epoch(statuses, apis, metadata, storage_id, position)
 
-    def _statuses(self, apis: dict[NodeId, NodeApi]) -> list[NodeStatus]:
-        """Of those nodes that answer, and belong to a cluster of this name."""
-        told = all_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()}).values()
-        return [one for one in told if isinstance(one, NodeStatus) and one.cluster == self._node.config.shared.cluster]
+    def _fetch_statuses(self, apis: dict[NodeId, AdminClient]) -> list[NodeStatus]:
+        """Return the statuses of the reachable nodes that have this node's cluster name."""
+        responses = fetch_statuses({node: api.with_timeout(TIMEOUT_S) for node, api in apis.items()}).values()
+        return [
+            status
+            for status in responses
+            if isinstance(status, NodeStatus) and status.cluster == self._node.config.shared.cluster
+        ]
 
-    def _found(self, found: Found | None, parts: Parts) -> None:
-        if found is None or parts is not self._node.parts or self._node.inputs.is_stopped or not self.running:
+    def _on_discovery(self, discovery: EpochDiscovery | None, components: NodeComponents) -> None:
+        if (
+            discovery is None
+            or components is not self._node.components
+            or self._node.inputs.is_stopped
+            or not self.running
+        ):
             return
-        epoch, state, rest, learned = found
-        if learned is not None:
-            self._run(self._enter(parts, self._leave(self._pause(), epoch), learned))
+        epoch, state, missed_segments, catch_up_result = discovery
+        if catch_up_result is not None:
+            self._run_transition(
+                self._transition_as_learner(components, self._leave_epoch(self._pause(), epoch), catch_up_result)
+            )
         elif state is not None:
-            self.ended = _completed(parts.driver.tail, rest) if rest else ()
-            self._run(self._start_anew(parts, self._leave(self._pause(), epoch), lambda: state))
+            self.ended_logs = _complete_log_tail(components.driver.tail, missed_segments) if missed_segments else ()
+            self._run_transition(self._replace_log(components, self._leave_epoch(self._pause(), epoch), lambda: state))
         else:
-            later, standing = self._node.later, parts.driver.participation.standing
-            if standing.founders and later.note(epoch.number, epoch.rescue, epoch.seats):
-                self.in_thread(later.save)
-            parts.clients.tell_members(later.seats(standing) or epoch.seats)
-            self._node.inputs.call(parts.driver.participation.leave, gone(self._node.node, epoch.number, epoch.seats))
+            last_known_members, metadata = self._node.last_known_members, components.driver.join_guard.metadata
+            if metadata.initial_members and last_known_members.update(
+                epoch.number, epoch.forced_recovery_id, epoch.members
+            ):
+                self.run_in_thread(last_known_members.save)
+            components.clients.announce_members(last_known_members.get_members(metadata) or epoch.members)
+            self._node.inputs.call(
+                components.driver.join_guard.leave, describe_removal(self._node.node, epoch.number, epoch.members)
+            )
 
 
-def hold_clients(parts: Parts, inputs: Inputs) -> None:
-    """An epoch ends: let requests wait until the next one can take them, or say who does."""
-    old = parts.driver
+def pause_clients(components: NodeComponents, inputs: FailStopDriver) -> None:
+    """Pause client requests until the next epoch can accept or redirect them."""
+    old_driver = components.driver
 
-    def is_over() -> bool:
-        new = inputs.driver
-        if new is old:
-            return parts.clients.has_left()
-        return new.takes_commands or new.leader != NO_NODE or not new.participation.takes_part
+    def can_resume() -> bool:
+        new_driver = inputs.driver
+        if new_driver is old_driver:
+            return components.clients.is_removed()
+        return new_driver.accepts_commands or new_driver.leader != NO_NODE or not new_driver.join_guard.is_participating
 
-    parts.clients.arrivals.hold(is_over)
+    components.clients.admission.pause(can_resume)
 
 
-def _newest(
-    statuses: Sequence[NodeStatus], apis: dict[NodeId, NodeApi], own: Standing, identity: str, place: Place
-) -> Found | None:
-    """The newest epoch of which others know, if it is newer than our own. A cluster that comes from another rescue does
-    not concern us, unless we are new, or it has let us in."""
-    seen = [
+def _find_newest_epoch(
+    statuses: Sequence[NodeStatus],
+    apis: dict[NodeId, AdminClient],
+    metadata: NodeMetadata,
+    storage_id: str,
+    position: LogPosition,
+) -> EpochDiscovery | None:
+    """Find the newest epoch after the local one, and download its snapshot if this node is a member.
+
+    Nodes with a different forced recovery ID are ignored, unless this node is new or they list it as a member.
+    """
+    candidates = [
         status
         for status in statuses
-        if status.epoch > own.epoch
-        and (not own.founders or status.rescue == own.rescue or identity in [one.identity for one in status.members])
+        if status.epoch > metadata.epoch
+        and (
+            not metadata.initial_members
+            or status.recovery_id == metadata.forced_recovery_id
+            or storage_id in [member.storage_id for member in status.members]
+        )
     ]
-    if not seen:
+    if not candidates:
         return None
-    newest = max(seen, key=lambda status: (status.epoch, status.ready, status.applied))
-    epoch = Epoch(newest.epoch, newest.seats, newest.rescue)
-    if identity not in [seat.identity for seat in epoch.seats]:
-        return Found(epoch)
+    newest = max(candidates, key=lambda status: (status.epoch, status.ready, status.applied))
+    epoch = EpochInfo(newest.epoch, newest.member_infos, newest.recovery_id)
+    if storage_id not in [member.storage_id for member in epoch.members]:
+        return EpochDiscovery(epoch)
     api = apis[NodeId(newest.node)]
     try:
-        with api.long_order("backup", {"stale": True, "whole": True}) as answer:
-            backup = Backup(answer)
-            pieces = list(backup)
+        with api.post_streaming("backup", {"stale": True, "include_engine_state": True}) as response:
+            backup = BackupReader(response)
+            chunks = list(backup)
     except (NodeError, BackupError) as error:
-        log.warn("node {node} cannot give its state: {error}", node=newest.node, error=error)
+        log.warn("cannot fetch snapshot from node {node}: {error}", node=newest.node, error=error)
         return None
-    if backup.head.epoch != epoch.number or backup.head.slot == NO_SLOT:  # or it has lost its snapshot
+    # The source has changed epochs or lost its snapshot.
+    if backup.header.epoch != epoch.number or backup.header.slot == NO_SLOT:
         return None
-    taken = SnapshotTaken(backup.head.slot, len(pieces), backup.digest)
-    return Found(epoch, FirstState(taken, pieces, backup.head.format), _rest(api, place))
+    completion_record = SnapshotCompleteRecord(backup.header.slot, len(chunks), backup.digest)
+    return EpochDiscovery(
+        epoch, InitialState(completion_record, chunks, backup.header.format), _fetch_missed_segments(api, position)
+    )
 
 
-def _rest(api: NodeApi, place: Place) -> list[Passage]:
-    """What was applied behind a place, up to the end of its epoch."""
-    passages: list[Passage] = []
-    while not (passages and passages[-1].next):
+def _fetch_missed_segments(api: AdminClient, position: LogPosition) -> list[LogSegment]:
+    """Fetch the log from `position` to the end of its epoch, or return an empty list on failure."""
+    segments: list[LogSegment] = []
+    while not (segments and segments[-1].next_position):
         try:
-            passages.append(passage_behind(api, place))
-        except (NodeError, PassageError):
+            segments.append(fetch_log_segment(api, position))
+        except (NodeError, SegmentError):
             return []
-        place = passages[-1].end
-    return passages
+        position = segments[-1].end_position
+    return segments
 
 
-def _completed(tail: Tail, rest: Sequence[Passage]) -> tuple[Ended, ...]:
-    """The log of an epoch whose end others have told."""
-    now_ms, last = time.monotonic_ns() // 1_000_000, tail.last
-    for passage in rest:
-        for decided_ms, run in passage.runs:
-            if run.slot + run.count - 1 > last:
-                tail.add(now_ms - (passage.now_ms - decided_ms), run)
-    _, end = rest[-1].end
-    return tail.end(end, end)
+def _complete_log_tail(tail: LogTail, missed_segments: Sequence[LogSegment]) -> tuple[ClosedLog, ...]:
+    """Append the missed segments to the log tail, and close it."""
+    now_ms, last_slot = time.monotonic_ns() // 1_000_000, tail.last_slot
+    for segment in missed_segments:
+        for decided_ms, run in segment.runs:
+            if run.slot + run.count - 1 > last_slot:
+                tail.add(now_ms - (segment.now_ms - decided_ms), run)
+    _, end = missed_segments[-1].end_position
+    return tail.close_epoch(end, end)

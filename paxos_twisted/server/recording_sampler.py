@@ -1,66 +1,81 @@
-"""What is kept of a busy second: how leaders change, who waits long, and a little of the steady stream."""
+"""Downsampling of flight recorder data, which keeps leader changes, slow calls and some regular traffic."""
 
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, Final
 
-ROWS_ALL: Final = 250
-"""So few messages are all kept: those of an idle cluster, or of one with a few calls a second."""
+SAMPLING_THRESHOLD_ROWS: Final = 250
+"""Number of messages up to which all are kept, which covers an idle or lightly loaded cluster."""
 
-ROWS_LAST: Final = 60
-"""Of more, the last ones. All nodes end a second at the same time, so they keep the same commands."""
+TAIL_ROWS: Final = 60
+"""Number of final messages to keep. All nodes sample at the same instant, so they keep the same commands."""
 
-ROWS_NEAR: Final = 120
-"""Messages before and after a turn."""
+CONTEXT_ROWS: Final = 120
+"""Number of messages to keep on each side of a rare event."""
 
 ROWS_MAX: Final = 1_000
-"""Messages of one reel, and calls. So many take some 3 ms."""
+"""Maximum number of messages, and of calls, in a sample. Serializing this many takes about 3 ms."""
 
-SLOW_NS: Final = 50_000_000
-"""A call that was noted, and takes so long, is always kept."""
+SLOW_CALL_NS: Final = 50_000_000
+"""Latency at which a recorded call is always kept."""
 
 Gap = tuple[int, int]
-"""From when to when messages are left out."""
+"""The (start, end) times of an interval whose messages were omitted."""
 
-Noted = tuple[int, int, int, int | None]
-"""(time, client, seq, slot), see `Reel.calls`."""
+CallRow = tuple[int, int, int, int | None]
+"""A (time_ns, client, seq, slot) tuple. The slot is None for a request and set for a reply."""
 
 
-def some_messages(rows: Sequence[Any], start_ns: int, turns: Sequence[int]) -> tuple[list[Any], list[Gap]]:
-    """The rows to keep, and the gaps between them. Rows begin with their time. `turns`: times of rare events."""
-    if len(rows) <= ROWS_ALL:
+def sample_messages(rows: Sequence[Any], start_ns: int, rare_event_times: Sequence[int]) -> tuple[list[Any], list[Gap]]:
+    """Select the messages to keep, and return them with the gaps between them.
+
+    Args:
+        rows: Tuples in chronological order, each starting with its time in nanoseconds.
+        start_ns: The start of the sampled interval.
+        rare_event_times: The times around which to keep `CONTEXT_ROWS` messages.
+    """
+    if len(rows) <= SAMPLING_THRESHOLD_ROWS:
         return list(rows), []
-    ranges = [(len(rows) - ROWS_LAST, len(rows))]
-    for turn_ns in turns:
-        at = bisect_left(rows, (turn_ns,))
-        ranges.append((max(at - ROWS_NEAR, 0), min(at + ROWS_NEAR, len(rows))))
-    kept: list[int] = []
+    ranges = [(len(rows) - TAIL_ROWS, len(rows))]
+    for event_ns in rare_event_times:
+        index = bisect_left(rows, (event_ns,))
+        ranges.append((max(index - CONTEXT_ROWS, 0), min(index + CONTEXT_ROWS, len(rows))))
+    selected: list[int] = []
     for first, stop in sorted(ranges):
-        kept += range(max(first, kept[-1] + 1) if kept else first, stop)
-    del kept[ROWS_MAX - ROWS_LAST : -ROWS_LAST]
+        selected += range(max(first, selected[-1] + 1) if selected else first, stop)
+    del selected[ROWS_MAX - TAIL_ROWS : -TAIL_ROWS]
     gaps = [
-        (start_ns if one < 0 else rows[one][0], rows[two][0]) for one, two in pairwise([-1, *kept]) if two > one + 1
+        (start_ns if previous < 0 else rows[previous][0], rows[current][0])
+        for previous, current in pairwise([-1, *selected])
+        if current > previous + 1
     ]
-    return [rows[at] for at in kept], gaps
+    return [rows[index] for index in selected], gaps
 
 
-def some_calls(rows: Sequence[Noted], gaps: Sequence[Gap]) -> list[Noted]:
-    """Without the quick calls that begin in a gap. A call goes or stays with its answer: else it would seem to wait."""
+def sample_calls(rows: Sequence[CallRow], gaps: Sequence[Gap]) -> list[CallRow]:
+    """Drop the fast calls that start in a gap.
+
+    A request and its reply are kept or dropped together. Otherwise the request would appear to be pending.
+    """
     if not gaps:
         return list(rows[-ROWS_MAX:])
-    kept: list[Noted] = []
-    unanswered: dict[int, list[Noted]] = {}
+    selected: list[CallRow] = []
+    pending_by_client: dict[int, list[CallRow]] = {}
     for row in rows:
         time_ns, client, seq, slot = row
         if slot is None:
-            unanswered.setdefault(client, []).append(row)
+            pending_by_client.setdefault(client, []).append(row)
             continue
-        waiting = unanswered.get(client, ())
-        asked = [one for one in waiting if one[2] <= seq]
-        unanswered[client] = [one for one in waiting if one[2] > seq]
-        is_here = asked and asked[-1][2] == seq  # else it was asked in the second before
-        if not is_here or time_ns - asked[0][0] >= SLOW_NS or not any(a < asked[0][0] < b for a, b in gaps):
-            kept += (*asked, row)
-    kept += (row for waiting in unanswered.values() for row in waiting)
-    return sorted(kept, key=lambda row: row[0])[-ROWS_MAX:]
+        pending = pending_by_client.get(client, ())
+        requests = [request for request in pending if request[2] <= seq]
+        pending_by_client[client] = [request for request in pending if request[2] > seq]
+        has_request = requests and requests[-1][2] == seq  # Otherwise the request is in the previous sample.
+        if (
+            not has_request
+            or time_ns - requests[0][0] >= SLOW_CALL_NS
+            or not any(gap_start < requests[0][0] < gap_end for gap_start, gap_end in gaps)
+        ):
+            selected += (*requests, row)
+    selected += (row for pending in pending_by_client.values() for row in pending)
+    return sorted(selected, key=lambda row: row[0])[-ROWS_MAX:]

@@ -1,4 +1,4 @@
-"""What one node may be asked for on its command line beside its configuration: front doors, and settings for tests."""
+"""Per-node command-line settings that are not part of the cluster configuration."""
 
 from pathlib import Path
 
@@ -8,41 +8,42 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId, Slot
 
 
-class Extras(msgspec.Struct, frozen=True, kw_only=True):
-    """By default: nothing."""
+class RuntimeOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """Service address, recovery and testing options. All are disabled by default."""
 
-    service: Address | None = None
-    """A further address to listen on, for clients, while this node leads. See
-    `paxos_twisted.server.service_address`."""
-    on_lead: str = ""
-    """A shell command that is run when this node begins to lead: it moves a floating address here."""
-    on_follow: str = ""
-    """… and one for when it leads no more."""
+    service_address: Address | None = None
+    """An additional address on which the node accepts clients while it is the leader."""
+    on_promote: str = ""
+    """Shell command to run on becoming the leader, typically to acquire a virtual IP address."""
+    on_demote: str = ""
+    """Shell command to run at startup and on losing leadership."""
     applied_log: Path | None = None
-    """Where to write what is applied, see `paxos_twisted.observability.applied_log`."""
-    answer_delay_ms: int = 0
-    """Answers to operations that the application lets wait (bids) leave so much later."""
+    """File in which to record applied commands (see `paxos_twisted.observability.applied_log`)."""
+    reply_delay_ms: int = 0
+    """Delay for replies to the application's delayable operations, such as auction bids."""
     loss: float = 0.0
-    """Share of this node's messages to other nodes that are lost on purpose, from the start."""
-    is_newest_copy: bool = False
-    """The operator answers for a data directory that was copied: the others need not be asked."""
+    """Fraction of outgoing peer messages to drop."""
+    trust_copy: bool = False
+    """Whether to trust a copied data directory without confirmation from the peers."""
     skip_slots: frozenset[Slot] = frozenset()
-    """Slots that this node leaves out while it is the initial leader of a new cluster, so that its successor finds
-    holes. Nothing behind a hole is applied, or answered, before that."""
+    """Slots to skip as the initial leader of a new cluster.
+
+    Commands after a gap are not applied or acknowledged until the next leader fills it.
+    """
 
 
-NO_EXTRAS = Extras()
+DEFAULT_RUNTIME_OPTIONS = RuntimeOptions()
 
 
 class SkipSlotsError(ValueError):
-    """Slots cannot be skipped here. The text says why."""
+    """The `--skip-slots` option is not valid for this engine or node."""
 
 
 def check_skip_slots(engine: str, members: tuple[NodeId, ...], node: NodeId) -> None:
     """Check that `node` may skip slots.
 
     Raises:
-        SkipSlotsError: it may not.
+        SkipSlotsError: The engine is not Multi-Paxos, or the node is not the initial leader.
     """
     if engine != "multipaxos":
         raise SkipSlotsError(f"--skip-slots requires Multi-Paxos; this cluster runs {engine}")
@@ -51,17 +52,17 @@ def check_skip_slots(engine: str, members: tuple[NodeId, ...], node: NodeId) -> 
 
 
 def parse_slots(text: str) -> frozenset[Slot]:
-    """Read "1,2,3,4".
+    """Parse a comma-separated list of slot numbers, such as "1,2,3".
 
     Raises:
-        ValueError: a sentence that says what is wrong with `text`.
+        ValueError: An item is not a slot number, or there are more than 1000 slots.
     """
     slots = set()
     for part in text.split(","):
-        word = part.strip()
-        if not (word.isascii() and word.isdigit() and len(word) <= 9):
-            raise ValueError(f'"{word}" is not a slot; write 1,2,3')
-        slots.add(Slot(int(word)))
+        digits = part.strip()
+        if not (digits.isascii() and digits.isdigit() and len(digits) <= 9):
+            raise ValueError(f'"{digits}" is not a slot number; expected a list such as 1,2,3')
+        slots.add(Slot(int(digits)))
     if len(slots) > 1000:
-        raise ValueError(f"{len(slots)} slots; 1000 are allowed")
+        raise ValueError(f"at most 1000 slots can be skipped, got {len(slots)}")
     return frozenset(slots)

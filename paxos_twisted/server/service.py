@@ -1,14 +1,14 @@
-"""One node as a Twisted service: the shell around the driver.
+"""The Twisted service that runs a node and connects its driver to the disk, the network and the clock.
 
     store ──> recovered ──> engine ──> driver <── peer links, client port, tick every 20 ms
                                           └─────> one flush per reactor turn
 
-It starts in three steps, none of which blocks: HTTP answers at once ("the node reads its log"); the store recovers in
-its own thread; then engine and driver are made and the node listens and dials. So a peer's connection is refused for as
-long as there is nothing to talk to. When the members change, engine, driver and links are made anew; all else stays.
+Startup has three non-blocking steps. HTTP starts immediately and reports that the node is not ready. The store recovers
+in its own thread. Then the engine and the driver are built, and the node listens and dials, so peer connections are
+refused until they can be served. A membership change rebuilds the engine, the driver and the peer links.
 """
 # mypy: disallow-untyped-calls=False
-# (twisted.application and Failure have no annotations)
+# twisted.application and Failure are unannotated.
 
 import gc
 import os
@@ -28,59 +28,59 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.common.address import Address, Found, Unresolved, resolve
-from paxos_twisted.common.process import allow_files, end_process, tune_garbage_collection
+from paxos_twisted.common.address import Address, LookupResult, NameResolutionError, resolve
+from paxos_twisted.common.process import exit_with_failure, raise_fd_limit, tune_garbage_collection
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.engine import DiskState, LinkState, LogDamaged
+from paxos_twisted.consensus.engine import DiskState, LinkState, LogCorruptError
 from paxos_twisted.consensus.events import Event
-from paxos_twisted.consensus.node_metadata import Standing, backup_of
-from paxos_twisted.observability.events import Events
-from paxos_twisted.observability.metric_types import Labels
+from paxos_twisted.consensus.node_metadata import NodeMetadata, extract_backup_digest
+from paxos_twisted.observability.events import EventReporter
+from paxos_twisted.observability.metric_types import NodeLabels
 from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.observability.registry import new_registry
-from paxos_twisted.protocol.command import Seal
+from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.driver import TICK_MS, Driver
-from paxos_twisted.replica.epoch_transition import arrive
-from paxos_twisted.replica.fail_stop import Inputs
-from paxos_twisted.security.identity import Identity, node_file
-from paxos_twisted.server.assemble import Parts, assemble, message_type
-from paxos_twisted.server.batch_poller import Calls, gathered
-from paxos_twisted.server.clients.port import operations_of
-from paxos_twisted.server.connection_limits import DESCRIPTORS_WANTED
-from paxos_twisted.server.connections import Connections
-from paxos_twisted.server.flight_recorder import Tape
-from paxos_twisted.server.health import Vitals
-from paxos_twisted.server.listener import Listener, clear_text_refusal
-from paxos_twisted.server.reconfiguration import Epochs, hold_clients
-from paxos_twisted.server.runtime_options import NO_EXTRAS, Extras
-from paxos_twisted.server.service_address import FrontDoor
-from paxos_twisted.server.systemd import LagProbe, Notifier, Watchdog
-from paxos_twisted.server.turn import Turn
-from paxos_twisted.server.web.audit import Audit
-from paxos_twisted.server.web.live_ui import Live
-from paxos_twisted.server.web.routes import HttpService, site_of
-from paxos_twisted.server.web.status import not_ready, refresh
+from paxos_twisted.replica.epoch_transition import start_epoch
+from paxos_twisted.replica.fail_stop import FailStopDriver
+from paxos_twisted.security.identity import Identity, get_node_cert_path
+from paxos_twisted.server.assemble import NodeComponents, assemble, peer_message_type
+from paxos_twisted.server.batch_poller import CrossThreadCallQueue, make_batching_reactor
+from paxos_twisted.server.clients.port import operation_labels
+from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT
+from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.flight_recorder import FlightRecorder
+from paxos_twisted.server.health import HealthMonitor
+from paxos_twisted.server.listener import Listener, make_plaintext_rejection
+from paxos_twisted.server.reconfiguration import ReconfigurationService, pause_clients
+from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
+from paxos_twisted.server.service_address import ServiceAddress
+from paxos_twisted.server.systemd import LagProbe, SystemdNotifier, Watchdog
+from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.web.audit import AuditLog
+from paxos_twisted.server.web.live_ui import LiveUi
+from paxos_twisted.server.web.routes import HttpService, make_node_site
+from paxos_twisted.server.web.status import not_ready_reason, refresh_metrics
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
-from paxos_twisted.storage.directory import create, told_by
-from paxos_twisted.storage.member_cache import Later, note_founders, noted_founders
-from paxos_twisted.storage.recovery import Recovered, bridged
+from paxos_twisted.storage.directory import create, read_format_and_metadata
+from paxos_twisted.storage.member_cache import LastKnownMembers, load_initial_members, save_initial_members
+from paxos_twisted.storage.recovery import RecoveryResult, make_post_transition_result
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.transport.interfaces import ListeningPort, Reactor
-from paxos_twisted.transport.tls import EncryptedPort, Handshakes, OpenPort
-from paxos_twisted.transport.transport import Sockets
+from paxos_twisted.transport.tls import OptionalTlsServerFactory, TlsScheduler, TlsServerFactory
+from paxos_twisted.transport.transport import SocketFactory
 
-DRAIN_S: Final = 2.0
-"""A stopping node waits at most this long for its last writes."""
+DRAIN_TIMEOUT_S: Final = 2.0
+"""Maximum time to wait at shutdown for pending writes to become durable."""
 
-CLOSE_S: Final = 5.0
-"""… and for its store to be closed: a dead disk must not keep the process alive."""
+STORE_CLOSE_TIMEOUT_S: Final = 5.0
+"""Maximum time to wait for the store to close, so that a hung disk cannot keep the process alive."""
 
-COLLECT_S: Final = 2.0
-"""So long after a change of members the log of the epoch before is freed: clients are served again by then."""
+GC_DELAY_S: Final = 2.0
+"""Delay before the previous epoch's log is garbage-collected, so that the pause does not prolong the transition."""
 
-OWN_NAME_S: Final = 15.0
-"""A node that starts waits at most this long to hear what its own name means; a name server may start later."""
+RESOLVE_TIMEOUT_S: Final = 15.0
+"""Maximum time to resolve a listen host name at startup, when DNS may not be available yet."""
 
 log = Logger()
 
@@ -90,49 +90,54 @@ def make_node(
     node_id: int,
     reactor: Any,
     *,
-    first_start: bool = False,
-    tune: bool = True,
+    init: bool = False,
+    tune_gc: bool = True,
     environ: Mapping[str, str] | None = None,
     on_failure: Callable[[str], object] | None = None,
-    extras: Extras = NO_EXTRAS,
+    runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS,
 ) -> "NodeService":
-    """Return the services of one node, not started.
+    """Create a node's service tree without starting it.
 
     Args:
-        reactor: the reactor, not yet running. Its timers follow a monotonic clock (`monotonic_reactor`).
-        first_start: make the data directory of a node that has never run.
-        tune: prepare the process for a node, see `paxos_twisted.common.process`. Not in tests.
-        environ: where the service manager says how to be told (NOTIFY_SOCKET).
-        on_failure: called with the reason once the node had to stop by itself. By default the process ends.
-        extras: what the command line asks for beside the configuration.
+        config: The cluster configuration.
+        node_id: The ID of the node to run.
+        reactor: A reactor whose timers use a monotonic clock.
+        init: Whether to initialize the data directory of a new node.
+        tune_gc: Whether to tune the process-wide garbage collector. In-process tests disable this.
+        environ: The environment that provides `NOTIFY_SOCKET`. The default is `os.environ`.
+        on_failure: Called with the reason after a fatal error. The default terminates the process.
+        runtime_options: Command-line settings that are not part of the configuration.
 
     Raises:
-        IdentityError: the node's certificate or key cannot be used.
-        StoreNotEmpty: a first start, but there is data already.
-        OSError, sqlite3.Error: a first start, and the disk failed.
-        ConfigError: there is no such node.
+        IdentityError: The node's certificate or key is unusable.
+        StoreNotEmptyError: `init` is set, but the data directory is not empty.
+        OSError: The data directory cannot be created.
+        sqlite3.Error: The database cannot be created.
+        ConfigError: The configuration has no such node.
     """
     node = config.node(node_id)
-    identity = Identity(node_file(config.certs, node.id), _warn) if config.is_encrypted else None
-    if first_start:
+    identity = Identity(get_node_cert_path(config.cert_dir, node.id), _warn) if config.tls_enabled else None
+    if init:
         create(node.data_dir, config.shared.cluster, node.id)
-    own = _look_up_own([node.listen, node.http_listen or node.http, extras.service])
+    resolved_hosts = _resolve_listen_hosts(
+        [node.listen, node.http_listen or node.http, runtime_options.service_address]
+    )
     return NodeService(
         config,
         node.id,
         reactor,
         identity=identity,
-        audit=Audit(node.data_dir),
-        own=own,
-        tune=tune,
+        audit_log=AuditLog(node.data_dir),
+        resolved_hosts=resolved_hosts,
+        tune_gc=tune_gc,
         environ=os.environ if environ is None else environ,
-        on_failure=on_failure or (lambda reason: end_process(reactor)),
-        extras=extras,
+        on_failure=on_failure or (lambda reason: exit_with_failure(reactor)),
+        runtime_options=runtime_options,
     )
 
 
 class NodeService(MultiService):
-    """One node. `startService` returns at once; `stopService` returns a Deferred that means stopped."""
+    """The root service of a node. Startup continues in the background after `startService` returns."""
 
     def __init__(
         self,
@@ -141,111 +146,112 @@ class NodeService(MultiService):
         reactor: Reactor,
         *,
         identity: Identity | None,
-        audit: Audit,
-        own: Mapping[str, Found],
-        tune: bool,
+        audit_log: AuditLog,
+        resolved_hosts: Mapping[str, LookupResult],
+        tune_gc: bool,
         environ: Mapping[str, str],
         on_failure: Callable[[str], object],
-        extras: Extras = NO_EXTRAS,
+        runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS,
     ) -> None:
         super().__init__()
-        folder = config.node(node).data_dir
-        format_no, standing = told_by(folder)
-        self.file = config
-        """The configuration as it is written; `config` has the members in it."""
-        self._seats = config.seats_of(node, standing, noted_founders(folder))
-        self.config = config = config.with_seats(node, self._seats)
-        self.later = Later(folder)
+        data_dir = config.node(node).data_dir
+        format_version, metadata = read_format_and_metadata(data_dir)
+        self.file_config = config
+        """The configuration as loaded from the file. `config` has the current membership applied."""
+        self._members = config.resolve_members(node, metadata, load_initial_members(data_dir))
+        self.config = config = config.with_members(node, self._members)
+        self.last_known_members = LastKnownMembers(data_dir)
         self.node = node
         self.reactor = reactor
-        self.audit = audit
-        self.parts: Parts | None = None
-        """Engine, driver, links …, once the log has been read."""
+        self.audit_log = audit_log
+        self.components: NodeComponents | None = None
+        """The components of the current epoch, or None until the log has been recovered."""
         self.port: ListeningPort | None = None
-        """Where peers and clients connect to, from then on."""
+        """The listening port for peers and clients, while it is open."""
         self.http: HttpService | None = None
         self.failure = ""
-        """Why the node had to stop by itself; empty when it had not."""
-        self.findings: list[str] = []
-        """What the store said on opening."""
-        self.epochs = Epochs(self)
-        self.epochs.setServiceParent(self)
-        self._tune = tune
-        self._extras = extras
+        """The fatal error that stopped the node, or an empty string."""
+        self.recovery_warnings: list[str] = []
+        """Problems that the store reported during recovery."""
+        self.reconfiguration = ReconfigurationService(self)
+        self.reconfiguration.setServiceParent(self)
+        self._tune_gc = tune_gc
+        self._runtime_options = runtime_options
         self._on_failure = on_failure
         self.is_stopping = False
-        self._is_opening = False
-        self._is_open = False
+        self._is_store_started = False
+        self._is_store_open = False
         self.started_s = reactor.seconds()
-        self._recovered: Deferred[None] = Deferred()  # fires when the store has recovered, or cannot
-        self._closed: Deferred[None]  # fires when the store is closed
+        self._recovered: Deferred[None] = Deferred()  # Fires when recovery succeeds or fails.
+        self._closed: Deferred[None]  # Fires when the store has closed.
         self.application = APPLICATIONS[config.shared.application].state_machine()
-        self.application.format = format_no
+        self.application.format = format_version
         self.identity = identity
-        """None: connections are not encrypted."""
+        """The TLS identity, or None if TLS is disabled."""
         self.registry = new_registry()
-        self.metrics = _metrics(config, node, self.registry, operations_of(self.application))
-        self.metrics.collector.before.append(self._before_scrape)
-        self.events = Events(node, self.metrics, time.monotonic, time.time_ns)
-        self.inputs = Inputs(lambda doing: self.fail(f"something is wrong in here: {doing}", Failure()))
-        self.turn = Turn(reactor)
+        self.metrics = _make_metrics(config, node, self.registry, operation_labels(self.application))
+        self.metrics.collector.before_scrape.append(self._before_scrape)
+        self.events = EventReporter(node, self.metrics, time.monotonic, time.time_ns)
+        self.inputs = FailStopDriver(lambda activity: self.fail(f"internal error: {activity}", Failure()))
+        self.turn = TurnScheduler(reactor)
         self.turn.flush = self.inputs.flush
-        self.connections = Connections(
-            reactor, self.turn, self.metrics.connections_rejected, allow_files(DESCRIPTORS_WANTED)
+        self.connections = ConnectionRegistry(
+            reactor, self.turn, self.metrics.connections_rejected, raise_fd_limit(DESIRED_FD_LIMIT)
         )
         self.store = self._new_store()
-        # These guard themselves, or must not be held back when the inputs are stopped.
-        self._unguarded = (self._on_durable, self._on_failed, self._on_closed)
-        self._last_write: tuple[int, Deferred[None]] | None = None  # of a log that ends
+        # These callbacks handle their own errors, or must run even while inputs are stopped.
+        self._unguarded_callbacks = (self._on_durable, self._on_failed, self._on_closed)
+        # The last write of an ending epoch, and its waiter.
+        self._transition_write: tuple[int, Deferred[None]] | None = None
         self._listener: Listener
-        self._gathered = gathered(reactor, self.turn)
-        self._sockets = Sockets(reactor, own, self._gathered)
-        self._handshakes = Handshakes(reactor)
-        self._calls: Calls  # of the store's thread
-        self._vitals = Vitals(self.metrics, time.monotonic())
-        self._tick = LoopingCall(self.turn.take, self._on_tick)
-        self._tick.clock = cast(IReactorTime, reactor)
-        self.live = Live(config, reactor)
+        self._batching_reactor = make_batching_reactor(reactor, self.turn)
+        self._sockets = SocketFactory(reactor, resolved_hosts, self._batching_reactor)
+        self._handshakes = TlsScheduler(reactor)
+        self._store_calls: CrossThreadCallQueue
+        self._health_monitor = HealthMonitor(self.metrics, time.monotonic())
+        self._tick_loop = LoopingCall(self.turn.run_turn, self._on_tick)
+        self._tick_loop.clock = cast(IReactorTime, reactor)
+        self.live_ui = LiveUi(config, reactor)
         self._add_children(environ)
 
     def _add_children(self, environ: Mapping[str, str]) -> None:
         clock = cast(IReactorTime, self.reactor)
-        own = self.config.node(self.node)
-        where = own.http_listen or own.http
-        if where is not None:
-            site = site_of(self)
+        node_config = self.config.node(self.node)
+        address = node_config.http_listen or node_config.http
+        if address is not None:
+            site = make_node_site(self)
             if self.identity is not None:
-                site = OpenPort(site, self.identity, self._handshakes)
-            self.http = HttpService(self._sockets, where, site, lambda reason: self.fail(reason, None))
+                site = OptionalTlsServerFactory(site, self.identity, self._handshakes)
+            self.http = HttpService(self._sockets, address, site, lambda reason: self.fail(reason, None))
             self.http.setServiceParent(self)
         LagProbe(clock, self.metrics.reactor_lag.observe).setServiceParent(self)
-        Watchdog(clock, Notifier(environ), self.ready).setServiceParent(self)
-        extras = self._extras
-        if extras.service is not None or extras.on_lead or extras.on_follow:
-            FrontDoor(
+        Watchdog(clock, SystemdNotifier(environ), self.not_ready_reason).setServiceParent(self)
+        runtime_options = self._runtime_options
+        if runtime_options.service_address is not None or runtime_options.on_promote or runtime_options.on_demote:
+            ServiceAddress(
                 clock,
                 self.node,
-                self._leads,
-                service=extras.service,
+                self._is_leader,
+                address=runtime_options.service_address,
                 listen=self._listen,
-                on_lead=extras.on_lead,
-                on_follow=extras.on_follow,
+                on_promote=runtime_options.on_promote,
+                on_demote=runtime_options.on_demote,
             ).setServiceParent(self)
 
-    # Starting
+    # Startup
 
     def startService(self) -> None:
-        """Start HTTP and the probes, and let the store recover. What follows, `_on_recovered` does."""
+        """Start the child services and log recovery. Startup continues in `_on_recovered`."""
         super().startService()
-        if self.failure:  # HTTP cannot be answered
+        if self.failure:  # The HTTP port could not be opened.
             return
         shared = self.config.shared
         log.info(
-            "node {node} of cluster {cluster} starts: {engine}, {app}, data in {path}",
+            "starting node {node} of cluster {cluster}: engine {engine}, application {app}, data in {path}",
             node=self.node, cluster=shared.cluster, engine=shared.engine, app=shared.application, path=self.store.path,
         )  # fmt: skip
-        self._is_opening = True
-        self._calls = Calls(self._gathered)
+        self._is_store_started = True
+        self._store_calls = CrossThreadCallQueue(self._batching_reactor)
         self._open_store()
 
     def _new_store(self) -> SqliteStore:
@@ -253,7 +259,7 @@ class NodeService(MultiService):
             self.config.node(self.node).data_dir,
             self.config.shared.cluster,
             self.node,
-            terms=self.config.shared.terms,
+            immutable_settings=self.config.shared.immutable_settings,
             call_from_thread=self._call_from_thread,
             on_durable=self._on_durable,
             on_full=self._on_full,
@@ -261,39 +267,39 @@ class NodeService(MultiService):
         )
 
     def _open_store(self) -> None:
-        self.store.start().add_done_callback(lambda done: self._calls.soon(self._on_recovered, done))
+        self.store.start().add_done_callback(lambda future: self._store_calls.call_soon(self._on_recovered, future))
 
-    def _on_recovered(self, future: "Future[Recovered]") -> None:
+    def _on_recovered(self, future: "Future[RecoveryResult]") -> None:
         error = future.exception()
-        self._is_open = error is None
+        self._is_store_open = error is None
         if not (self.is_stopping or self.failure):
             if error is not None:
-                self.fail(f"the storage cannot be used: {error}", None)
+                self.fail(f"cannot open storage: {error}", None)
             else:
                 try:
-                    self._join(future.result())
-                except CannotListenError as cannot:
+                    self._install_components(future.result())
+                except CannotListenError as listen_error:
                     listen = self.config.node(self.node).listen
-                    self.fail(f"cannot listen on {listen}: {cannot.socketError}", None)
-                except (LogDamaged, SnapshotError, UnsupportedCommandError) as damaged:
-                    self.fail(f"the storage cannot be used: {damaged}", None)
+                    self.fail(f"cannot listen on {listen}: {listen_error.socketError}", None)
+                except (LogCorruptError, SnapshotError, UnsupportedCommandError) as storage_error:
+                    self.fail(f"cannot open storage: {storage_error}", None)
                 except Exception:
-                    self.fail("the node cannot be made from its log", Failure())
+                    self.fail("cannot restore the node from its log", Failure())
         self._recovered.callback(None)
 
-    def _join(self, recovered: Recovered, learned: ReplicatedState | None = None) -> None:
-        """The log has been read: make the node and let it take part. `learned`: see `assemble`."""
-        for finding in recovered.findings:
-            log.warn("found in the log: {finding}", finding=finding)
-        self.findings = list(recovered.findings)
-        before = self.parts
-        if before is not None and recovered.snapshot_lost is not None:
-            raise LogDamaged("the state that was just written cannot be read")
-        if before is None and self._tune:
+    def _install_components(self, recovered: RecoveryResult, learner_state: ReplicatedState | None = None) -> None:
+        """Build and activate the components for an epoch, at startup or after a transition."""
+        for warning in recovered.findings:
+            log.warn("log recovery: {finding}", finding=warning)
+        self.recovery_warnings = list(recovered.findings)
+        previous = self.components
+        if previous is not None and recovered.lost_snapshot_slot is not None:
+            raise LogCorruptError("cannot read back the snapshot written for the new epoch")
+        if previous is None and self._tune_gc:
             tune_garbage_collection()
-        if learned is not None:
-            self.application = learned.application
-        parts = assemble(
+        if learner_state is not None:
+            self.application = learner_state.application
+        components = assemble(
             config=self.config,
             node=self.node,
             identity=self.identity,
@@ -301,88 +307,93 @@ class NodeService(MultiService):
             recovered=recovered,
             store=self.store,
             inputs=self.inputs,
-            shell=_Shell(self),
+            shell=_DriverHost(self),
             sockets=self._sockets,
             connections=self.connections,
             metrics=self.metrics,
             events=self.events,
             on_link=self._on_link,
-            extras=self._extras,
-            before=before,
-            learned=learned,
+            runtime_options=self._runtime_options,
+            previous=previous,
+            learner_state=learner_state,
         )
-        parts.links.on_newer_epoch = self.epochs.on_newer
-        self.parts = parts
-        self.live.config, self.live.tape = self.config, Tape(parts, self.events.happenings)
+        components.links.on_newer_epoch = self.reconfiguration.on_newer_epoch
+        self.components = components
+        self.live_ui.config, self.live_ui.recorder = self.config, FlightRecorder(components, self.events.event_log)
         self.inputs.is_stopped = False
-        if before is None:
-            self._begin(parts, recovered)
+        if previous is None:
+            self._start_serving(components, recovered)
             return
-        parts.driver.tail.ended = self.epochs.ended
-        self._listener.peers = parts.links
-        if parts.clients is not before.clients:
-            for stream in list(before.clients.streams):  # a learner has served none of them
+        components.driver.tail.closed_logs = self.reconfiguration.ended_logs
+        self._listener.peers = components.links
+        if components.clients is not previous.clients:
+            for stream in list(previous.clients.streams):  # A learner serves no requests, so none are lost.
                 stream.connection.finish()
-            self._listener.clients = parts.clients
-            self._attend(parts)
-            hold_clients(before._replace(clients=parts.clients), self.inputs)
-        old, new = before.driver.participation.standing, recovered.standing
-        self.events.await_members(node for node, _ in {*new.founders} - {*old.founders})
-        if recovered.snapshot is not None and parts.clients.feeds is not None:
-            parts.clients.feeds.on_installed()
+            self._listener.clients = components.clients
+            self._attach_client_port(components)
+            pause_clients(previous._replace(clients=components.clients), self.inputs)
+        old_metadata, new_metadata = previous.driver.join_guard.metadata, recovered.metadata
+        self.events.await_members(node for node, _ in {*new_metadata.initial_members} - {*old_metadata.initial_members})
+        if recovered.snapshot is not None and components.clients.subscriptions is not None:
+            components.clients.subscriptions.on_installed()
         if self.store.is_full:
             self.inputs.on_disk(DiskState.FULL)
-        if _has_its_id(parts.driver):
-            parts.links.start()
-        self.inputs.call(arrive, parts.driver, old, self.epochs.leader, int(time.monotonic() * 1000))
-        if self._tune:
-            self.reactor.callLater(COLLECT_S, gc.collect)
+        if _owns_node_id(components.driver):
+            components.links.start()
+        self.inputs.call(
+            start_epoch, components.driver, old_metadata, self.reconfiguration.leader, int(time.monotonic() * 1000)
+        )
+        if self._tune_gc:
+            self.reactor.callLater(GC_DELAY_S, gc.collect)
 
-    def _attend(self, parts: Parts) -> None:
-        """Clients come to the port of these parts."""
-        self.turn.before = parts.clients.take_in
-        self._handshakes.limiter.is_exempt = parts.clients.log_in.is_operator
+    def _attach_client_port(self, components: NodeComponents) -> None:
+        """Connect the client port to the turn scheduler and the handshake rate limiter."""
+        self.turn.before_flush = components.clients.admit_pending
+        self._handshakes.limiter.is_exempt = components.clients.authenticator.is_operator
 
-    def _begin(self, parts: Parts, recovered: Recovered) -> None:
-        """The first parts of this process are there: listen, dial, and let time pass."""
-        if not recovered.standing.seats:
-            self.epochs.in_thread(partial(note_founders, self.store.path, self._seats))
-        if later := self.later.seats(recovered.standing):
-            parts.clients.tell_members(later)
-        self._attend(parts)
-        self.turn.after = self._after_turn
-        self.inputs.flush()  # applies what the log holds behind the snapshot
+    def _start_serving(self, components: NodeComponents, recovered: RecoveryResult) -> None:
+        """Replay the log, then start listening, dialing and ticking. This runs once per process."""
+        if not recovered.metadata.members:
+            self.reconfiguration.run_in_thread(partial(save_initial_members, self.store.path, self._members))
+        if last_known_members := self.last_known_members.get_members(recovered.metadata):
+            components.clients.announce_members(last_known_members)
+        self._attach_client_port(components)
+        self.turn.after_flush = self._after_turn
+        self.inputs.flush()  # Apply the log entries after the snapshot.
         if self.failure:
             return
-        if self._tune:
+        if self._tune_gc:
             gc.collect()
         listen = self.config.node(self.node).listen
-        self._listener = Listener(self.connections, parts.links, parts.clients)
+        self._listener = Listener(self.connections, components.links, components.clients)
         self.port = self._listen(listen)
-        if _has_its_id(parts.driver):
-            parts.links.start()
+        if _owns_node_id(components.driver):
+            components.links.start()
         self.events.on_started()
-        self._tick.start(TICK_MS / 1000).addErrback(lambda failure: self.fail("the clock stopped", failure))
+        self._tick_loop.start(TICK_MS / 1000).addErrback(lambda failure: self.fail("tick loop failed", failure))
         log.info(
-            "node {node} listens on {listen}; its log ends with record {seq}, its snapshot with slot {slot}",
-            node=self.node, listen=str(listen), seq=recovered.last_seq, slot=recovered.last.snapshot,
+            "node {node} listening on {listen}; last log record {seq}, snapshot slot {slot}",
+            node=self.node, listen=str(listen), seq=recovered.last_seq, slot=recovered.end_marker.snapshot,
         )  # fmt: skip
 
-    # From one epoch to the next: the inputs are stopped, see `paxos_twisted.server.reconfiguration`
+    # Epoch transitions. `ReconfigurationService` stops the inputs before it calls these methods.
 
-    async def go_on(self, standing: Standing, learned: ReplicatedState | None = None) -> None:
-        """Go on in the next epoch, once the bridge to it is durable. A learner brings the state."""
-        assert self.parts is not None
-        driver = self.parts.driver
-        self._last_write = driver.writes.last_no, Deferred()
-        self.store.hand_over()
-        await self._last_write[1]
+    async def switch_epoch(self, metadata: NodeMetadata, learner_state: ReplicatedState | None = None) -> None:
+        """Enter the next epoch once its transition record is durable. A promoted learner supplies its state."""
+        assert self.components is not None
+        driver = self.components.driver
+        self._transition_write = driver.writes.last_write_no, Deferred()
+        self.store.flush()
+        await self._transition_write[1]
         if not (self.is_stopping or self.failure):
-            self.config = self.file.with_seats(self.node, standing.seats)
-            self._join(bridged(driver.participation.identity, self.store.durable_seq, standing), learned)
+            self.config = self.file_config.with_members(self.node, metadata.members)
+            self._install_components(
+                make_post_transition_result(driver.join_guard.storage_id, self.store.durable_seq, metadata),
+                learner_state,
+            )
 
-    async def start_anew(self, standing: Standing, replace_log: "Callable[[], Deferred[None]]") -> None:
-        """Close the log, have it replaced by one that says `standing`, and go on with that."""
+    async def restart_with_new_log(self, metadata: NodeMetadata, replace_log: "Callable[[], Deferred[None]]") -> None:
+        """Close the store, call `replace_log` to write the new epoch's log, and recover from that log."""
         if self.is_stopping:
             return
         self._recovered = Deferred()
@@ -392,226 +403,237 @@ class NodeService(MultiService):
         except Exception:
             self._recovered.callback(None)
             raise
-        self.config = self.file.with_seats(self.node, standing.seats)
+        self.config = self.file_config.with_members(self.node, metadata.members)
         self.store = self._new_store()
         self._open_store()
 
-    # Running
+    # Normal operation
 
-    def ready(self) -> str | None:
-        """Why the node does not serve, or None."""
-        return self.failure or ("the node stops" if self.is_stopping else not_ready(self.parts))
+    def not_ready_reason(self) -> str | None:
+        """Return the reason the node cannot serve requests, or None if it is ready."""
+        return self.failure or ("the node is shutting down" if self.is_stopping else not_ready_reason(self.components))
 
     def _after_turn(self) -> None:
-        """Everything is sent: now write, and read clients that had to wait."""
-        assert self.parts is not None
-        self.store.hand_over()
-        self.parts.clients.take_in()
+        """Submit pending disk writes and admit queued requests after the turn's output has been sent."""
+        assert self.components is not None
+        self.store.flush()
+        self.components.clients.admit_pending()
 
     def _on_tick(self) -> None:
         now = time.monotonic()
         self.inputs.on_tick(int(now * 1000))
-        self.turn.soon()  # also between two epochs: requests are held for a moment only
-        if self.parts is not None:
-            self._look_for_rival(self.parts)
-            self.parts.clients.reassure()
-            self._vitals.on_tick(now, self.parts)
+        self.turn.schedule_flush()  # Keep turns running between epochs, so that the request pause can time out.
+        if self.components is not None:
+            self._check_cluster_conflict(self.components)
+            self.components.clients.send_busy_keepalives()
+            self._health_monitor.on_tick(now, self.components)
         self.events.on_tick()
-        self.live.on_tick()
+        self.live_ui.on_tick()
 
     def _before_scrape(self) -> None:
-        if self.parts is not None:
-            self._vitals.follow(self.parts.driver)
-        refresh(self)
+        if self.components is not None:
+            self._health_monitor.bind_driver(self.components.driver)
+        refresh_metrics(self)
 
-    def _look_for_rival(self, parts: Parts) -> None:
-        """Clients that know the addresses of two clusters of one name must all get to the same one."""
-        own, clients = parts.driver.participation, parts.clients
-        rival = parts.links.rival(began_empty=not backup_of(own.identity)) if own.takes_part else ""
-        if rival and rival != clients.rival:
-            log.error("this node serves no clients: {rival}", rival=rival)
-        clients.rival, clients.is_draining = rival, bool(rival) or self.is_stopping or self.inputs.is_stopped
+    def _check_cluster_conflict(self, components: NodeComponents) -> None:
+        """Stop serving if another cluster with the same name takes precedence, to prevent split brain."""
+        join_guard, clients = components.driver.join_guard, components.clients
+        conflict = (
+            components.links.conflicting_cluster(bootstrapped_empty=not extract_backup_digest(join_guard.storage_id))
+            if join_guard.is_participating
+            else ""
+        )
+        if conflict and conflict != clients.cluster_conflict:
+            log.error("conflicting cluster detected; rejecting clients: {conflict}", conflict=conflict)
+        clients.cluster_conflict, clients.is_draining = (
+            conflict,
+            bool(conflict) or self.is_stopping or self.inputs.is_stopped,
+        )
 
     def _on_durable(self, write_no: int) -> None:
         self.inputs.on_persisted(write_no)
-        if self._last_write is not None and write_no >= self._last_write[0]:
-            (_, done), self._last_write = self._last_write, None
-            done.callback(None)
+        if self._transition_write is not None and write_no >= self._transition_write[0]:
+            (_, waiter), self._transition_write = self._transition_write, None
+            waiter.callback(None)
 
     def _on_failed(self, error: BaseException) -> None:
-        self.fail(f"the disk failed: {error}", None)
+        self.fail(f"disk failure: {error}", None)
 
     def _on_full(self, is_full: bool) -> None:
-        log.warn("the disk {word}", word="is full" if is_full else "has space again")
-        if self.parts is not None:
+        log.warn("disk is {status}", status="full" if is_full else "no longer full")
+        if self.components is not None:
             self.inputs.on_disk(DiskState.FULL if is_full else DiskState.GOOD)
 
     def _on_link(self, node: NodeId, state: LinkState) -> None:
         self.events.on_link(node, state)
-        if self.parts is not None:
-            self.parts.clients.on_link(node, state)
+        if self.components is not None:
+            self.components.clients.on_link(node, state)
         self.inputs.on_link(node, state)
 
     def _call_from_thread(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Called in the store's thread. What it wants called may feed the driver (e.g. a piece that was read)."""
-        if function in self._unguarded:
-            self._calls.soon(function, *arguments)
+        """Forward a store callback to the reactor thread, under the fail-stop guard if it may reach the driver."""
+        if function in self._unguarded_callbacks:
+            self._store_calls.call_soon(function, *arguments)
         else:
-            self._calls.soon(self.inputs.call, function, *arguments)
+            self._store_calls.call_soon(self.inputs.call, function, *arguments)
 
     def fail(self, reason: str, failure: Failure | None) -> None:
-        """The node must not go on: tell nobody anything more, say why, and stop."""
+        """Stop the node after a fatal error, without sending any further output."""
         if self.failure:
             return
         self.failure = reason
         self.inputs.is_stopped = True
         self.turn.stop()
         self.connections.abort_all()
-        self._stop_taking_part()
+        self._stop_participating()
         if failure is None:
-            log.critical("node {node} stops: {reason}", node=self.node, reason=reason)
+            log.critical("stopping node {node}: {reason}", node=self.node, reason=reason)
         else:
-            log.failure("node {node} stops: {reason}", failure, LogLevel.critical, node=self.node, reason=reason)
+            log.failure("stopping node {node}: {reason}", failure, LogLevel.critical, node=self.node, reason=reason)
         self._on_failure(reason)
 
-    # Stopping
+    # Shutdown
 
     def stopService(self) -> "Deferred[None]":
-        """Stop taking requests, hand leadership over, write what is on its way, close. Fires when all is done."""
+        """Stop accepting requests, transfer leadership, flush pending writes and close the store.
+
+        Returns:
+            A Deferred that fires when shutdown is complete.
+        """
         self.is_stopping = True
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
-        if self._is_opening:
+        if self._is_store_started:
             await self._recovered
-        if self.parts is not None and not self.inputs.is_stopped:
-            log.info("node {node} stops", node=self.node)
-            await self._drain(self.parts.driver)
-        self._stop_taking_part()
+        if self.components is not None and not self.inputs.is_stopped:
+            log.info("stopping node {node}", node=self.node)
+            await self._drain(self.components.driver)
+        self._stop_participating()
         await self.connections.finish_all()
         self.inputs.is_stopped = True
         self.turn.stop()
-        if self.parts is not None:
-            self.parts.hasher.stop()
+        if self.components is not None:
+            self.components.hasher.stop()
         await self._close_store()
-        if self._is_opening:
-            self._calls.close()
+        if self._is_store_started:
+            self._store_calls.close()
         await maybeDeferred(super().stopService)
 
     async def _drain(self, driver: Driver) -> None:
-        assert self.parts is not None
-        self.parts.clients.is_draining = True
-        if self.parts.clients.delay is not None:
-            self.parts.clients.delay.flush()
+        assert self.components is not None
+        self.components.clients.is_draining = True
+        if self.components.clients.reply_delay is not None:
+            self.components.clients.reply_delay.flush()
         self._stop_listening()
         self.inputs.call(driver.stop)
-        deadline = self.reactor.seconds() + DRAIN_S
-        await self._wait(0.0)  # the flush that hands leadership over
-        last = driver.writes.last_no
-        while driver.writes.durable_no < last and self.reactor.seconds() < deadline and not self.failure:
-            await self._wait(0.005)
-        await self._wait(0.0)  # what waited for the disk goes out
+        deadline = self.reactor.seconds() + DRAIN_TIMEOUT_S
+        await self._sleep(0.0)  # Let the next flush transfer leadership.
+        last_write_no = driver.writes.last_write_no
+        while driver.writes.durable_write_no < last_write_no and self.reactor.seconds() < deadline and not self.failure:
+            await self._sleep(0.005)
+        await self._sleep(0.0)  # Send the output that was waiting for durability.
 
     async def _close_store(self) -> None:
-        if not self._is_open or self.store.is_failed:
+        if not self._is_store_open or self.store.is_failed:
             return
-        self._is_open = False
+        self._is_store_open = False
         closed = self._closed = Deferred()
         self.store.close(self._on_closed)
-        closed.addTimeout(CLOSE_S, cast(IReactorTime, self.reactor))
+        closed.addTimeout(STORE_CLOSE_TIMEOUT_S, cast(IReactorTime, self.reactor))
         try:
             await closed
         except TimeoutError:
-            log.error("the store could not be closed within {seconds:g} s", seconds=CLOSE_S)
+            log.error("store did not close within {seconds:g} s", seconds=STORE_CLOSE_TIMEOUT_S)
 
     def _on_closed(self) -> None:
         self._closed.callback(None)
 
-    def _stop_taking_part(self) -> None:
+    def _stop_participating(self) -> None:
         self._stop_listening()
-        if self.parts is not None:
-            self.parts.links.stop()
-        if self._tick.running:
-            self._tick.stop()
+        if self.components is not None:
+            self.components.links.stop()
+        if self._tick_loop.running:
+            self._tick_loop.stop()
 
     def _stop_listening(self) -> None:
         port, self.port = self.port, None
         if port is not None:
             port.stopListening()
 
-    def _leads(self) -> bool:
-        is_serving = self.parts is not None and self.port is not None and not self.failure
-        return is_serving and self.parts is not None and self.parts.driver.leader == self.node
+    def _is_leader(self) -> bool:
+        is_serving = self.components is not None and self.port is not None and not self.failure
+        return is_serving and self.components is not None and self.components.driver.leader == self.node
 
-    def _listen(self, where: Address) -> ListeningPort:
-        """Let peers and clients in there."""
+    def _listen(self, address: Address) -> ListeningPort:
+        """Listen for peers and clients on `address`, with TLS if it is enabled."""
         listener: Factory[Protocol] = self._listener
         if self.identity is not None:
-            listener = EncryptedPort(listener, self.identity, self._handshakes, clear_text_refusal(self.node))
-        return self._sockets.listen(where, listener)
+            listener = TlsServerFactory(listener, self.identity, self._handshakes, make_plaintext_rejection(self.node))
+        return self._sockets.listen(address, listener)
 
-    def _wait(self, seconds: float) -> "Deferred[None]":
+    def _sleep(self, seconds: float) -> "Deferred[None]":
         return deferLater(cast(IReactorTime, self.reactor), seconds)
 
 
-class _Shell:
-    """The driver's shell."""
+class _DriverHost:
+    """Adapter that implements the `DriverHost` interface on a `NodeService`."""
 
     def __init__(self, node: NodeService) -> None:
-        self.flush_soon: Callable[[], None] = node.turn.soon
-        self._push: Callable[[], None] = node.turn.push
-        self._hand_over: Callable[[], None] = node.store.hand_over
+        self.flush_soon: Callable[[], None] = node.turn.schedule_flush
+        self._push: Callable[[], None] = node.turn.write_pending
+        self._submit_writes: Callable[[], None] = node.store.flush
         self._node = node
 
-    def hurry(self, *, is_write_awaited: bool) -> None:
-        """Others first. A write that only this node waits for begins when the turn ends."""
+    def flush_io(self, *, is_write_awaited: bool) -> None:
+        """Send buffered output now. Also submit disk writes if a peer is waiting for them."""
         self._push()
         if is_write_awaited:
-            self._hand_over()
+            self._submit_writes()
 
     def stop(self, reason: str) -> None:
-        """The node is wrong."""
         self._node.fail(reason, None)
 
     def on_event(self, event: Event) -> None:
-        """A past fact."""
         self._node.events.on_event(event)
 
-    def on_sealed(self, seal: Seal) -> None:
-        """The members have changed."""
-        self._node.epochs.on_sealed(seal)
+    def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
+        self._node.reconfiguration.on_reconfigured(reconfiguration)
 
 
-def _has_its_id(driver: Driver) -> bool:
-    """Not if another data directory has it now. Then this node must not dial: peers keep one stream for each id."""
-    participation = driver.participation
-    return dict(participation.standing.founders).get(driver.node) in (None, participation.identity)
+def _owns_node_id(driver: Driver) -> bool:
+    """Return False if this node's ID has been reassigned to another data directory.
+
+    Such a node must not dial, because peers keep one stream per ID and would drop its replacement.
+    """
+    join_guard = driver.join_guard
+    return dict(join_guard.metadata.initial_members).get(driver.node) in (None, join_guard.storage_id)
 
 
 def _warn(text: str) -> None:
     log.warn("{text}", text=text)
 
 
-def _look_up_own(addresses: Sequence[Address | None]) -> dict[str, Found]:
-    """What this node's own names mean. It may wait for that: nothing runs yet."""
-    found: dict[str, Found] = {}
+def _resolve_listen_hosts(addresses: Sequence[Address | None]) -> dict[str, LookupResult]:
+    """Resolve the host names of the listen addresses. Blocking is safe because the reactor has not started."""
+    resolved: dict[str, LookupResult] = {}
     for address in addresses:
-        if address is not None and not address.is_numeric and address.host not in found:
+        if address is not None and not address.is_numeric and address.host not in resolved:
             try:
-                found[address.host] = resolve(address.host, OWN_NAME_S)
-            except Unresolved as error:
-                found[address.host] = error  # told when the node would listen there
-    return found
+                resolved[address.host] = resolve(address.host, RESOLVE_TIMEOUT_S)
+            except NameResolutionError as error:
+                resolved[address.host] = error  # Reported when the node tries to listen.
+    return resolved
 
 
-def _metrics(config: Config, node: NodeId, registry: Any, operations: tuple[str, ...]) -> Metrics:
+def _make_metrics(config: Config, node: NodeId, registry: Any, operations: tuple[str, ...]) -> Metrics:
     shared = config.shared
-    labels = Labels(
+    labels = NodeLabels(
         peers=tuple(str(member) for member in config.members if member != node),
         engine=shared.engine,
         app=shared.application,
         ops=operations,
-        messages=tuple(kind.__name__ for kind in message_type(config).__args__),
+        messages=tuple(kind.__name__ for kind in peer_message_type(config).__args__),
     )
     metrics = Metrics(registry, labels)
     metrics.node.update(

@@ -1,15 +1,14 @@
-"""A front door: one address at which clients find the service, whoever leads.
+"""A stable client address that moves with the leader.
 
-Who leads is decided by consensus and by nothing else; the door follows. So a door that opens late, or twice, costs a
-client a redirection and never a wrong answer.
+Consensus alone decides leadership. If the address moves late, or two nodes hold it, a client may be redirected but
+never gets a wrong result. There are two mechanisms:
 
-- *Port takeover*, on one host: all nodes name the same service address, and whoever leads listens there. If it is still
-  taken, the node tries again and again: taking a port is a lock, but not one that safety rests on.
-- *Floating address*, on several: a command of the operator's is run when the node begins to lead (it adds the address
-  to an interface and announces it), and another one when it leads no more. It stands on every node; the port is
-  the node's own, so nodes listen on all addresses. A node that is killed cannot take its address away, so it does that
-  when it starts again.
-- The third door needs nothing of the nodes: clients that know the addresses of all of them.
+- Port takeover, on one host. All nodes have the same service address, and the leader binds it, retrying while it is in
+  use. Safety does not depend on the port acting as a lock.
+- A virtual IP, across hosts. Operator-supplied hooks add the address on promotion and remove it on demotion. Nodes must
+  listen on all interfaces. A crashed node cannot remove the address, so the demotion hook also runs at startup.
+
+Clients that know the addresses of all nodes need neither.
 """
 
 import os
@@ -30,167 +29,178 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.transport.interfaces import ListeningPort
 
-LOOK_S: Final = 0.02
-"""Time between two looks at who leads: a tick of the engine."""
+POLL_INTERVAL_S: Final = 0.02
+"""Time between leadership checks, equal to one engine tick."""
 
-COMMANDS_END_S: Final = 5.0
-"""A node that stops waits so long for the operator's commands. `arping` takes a second."""
+HOOK_SHUTDOWN_TIMEOUT_S: Final = 5.0
+"""Maximum time to wait for hooks at shutdown. A hook that runs `arping` takes about a second."""
 
-SAID_BYTES: Final = 2000
-"""So much of what a command has said last is logged."""
+HOOK_OUTPUT_BYTES_MAX: Final = 2000
+"""Maximum number of trailing bytes of hook output to log."""
 
 log = Logger()
 
 
-class FrontDoor(Service):
-    """Opens the door while this node leads.
+class ServiceAddress(Service):
+    """Service that binds the service address and runs hooks as leadership changes.
+
+    Hooks receive `PAXOS_NODE_ID` and `PAXOS_IS_LEADER` (1 or 0) in their environment.
 
     Args:
-        leads: whether the node leads now.
-        service: where to listen; None: nowhere.
-        listen: starts listening for clients there.
-        on_lead, on_follow: shell commands; empty: none. They get PAXOS_NODE_ID and PAXOS_LEADS (1 or 0).
-        run: starts a shell command with an environment and returns a Deferred of (last words, exit code).
+        clock: The reactor.
+        node: This node's ID.
+        is_leader: Returns whether this node is currently the leader.
+        address: The address to bind while leading, or None to run only the hooks.
+        listen: Starts accepting clients on an address.
+        on_promote: Shell command to run on becoming the leader, or an empty string.
+        on_demote: Shell command to run at startup and on losing leadership, or an empty string.
+        run_command: Runs a command with an environment, and returns a Deferred of (output, exit code).
     """
 
-    name = "front door"
+    name = "service address"
 
     def __init__(
         self,
         clock: IReactorTime,
         node: NodeId,
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         *,
-        service: Address | None = None,
+        address: Address | None = None,
         listen: Callable[[Address], ListeningPort],
-        on_lead: str = "",
-        on_follow: str = "",
-        run: Callable[[str, dict[str, str]], Any] | None = None,
+        on_promote: str = "",
+        on_demote: str = "",
+        run_command: Callable[[str, dict[str, str]], Any] | None = None,
     ) -> None:
         self.port: ListeningPort | None = None
-        """The open door."""
-        self.refused = 0
-        """How often the address was taken when we wanted it."""
+        """The listening port, while this node holds the service address."""
+        self.bind_failures = 0
+        """Number of failed attempts to bind the service address."""
         self._node = node
-        self._leads = leads
-        self._service = service
+        self._is_leader = is_leader
+        self._address = address
         self._listen = listen
-        self._on_lead = on_lead
-        self._on_follow = on_follow
-        self._run = run or (lambda command, environment: ShellCommand(clock, command, environment).ended)
-        self._is_leading = False
-        self._hook: Any = None  # the command that is running
-        self._hooks_due: list[str] = []
-        self._hooks_ended: Deferred[None] | None = None  # the node stops, and waits for them
-        self._look = LoopingCall(self._follow_leader)
-        self._look.clock = clock
+        self._on_promote = on_promote
+        self._on_demote = on_demote
+        self._run_command = run_command or (
+            lambda command, environment: ShellCommand(clock, command, environment).finished
+        )
+        self._was_leader = False
+        self._running_hook: Any = None
+        self._pending_hooks: list[str] = []
+        self._hooks_finished: Deferred[None] | None = None  # Set while shutdown waits for hooks.
+        self._poll_loop = LoopingCall(self._poll_leadership)
+        self._poll_loop.clock = clock
 
     def startService(self) -> None:
-        """Take away what a killed run has left behind, and begin to look who leads."""
+        """Run the demotion hook to clean up after a possible crash, and start polling leadership."""
         super().startService()  # type: ignore[no-untyped-call]
-        self._change(False)
-        looking = self._look.start(LOOK_S, now=False)
-        looking.addErrback(lambda failure: log.failure("the front door is stuck", failure))
+        self._on_role_change(False)
+        loop_done = self._poll_loop.start(POLL_INTERVAL_S, now=False)
+        loop_done.addErrback(lambda failure: log.failure("service address polling failed", failure))
 
     def stopService(self) -> Any:
-        """Close the door, and let the address go. Fires when that is done."""
+        """Release the service address, and return a Deferred that fires when the hooks have finished."""
         super().stopService()  # type: ignore[no-untyped-call]
-        if self._look.running:
-            self._look.stop()
-        if self._is_leading:
-            self._change(False)
-        return DeferredList([maybeDeferred(self._close), self._last_hook()])
+        if self._poll_loop.running:
+            self._poll_loop.stop()
+        if self._was_leader:
+            self._on_role_change(False)
+        return DeferredList([maybeDeferred(self._close), self._wait_for_hooks()])
 
-    def _follow_leader(self) -> None:
-        leads = self._leads()
-        if leads is not self._is_leading:
-            self._change(leads)
-        if leads and self.port is None and self._service is not None:
-            self._open(self._service)
-        elif not leads and self.port is not None:
+    def _poll_leadership(self) -> None:
+        is_leader = self._is_leader()
+        if is_leader is not self._was_leader:
+            self._on_role_change(is_leader)
+        if is_leader and self.port is None and self._address is not None:
+            self._open(self._address)
+        elif not is_leader and self.port is not None:
             self._close()
 
-    def _open(self, service: Address) -> None:
+    def _open(self, address: Address) -> None:
         try:
-            self.port = self._listen(service)
+            self.port = self._listen(address)
         except CannotListenError as error:
-            if not self.refused:
+            if not self.bind_failures:
                 log.info(
-                    "the service address {service} is taken: {error}", service=str(service), error=error.socketError
+                    "cannot bind service address {service}; retrying: {error}",
+                    service=str(address),
+                    error=error.socketError,
                 )
-            self.refused += 1
+            self.bind_failures += 1
             return
-        log.info("node {node} serves clients at {service}", node=self._node, service=str(service))
+        log.info("node {node} acquired service address {service}", node=self._node, service=str(address))
 
     def _close(self) -> Any:
         port, self.port = self.port, None
         if port is None:
             return None
-        log.info("node {node} has left the service address", node=self._node)
+        log.info("node {node} released the service address", node=self._node)
         return port.stopListening()
 
-    # The operator's commands: one at a time, in order; of several that wait only the last one matters.
+    # Hooks run one at a time. A newer role change replaces a hook that has not started.
 
-    def _change(self, leads: bool) -> None:
-        self._is_leading = leads
-        command = self._on_lead if leads else self._on_follow
-        self._hooks_due = [command] if command else []
-        self._run_next()
+    def _on_role_change(self, is_leader: bool) -> None:
+        self._was_leader = is_leader
+        command = self._on_promote if is_leader else self._on_demote
+        self._pending_hooks = [command] if command else []
+        self._run_next_hook()
 
-    def _run_next(self) -> None:
-        if self._hook is not None or not self._hooks_due:
+    def _run_next_hook(self) -> None:
+        if self._running_hook is not None or not self._pending_hooks:
             return
-        command = self._hooks_due.pop()
-        environment = os.environ | {"PAXOS_NODE_ID": str(self._node), "PAXOS_LEADS": str(int(self._is_leading))}
-        self._hook = self._run(command, environment)
-        self._hook.addCallbacks(
-            lambda result: _tell(command, *result),
-            lambda failure: log.failure("{command} failed", failure, command=command),
+        command = self._pending_hooks.pop()
+        environment = os.environ | {"PAXOS_NODE_ID": str(self._node), "PAXOS_IS_LEADER": str(int(self._was_leader))}
+        self._running_hook = self._run_command(command, environment)
+        self._running_hook.addCallbacks(
+            lambda result: _log_hook_result(command, *result),
+            lambda failure: log.failure("cannot run hook {command}", failure, command=command),
         )
-        self._hook.addBoth(lambda _: self._hook_ended())
+        self._running_hook.addBoth(lambda _: self._on_hook_finished())
 
-    def _hook_ended(self) -> None:
-        self._hook = None
-        self._run_next()
-        if self._hook is None and self._hooks_ended is not None:
-            ended, self._hooks_ended = self._hooks_ended, None
-            ended.callback(None)
+    def _on_hook_finished(self) -> None:
+        self._running_hook = None
+        self._run_next_hook()
+        if self._running_hook is None and self._hooks_finished is not None:
+            finished, self._hooks_finished = self._hooks_finished, None
+            finished.callback(None)
 
-    def _last_hook(self) -> "Deferred[None]":
-        """Fires when no command runs or waits any more, or after COMMANDS_END_S."""
-        ended: Deferred[None] = Deferred()
-        if self._hook is None:
-            ended.callback(None)
-            return ended
-        self._hooks_ended = ended
-        late = "the operator's commands have not ended after {s:g} s; the node does not wait any longer"
-        return ended.addTimeout(COMMANDS_END_S, self._look.clock, lambda _, s: log.warn(late, s=s))
+    def _wait_for_hooks(self) -> "Deferred[None]":
+        """Return a Deferred that fires when all hooks have finished, or after `HOOK_SHUTDOWN_TIMEOUT_S`."""
+        finished: Deferred[None] = Deferred()
+        if self._running_hook is None:
+            finished.callback(None)
+            return finished
+        self._hooks_finished = finished
+        warning = "hooks did not finish within {s:g} s; continuing shutdown"
+        return finished.addTimeout(HOOK_SHUTDOWN_TIMEOUT_S, self._poll_loop.clock, lambda _, s: log.warn(warning, s=s))
 
 
 class ShellCommand(ProcessProtocol):
-    """One of them. It has ended when its shell has, whatever it has left running that still holds its output."""
+    """A hook process. It is finished when the shell exits, even if a background child keeps its pipes open."""
 
     def __init__(self, reactor: Any, command: str, environment: dict[str, str]) -> None:
-        self.ended: Deferred[tuple[bytes, int]] = Deferred()
-        """Its last words, and its exit code; -N after signal N."""
+        self.finished: Deferred[tuple[bytes, int]] = Deferred()
+        """Deferred of (trailing output, exit code). The code is -N if signal N killed the shell."""
         self._reactor = reactor
-        self._said = b""
+        self._output = b""
         reactor.spawnProcess(self, "/bin/sh", ["/bin/sh", "-c", command], environment)
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
-        """Whatever it writes, and however much."""
-        self._said = (self._said + data)[-SAID_BYTES:]
+        """Keep the tail of the combined stdout and stderr."""
+        self._output = (self._output + data)[-HOOK_OUTPUT_BYTES_MAX:]
 
     def processExited(self, reason: Failure) -> None:
-        """What it has written may still be on its way."""
+        """Report the result after a short delay, since output may still be in the pipes."""
         error: Any = reason.value
-        code = -error.signal if error.exitCode is None else error.exitCode
-        self._reactor.callLater(LOOK_S, lambda: self.ended.callback((self._said, code)))
+        exit_code = -error.signal if error.exitCode is None else error.exitCode
+        self._reactor.callLater(POLL_INTERVAL_S, lambda: self.finished.callback((self._output, exit_code)))
 
 
-def _tell(command: str, last_words: bytes, code: int) -> None:
-    said = last_words.decode(errors="replace").strip()
-    if code:
-        log.error("{command} ended with {code}: {said}", command=shlex.quote(command), code=code, said=said)
+def _log_hook_result(command: str, output: bytes, exit_code: int) -> None:
+    text = output.decode(errors="replace").strip()
+    if exit_code:
+        log.error(
+            "hook {command} exited with {code}: {output}", command=shlex.quote(command), code=exit_code, output=text
+        )
     else:
-        log.info("{command} has run: {said}", command=shlex.quote(command), said=said or "ok")
+        log.info("hook {command} finished: {output}", command=shlex.quote(command), output=text or "ok")

@@ -1,4 +1,4 @@
-"""The digest of the replicated state, for comparing replicas: taken a little at a time, so that nobody waits for it."""
+"""Incremental, rate-limited hashing of the replicated state, for comparing replicas."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -6,91 +6,100 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred, succeed
 
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.statemachine.replicated_state import Picture, ReplicatedState
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
 from paxos_twisted.transport.interfaces import Clock
 
-WAIT_S = 0.5
-"""Whoever asks waits for a new digest so long at most. Then the one before must do."""
+WAIT_TIMEOUT_S = 0.5
+"""Maximum time that callers wait for a new digest before they receive the previous one."""
 
-REST = 9
-"""After t seconds of work it rests for t * REST seconds: whoever asks all the time costs a tenth of a core at most.
-While commands are applied it rests after each piece, else after the whole digest."""
+COOLDOWN_FACTOR = 9
+"""Ratio of idle time to hashing time, which limits hashing to a tenth of a CPU core.
 
-PIECE_S = 0.02
-"""A piece counts for so long at most. If it took longer, the process was held up."""
+The hasher pauses after each chunk while commands are being applied, and otherwise after the whole digest.
+"""
+
+CHUNK_TIME_MAX_S = 0.02
+"""Maximum time charged for one chunk. Anything longer means that the process was stalled."""
 
 
 class StateHash(NamedTuple):
-    """The state after `slot`. Replicas with equal slots have equal digests."""
+    """The digest of the state after `slot`. Replicas with the same slot and coverage must agree."""
 
     slot: Slot
     digest: str
     coverage: str = ""
-    """Names the set of applied commands, where the slot alone does not say which. Other sets, other digests."""
+    """Identifier of the set of applied commands, for engines in which the slot does not determine it."""
 
 
 class StateHasher:
-    """Computes digests when asked. One at a time; whoever asks meanwhile gets the same."""
+    """On-demand calculator of state digests. Concurrent callers share one computation.
+
+    Args:
+        clock: The clock on which hashing steps are scheduled.
+        state: The state to hash.
+        coverage: Returns the current value for `StateHash.coverage`.
+    """
 
     def __init__(self, clock: Clock, state: ReplicatedState, coverage: Callable[[], str] = str) -> None:
-        """`coverage` names the set of commands that was applied, where the slot alone does not say which."""
         self._clock = clock
         self._state = state
         self._coverage = coverage
-        self._covered = ""  # by the picture that is being taken
-        self._newest = StateHash(NO_SLOT, "")
-        self._rest_until = float("-inf")
-        self._started = 0.0
-        self._worked_s = 0.0  # since then
-        self._picture: Picture | None = None
-        self._waiting: list[Deferred[StateHash]] = []
+        self._pending_coverage = ""
+        self._latest = StateHash(NO_SLOT, "")
+        self._cooldown_until = float("-inf")
+        self._started_at = 0.0
+        self._busy_s = 0.0  # Time spent hashing since `_started_at`.
+        self._builder: SnapshotBuilder | None = None
+        self._waiters: list[Deferred[StateHash]] = []
         self._is_stopped = False
 
-    def get(self, *, may_begin: bool = True) -> Deferred[StateHash]:
-        """The digest of the state as it is now; or as it was a little before, if that was very recently, or if a new
-        one takes long, or if none `may_begin` because clients wait for the node."""
-        newest = self._newest
-        is_fresh = newest.digest and newest.slot == self._state.applied
-        rests = newest.digest and self._clock.seconds() < self._rest_until
-        if self._is_stopped or is_fresh or rests or not may_begin:
-            return succeed(newest)
+    def get(self, *, may_compute: bool = True) -> Deferred[StateHash]:
+        """Return a Deferred of the current state hash.
+
+        The previous hash is used during the cooldown, after `WAIT_TIMEOUT_S`, or if `may_compute` is false.
+        """
+        latest = self._latest
+        is_fresh = latest.digest and latest.slot == self._state.applied
+        is_cooling_down = latest.digest and self._clock.seconds() < self._cooldown_until
+        if self._is_stopped or is_fresh or is_cooling_down or not may_compute:
+            return succeed(latest)
         deferred: Deferred[StateHash] = Deferred()
-        self._waiting.append(deferred)
-        if self._picture is None:
-            self._picture = self._state.photograph()
-            self._covered = self._coverage()
-            self._started, self._worked_s = self._clock.seconds(), 0.0
+        self._waiters.append(deferred)
+        if self._builder is None:
+            self._builder = self._state.begin_snapshot()
+            self._pending_coverage = self._coverage()
+            self._started_at, self._busy_s = self._clock.seconds(), 0.0
             self._clock.callLater(0, self._step, self._state.applied)
         return deferred
 
     def stop(self) -> None:
-        """Give up what is under way; whoever waits gets the digest before."""
+        """Cancel the computation, and give waiting callers the previous hash."""
         self._is_stopped = True
-        self._picture = None
-        self._answer()
+        self._builder = None
+        self._notify_waiters()
 
-    def _step(self, applied: Slot) -> None:
-        """`applied`: how far the state was at the step before."""
-        picture = self._picture
-        if picture is None:
+    def _step(self, previous_applied: Slot) -> None:
+        """Hash one chunk. `previous_applied` is the applied slot when this step was scheduled."""
+        builder = self._builder
+        if builder is None:
             return
-        begun = self._clock.seconds()
-        piece = picture.next_piece()  # a few milliseconds at most
+        started_at = self._clock.seconds()
+        chunk = builder.next_chunk()  # Takes at most a few milliseconds.
         now = self._clock.seconds()
-        worked_s = min(now - begun, PIECE_S)
-        self._worked_s += worked_s
-        if piece is not None:
-            if now - self._started >= WAIT_S:
-                self._answer()
-            is_busy = self._state.applied != applied
-            self._clock.callLater(REST * worked_s if is_busy else 0, self._step, self._state.applied)
+        elapsed_s = min(now - started_at, CHUNK_TIME_MAX_S)
+        self._busy_s += elapsed_s
+        if chunk is not None:
+            if now - self._started_at >= WAIT_TIMEOUT_S:
+                self._notify_waiters()
+            is_busy = self._state.applied != previous_applied
+            self._clock.callLater(COOLDOWN_FACTOR * elapsed_s if is_busy else 0, self._step, self._state.applied)
             return
-        self._newest = StateHash(picture.slot, picture.digest(), self._covered)
-        self._picture = None
-        self._rest_until = self._started + (1 + REST) * self._worked_s
-        self._answer()
+        self._latest = StateHash(builder.slot, builder.digest(), self._pending_coverage)
+        self._builder = None
+        self._cooldown_until = self._started_at + (1 + COOLDOWN_FACTOR) * self._busy_s
+        self._notify_waiters()
 
-    def _answer(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        for deferred in waiting:
-            deferred.callback(self._newest)
+    def _notify_waiters(self) -> None:
+        waiters, self._waiters = self._waiters, []
+        for deferred in waiters:
+            deferred.callback(self._latest)

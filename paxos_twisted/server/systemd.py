@@ -1,10 +1,10 @@
-"""Telling the service manager how the node is (sd_notify), and measuring how late the reactor is.
+"""Readiness and watchdog notifications for systemd, and reactor lag measurement.
 
-The protocol of systemd's sd_notify(3): datagrams of KEY=value lines to the socket named by NOTIFY_SOCKET. Without that
-variable all of it does nothing. The watchdog is fed by the reactor, so a blocked reactor is restarted, and seen.
+This implements sd_notify(3): datagrams of KEY=value lines sent to `NOTIFY_SOCKET`. If that variable is unset, nothing
+is sent. Watchdog pings come from the reactor thread, so systemd restarts a node whose reactor is blocked.
 """
 # mypy: disallow-untyped-calls=False
-# (twisted.application has no annotations)
+# twisted.application is unannotated.
 
 import os
 import socket
@@ -15,27 +15,27 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.transport.interfaces import Clock
 
 log = Logger()
 
 LAG_INTERVAL_S = 0.1
-"""Ten measurements a second cost nothing and see every stall that a client would notice."""
+"""Time between lag measurements, short enough to detect any stall that a client would notice."""
 
 
-class Notifier:
-    """Datagrams to the service manager."""
+class SystemdNotifier:
+    """Client for the sd_notify protocol."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         path = environ.get("NOTIFY_SOCKET", "")
-        # "@" stands for the zero byte of Linux's abstract names. Other kinds of address (vsock) are not for us.
+        # "@" denotes a Linux abstract socket. Other address types, such as vsock, are not supported.
         self.address = "\0" + path[1:] if path.startswith("@") else path if path.startswith("/") else ""
-        self.watchdog_s = _watchdog_s(environ)
-        """The manager restarts us when it has not heard for this long; None: it does not watch."""
+        self.watchdog_s = _read_watchdog_timeout(environ)
+        """The watchdog timeout, or None if the watchdog is disabled for this process."""
 
     def send(self, *lines: str) -> bool:
-        """Send KEY=value lines. Returns whether they were sent; never raises, never blocks."""
+        """Send KEY=value lines without blocking, and return whether they were sent."""
         if not self.address:
             return False
         try:
@@ -46,104 +46,111 @@ class Notifier:
             return False
         return True
 
-    def ready(self, status: str) -> bool:
-        """The node serves."""
-        return self.send("READY=1", f"STATUS={_one_line(status)}")
+    def notify_ready(self, status: str) -> bool:
+        """Report that startup is complete."""
+        return self.send("READY=1", f"STATUS={_to_single_line(status)}")
 
-    def status(self, text: str) -> bool:
-        """One line for `systemctl status`."""
-        return self.send(f"STATUS={_one_line(text)}")
+    def notify_status(self, text: str) -> bool:
+        """Set the status line shown by `systemctl status`."""
+        return self.send(f"STATUS={_to_single_line(text)}")
 
-    def watchdog(self) -> bool:
-        """The node is alive."""
+    def ping_watchdog(self) -> bool:
+        """Reset the watchdog timer."""
         return self.send("WATCHDOG=1")
 
 
 class Watchdog(Service):
-    """Says READY=1 once `ready` returns None, then feeds the watchdog for as long as the reactor turns."""
+    """Service that pings the systemd watchdog and sends READY=1 when the node first becomes ready."""
 
     name = "watchdog"
 
     def __init__(
-        self, clock: Clock, notifier: Notifier, ready: Callable[[], str | None], interval_s: float = 0.25
+        self,
+        clock: Clock,
+        notifier: SystemdNotifier,
+        not_ready_reason: Callable[[], str | None],
+        interval_s: float = 0.25,
     ) -> None:
-        watched = notifier.watchdog_s
+        timeout_s = notifier.watchdog_s
         self.notifier = notifier
-        self.ready = ready
-        self.interval_s = min(interval_s, watched / 2) if watched else interval_s
+        self.not_ready_reason = not_ready_reason
+        self.interval_s = min(interval_s, timeout_s / 2) if timeout_s else interval_s
         self.is_ready = False
         self._reason: str | None = None
-        self._loop = LoopingCall(self._turn)
-        self._loop.clock = clock  # type: ignore[assignment]  # only callLater and seconds are used
-        self._ended: Deferred[LoopingCall] | None = None
+        self._loop = LoopingCall(self._tick)
+        self._loop.clock = clock  # type: ignore[assignment]  # Only `callLater` and `seconds` are used.
+        self._loop_done: Deferred[LoopingCall] | None = None
 
     def startService(self) -> None:
-        """Begin. Does nothing without a service manager."""
+        """Start sending notifications if the process runs under systemd."""
         super().startService()
         if self.notifier.address:
-            self._ended = self._loop.start(self.interval_s)
-            self._ended.addErrback(lambda failure: log.failure("the watchdog failed", failure=failure))
+            self._loop_done = self._loop.start(self.interval_s)
+            self._loop_done.addErrback(lambda failure: log.failure("watchdog loop failed", failure=failure))
 
     def stopService(self) -> None:
-        """End. The manager is not told that the node stops: it goes on in the same process, when its members have
-        changed, and whoever has said STOPPING=1 is killed some seconds later."""
+        """Stop sending notifications.
+
+        STOPPING=1 is not sent, because systemd would then kill a process that outlives this service.
+        """
         super().stopService()
         if self._loop.running:
             self._loop.stop()
 
-    def _turn(self) -> None:
+    def _tick(self) -> None:
         if self.notifier.watchdog_s:
-            self.notifier.watchdog()
+            self.notifier.ping_watchdog()
         if self.is_ready:
             return
-        reason = self.ready()
+        reason = self.not_ready_reason()
         if reason is None:
-            self.is_ready = self.notifier.ready("serving")  # or again: the manager's queue may be full
+            # Retried on the next tick if the socket's queue is full.
+            self.is_ready = self.notifier.notify_ready("serving")
         elif reason != self._reason:
             self._reason = reason
-            self.notifier.status(reason)
+            self.notifier.notify_status(reason)
 
 
 class LagProbe(Service):
-    """Measures how late the reactor calls what was due: every stall longer than the interval is seen in full."""
+    """Service that measures how late the reactor runs a periodic timer."""
 
     name = "lag probe"
 
     def __init__(self, clock: Clock, observe: Callable[[float], object]) -> None:
         self.clock = clock
         self.observe = observe
-        """Called with seconds, e.g. `metrics.reactor_lag.observe`."""
-        self._due = 0.0
-        self._loop = LoopingCall(self._turn)
-        self._loop.clock = clock  # type: ignore[assignment]  # only callLater and seconds are used
+        """Callback that receives each lag measurement, in seconds."""
+        self._due_at = 0.0
+        self._loop = LoopingCall(self._tick)
+        self._loop.clock = clock  # type: ignore[assignment]  # Only `callLater` and `seconds` are used.
 
     def startService(self) -> None:
-        """Begin."""
+        """Start measuring."""
         super().startService()
-        self._due = self.clock.seconds() + LAG_INTERVAL_S
-        ended = self._loop.start(LAG_INTERVAL_S, now=False)
-        ended.addErrback(lambda failure: log.failure("the lag probe failed", failure=failure))
+        self._due_at = self.clock.seconds() + LAG_INTERVAL_S
+        loop_done = self._loop.start(LAG_INTERVAL_S, now=False)
+        loop_done.addErrback(lambda failure: log.failure("lag probe failed", failure=failure))
 
     def stopService(self) -> None:
-        """End."""
+        """Stop measuring."""
         super().stopService()
         if self._loop.running:
             self._loop.stop()
 
-    def _turn(self) -> None:
+    def _tick(self) -> None:
         now = self.clock.seconds()
-        self.observe(max(0.0, now - self._due))
-        # The loop leaves out the calls that it missed and keeps to its rhythm; so does the next due time.
-        missed = int((now - self._due) / LAG_INTERVAL_S)
-        self._due += (missed + 1) * LAG_INTERVAL_S
+        self.observe(max(0.0, now - self._due_at))
+        # `LoopingCall` skips missed intervals and keeps its phase, so the expected time must do the same.
+        missed = int((now - self._due_at) / LAG_INTERVAL_S)
+        self._due_at += (missed + 1) * LAG_INTERVAL_S
 
 
-def _watchdog_s(environ: Mapping[str, str]) -> float | None:
+def _read_watchdog_timeout(environ: Mapping[str, str]) -> float | None:
     if environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
         return None
     microseconds = environ.get("WATCHDOG_USEC", "")
     return int(microseconds) / 1e6 if microseconds.isascii() and microseconds.isdigit() and int(microseconds) else None
 
 
-def _one_line(text: str) -> str:
-    return visible(" ".join(text.split()))
+def _to_single_line(text: str) -> str:
+    return escape_control_chars(" ".join(text.split()))

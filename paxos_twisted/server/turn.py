@@ -1,9 +1,9 @@
-"""The end of a reactor turn: everything that came in has been taken in, now everything goes out, once.
+"""End-of-turn batching: process all input from a reactor turn, then flush all output once.
 
-    turn of the reactor:  read, read, read …  →  requests to the driver  →  driver.flush()  →  one write per connection
+    read ready sockets  →  submit requests to the driver  →  driver.flush()  →  one write per connection
 
-A turn with a thousand requests so makes one run of commands, one log record, one Accept per peer, and one system call
-per connection. Nothing waits for a timer: the end of the turn comes when the sockets that were ready have been read.
+A turn with a thousand requests thus produces one run of commands, one log record, one Accept per peer and one system
+call per connection. There is no batching delay: the turn ends as soon as the ready sockets have been read.
 """
 
 from collections.abc import Callable
@@ -16,115 +16,117 @@ from paxos_twisted.transport.interfaces import Clock
 _log = Logger()
 
 
-class Pushable(Protocol):
-    """Something that has collected output in this turn."""
+class BufferedWriter(Protocol):
+    """A connection that buffers its output until the end of the turn."""
 
-    def push(self) -> None:
-        """Write it out."""
+    def write_pending(self) -> None:
+        """Write the buffered output to the transport."""
         ...
 
     def abort(self) -> None:
-        """Give up: writing has failed."""
+        """Close the connection after a failed write."""
         ...
 
 
-class Turn:
-    """Calls at the end of a reactor turn: `before`, `flush`, `push` of all who asked for it, `after`."""
+class TurnScheduler:
+    """Scheduler that ends each reactor turn with `before_flush`, `flush`, the pending writes and `after_flush`."""
 
     __slots__ = (
         "_clock",
         "_flushing",
-        "_pushes",
+        "_pending_writers",
+        "_reading",
         "_scheduled",
         "_stopped",
-        "_taking",
-        "after",
-        "before",
+        "after_flush",
+        "before_flush",
         "flush",
         "now",
-        "turns",
+        "turn_count",
     )
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._pushes: list[Pushable] = []
+        self._pending_writers: list[BufferedWriter] = []
         self._scheduled = False
         self._flushing = False
         self._stopped = False
-        self._taking = False
-        self.before: Callable[[], None] = _nothing
-        """What the driver must have before it is flushed: the requests that were read. It must not raise."""
-        self.flush: Callable[[], None] = _nothing
-        """The driver's output; it must not raise."""
-        self.after: Callable[[], None] = _nothing
-        """What follows when all is written, e.g. reading clients again. It must not raise."""
-        self.turns = 0
+        self._reading = False
+        self.before_flush: Callable[[], None] = _noop
+        """Hook that submits the turn's requests to the driver. It must not raise."""
+        self.flush: Callable[[], None] = _noop
+        """Hook that flushes the driver's output. It must not raise."""
+        self.after_flush: Callable[[], None] = _noop
+        """Hook that runs after all output has been written. It must not raise."""
+        self.turn_count = 0
         self.now = clock.seconds()
-        """When the current turn began to end."""
+        """The time at which the latest end-of-turn processing started."""
 
-    def soon(self) -> None:
-        """Let this turn end with a flush. Cheap to call again and again."""
+    def schedule_flush(self) -> None:
+        """Request a flush at the end of this turn. Repeated calls are cheap."""
         if not self._scheduled:
             self._scheduled = True
-            if not self._taking:
-                self._clock.callLater(0, self._end)
+            if not self._reading:
+                self._clock.callLater(0, self._end_turn)
 
-    def take(self, read: Callable[[], None]) -> bool:
-        """Let `read` bring in what there is, and if that is anything, end the turn at once. It must not raise.
+    def run_turn(self, read: Callable[[], None]) -> bool:
+        """Call `read`, which must not raise, and end the turn immediately if it requests a flush.
 
-        Returns whether another turn is to end soon, which the reactor sees to."""
-        is_ended_later, self._taking = self._scheduled, True
+        Returns:
+            Whether another flush is scheduled on the reactor.
+        """
+        was_scheduled, self._reading = self._scheduled, True
         try:
             read()
-            if self._scheduled and not is_ended_later:
-                self._end()
+            if self._scheduled and not was_scheduled:
+                self._end_turn()
         finally:
-            self._taking = False
-        if self._scheduled and not is_ended_later:
-            # Whoever asks for another turn wants the sockets to be read before it ends: the reactor calls the first one
-            # of these before it looks at them, and the second one after that.
-            self._clock.callLater(0, self._clock.callLater, 0, self._end)
+            self._reading = False
+        if self._scheduled and not was_scheduled:
+            # Sockets must be polled before the next flush. The reactor runs the outer call before polling and the inner
+            # call after it.
+            self._clock.callLater(0, self._clock.callLater, 0, self._end_turn)
         return self._scheduled
 
-    def push_soon(self, connection: Pushable) -> None:
-        """Call `connection.push` at the end of the turn, after the flush if one is running. Once per output, please."""
-        self._pushes.append(connection)
+    def schedule_write(self, connection: BufferedWriter) -> None:
+        """Write the connection's output after the flush. Call this once, when its buffer becomes non-empty."""
+        self._pending_writers.append(connection)
         if not self._flushing:
-            self.soon()
+            self.schedule_flush()
 
-    def push(self) -> None:
-        """Write what has been collected so far. A flush that still has much to do calls it, too."""
-        pushes, self._pushes = self._pushes, []
-        for connection in pushes:
+    def write_pending(self) -> None:
+        """Write all buffered output. A long flush may call this early to reduce latency."""
+        writers, self._pending_writers = self._pending_writers, []
+        for connection in writers:
             try:
-                connection.push()
+                connection.write_pending()
             except Exception:
-                # One connection's trouble is not the others'.
+                # A failure on one connection must not affect the others.
                 _log.failure("writing to {connection} failed", connection=connection)
                 connection.abort()
 
     def stop(self) -> None:
-        """Nothing goes out any more, also not what has been collected: the node is wrong."""
+        """Discard pending writes and disable further flushes."""
         self._stopped = True
-        self._pushes.clear()
+        self._pending_writers.clear()
 
-    def _end(self) -> None:
+    def _end_turn(self) -> None:
         if self._stopped:
             return
-        self.turns += 1
+        self.turn_count += 1
         self.now = self._clock.seconds()
         try:
-            self.before()
+            self.before_flush()
         finally:
-            self._scheduled = False  # only now: what was taken in is flushed in this turn and needs no other
+            self._scheduled = False  # Cleared late, because this flush covers the requests just submitted.
         self._flushing = True
         self.flush()
         self._flushing = False
-        if self._stopped:  # the flush has found something wrong
+        if self._stopped:  # The flush hit a fatal error.
             return
-        self.push()
-        self.after()
+        self.write_pending()
+        self.after_flush()
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass

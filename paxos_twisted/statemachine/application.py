@@ -1,259 +1,375 @@
-"""The contract between the replicated state and the application that it runs."""
+"""The interface that a replicated application implements."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple, Protocol, Self, get_args
 
-from paxos_twisted.common.format_version import NEWEST
-from paxos_twisted.common.limits import ROW_BYTES
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.users import ALL
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
 
 class Footprint(NamedTuple):
-    """What an operation touches: two operations whose order matters must meet in a key that one of them writes."""
+    """The keys that an operation accesses.
+
+    If the order of two operations matters, their footprints must share a key that at least one of them writes.
+    """
 
     keys: tuple[int | str, ...] = ()
     writes: bool = True
-    """False: all keys are only read."""
+    """Whether the operation may write the keys, as opposed to only reading them."""
     everything: bool = False
-    """Every key of the application, named or not."""
+    """Whether the operation accesses all keys, including those not listed."""
 
 
-class Packed(Protocol):
-    """The operations of a series, as they travel and are stored: a msgspec struct that decodes much faster than a list
-    of operations would. It holds 1 to SERIES_MAX of them."""
+class PackedOps(Protocol):
+    """A compact encoding of the 1 to `OP_BATCH_MAX` operations in an `OpBatch`.
 
-    told_type: ClassVar[Any]
-    """What an answer says of one operation."""
+    Implementations are msgspec structs that decode much faster than a list of operations.
+    """
+
+    compact_result_type: ClassVar[Any]
+    """The type returned by `compact_result`."""
 
     @classmethod
-    def of(cls, ops: Sequence[Any]) -> Self:
-        """Pack operations."""
+    def from_ops(cls, ops: Sequence[Any]) -> Self:
+        """Pack a non-empty sequence of operations."""
         ...
 
     def __len__(self) -> int: ...
 
-    def __getitem__(self, place: int) -> Any: ...
+    def __getitem__(self, index: int) -> Any: ...
 
     def __iter__(self) -> Iterator[Any]: ...
 
     @staticmethod
-    def brief(result: Any) -> Any:
-        """What an answer says in place of an operation's result: less, where the operation says the rest."""
+    def compact_result(result: Any) -> Any:
+        """Reduce a result to the fields that cannot be derived from its operation."""
         ...
 
-    def results(self, told: Sequence[Any]) -> tuple[Any, ...]:
-        """The results of all operations, from what an answer says of them.
+    def expand_results(self, compact_results: Sequence[Any]) -> tuple[Any, ...]:
+        """Reconstruct the full results from a reply.
+
+        Args:
+            compact_results: One value from `compact_result` per operation, in order.
+
+        Returns:
+            The results as `Application.apply` returned them.
 
         Raises:
-            msgspec.ValidationError: it speaks of more or fewer operations.
+            msgspec.ValidationError: The number of results differs from the number of operations.
         """
         ...
 
 
-class Number(NamedTuple):
-    """A metric that tells something of the state."""
+class MetricSpec(NamedTuple):
+    """The declaration of a Prometheus metric derived from the application state."""
 
     name: str
-    """For Prometheus, e.g. "chat_rooms". What ends with _total only grows."""
-    meaning: str
+    """Metric name, such as "chat_rooms". A name ending in "_total" is a counter; any other is a gauge."""
+    description: str
     label: str = ""
-    """If there is one number for each of `values`: what they are."""
+    """Label name, or "" for an unlabeled metric. A labeled metric has one sample for each of `values`."""
     values: tuple[str, ...] = ()
 
 
 class Application(ABC):
-    """A deterministic state machine: the same operations in the same order give the same state and results.
+    """Base class of deterministic state machines.
 
-    `apply` looks at nothing but the operation and the tables: no clock, no randomness, no iteration over sets, no
-    floating point, nothing that another version of Python does otherwise (`repr`, `str.isprintable`, `casefold`).
-    What cannot be done is a result, which holds codes and values; clients make the sentences. To raise is a mistake:
-    the operation is undone (see `Table`) and refused, at every replica.
+    The same operations in the same order must produce the same state and results on every replica. `apply` may
+    therefore depend only on its arguments and the tables. It must not use clocks, randomness, set iteration order,
+    floating point, or behavior that varies between Python versions (`repr`, `str.isprintable`, `casefold`).
 
-    Applications inherit from this class: what has a body here has a default that is right for those that do not care.
+    Report expected failures as results with error codes, and leave messages to the client. An exception is treated as a
+    bug: every replica rolls the operation back (see `Table`) and rejects it.
+
+    Subclasses must implement `apply` and `tables`. All other methods have defaults.
     """
 
     name: str
-    """One word, as in the cluster configuration: bank, kv, chat, auction. Else the name of the file."""
+    """The name in the cluster configuration, such as "bank" or "kv". A custom application is named after its file."""
 
     op_type: Any
-    """The type (a msgspec struct or a union of tagged ones) of `Command.op`. It never holds itself, however indirectly:
-    a stack that ends does so at one replica earlier than at another, so that ends the process."""
+    """The type of `Command.op`: a msgspec struct or a tagged union of structs.
+
+    It must not be recursive. A stack overflow would not occur at the same point on every replica, so it stops the node.
+    """
 
     result_type: Any
-    """The type of what `apply` returns."""
+    """The type returned by `apply`."""
 
-    format: int = NEWEST
-    """That of the cluster, see `paxos_twisted.common.format_version`. What a new version does in another way, it does
-    from its own format on: all replicas change over at the same place of the log."""
+    format: int = LATEST_FORMAT
+    """The cluster format version. See `paxos_twisted.common.format_version`.
+
+    Make changed behavior conditional on this value, so that all replicas switch at the same log position.
+    """
 
     @abstractmethod
     def apply(self, op: Any, client: int) -> Any:
-        """Execute one operation of `client` and return its result, which is never None."""
+        """Execute one operation.
+
+        Args:
+            op: An instance of `op_type`.
+            client: The ID of the session that sent it.
+
+        Returns:
+            An instance of `result_type`, never None.
+        """
 
     @abstractmethod
     def tables(self) -> Iterable[Table[Any, Any]]:
-        """All replicated tables, always in the same order. Their contents are the whole state."""
+        """Return the tables that make up the entire replicated state, always in the same order."""
 
-    def derive(self) -> None:
-        """The tables hold other rows now (a snapshot was installed, an operation that raised was undone): derive anew
-        what follows from them, e.g. indexes. It must come out as if the rows had been written one by one."""
+    def rebuild_indexes(self) -> None:
+        """Recompute derived data after a snapshot was installed or an operation was rolled back.
+
+        The outcome must be the same as if the current rows had been written by `apply`.
+        """
         return
 
     def op_name(self, op: Any) -> str:
-        """The operation's name as metrics and histories write it, e.g. "deposit"."""
+        """Return the name of `op` for metrics and histories, such as "deposit"."""
         return type(op).__name__.lower()
 
-    def in_words(self, op: Any) -> str:
-        """The operation as people say it, e.g. "deposit 50 into account 17"; "": as they type it."""
+    def describe(self, op: Any) -> str:
+        """Describe an operation for display.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            Text such as "deposit 50 into account 17", or "" to use the command-line syntax.
+        """
         return ""
 
     @property
     def op_names(self) -> tuple[str, ...]:
-        """Everything that `op_name` may return."""
-        return tuple(struct.__name__.lower() for struct in members(self.op_type))
+        """All names that `op_name` can return."""
+        return tuple(struct.__name__.lower() for struct in get_union_members(self.op_type))
 
     def outcome(self, result: Any) -> str:
-        """ "ok" when the operation did what was asked, "rejected" when the result is a refusal of the application."""
+        """Classify a result for metrics.
+
+        Args:
+            result: A value returned by `apply`.
+
+        Returns:
+            "ok" if the operation succeeded, or "rejected" if the application declined it.
+        """
         return "ok"
 
-    # Rights. The operator has all of them; other users have those that `paxosctl users` shows.
+    # Permissions. The operator has all permissions; `paxosctl user list` shows those of other users.
 
-    def needs(self, op: Any) -> Sequence[str]:
-        """All rights that a user needs for `op`, told from `op` alone. Without any, everybody may do it."""
-        return (ALL,)
+    def required_permissions(self, op: Any) -> Sequence[str]:
+        """Return the permissions needed to execute `op`. They must not depend on the state.
 
-    def needs_to_see(self, op: Any) -> Sequence[str]:
-        """All rights that a user needs to be told the whole result of `op`. Who lacks one is told `censored`."""
+        Args:
+            op: The operation.
+
+        Returns:
+            Permissions that are all required. If there are none, any user may execute it. The default is
+            `ALL_PERMISSIONS`.
+        """
+        return (ALL_PERMISSIONS,)
+
+    def result_permissions(self, op: Any) -> Sequence[str]:
+        """Return the permissions needed to see the full result of `op`.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            Permissions that are all required. A user who lacks one gets the result from `redact`. The default is empty.
+        """
         return ()
 
-    def censored(self, op: Any, result: Any) -> Any:
-        """The result without what only those may see."""
+    def redact(self, op: Any, result: Any) -> Any:
+        """Remove the parts of a result that require `result_permissions`.
+
+        Args:
+            op: The operation.
+            result: Its full result.
+
+        Returns:
+            The instance of `result_type` to send instead.
+        """
         return result
 
-    def needs_to_follow(self, topic: str) -> Sequence[str]:
-        """The same for whoever follows a feed, see below."""
-        return (ALL,)
+    def subscribe_permissions(self, topic: str) -> Sequence[str]:
+        """Return the permissions needed to subscribe to `topic`. The default is `ALL_PERMISSIONS`."""
+        return (ALL_PERMISSIONS,)
 
-    # Prices. What is taken in, proposed, applied and answered at once is cut by their sum.
+    # Admission control. Batches are limited by the total cost of their operations.
 
-    def price(self, op: Any) -> int:
-        """What `op` costs at most, its answer included, in ordinary commands (some 10 µs): told from `op` alone.
+    def cost(self, op: Any) -> int:
+        """Estimate the worst-case cost of `op` and its reply, for admission control.
 
-        Asked for every command, more than once: a table look-up is fine. Who leaves it out has ordinary ones only.
+        This is called several times per command. It must be fast and depend only on `op`.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            The cost as a multiple of a typical command (about 10 µs). The default is 1.
         """
         return 1
 
-    # Room. When there is hardly any, only what needs no more of it is taken.
+    # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
 
-    def grows(self, op: Any) -> bool:
-        """Whether `op` may add to the state: told from `op` alone. Reads do not, nor does what removes something."""
+    def may_grow_state(self, op: Any) -> bool:
+        """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot."""
         return True
 
-    def adds(self, op: Any) -> bool:
-        """The same, told from the state, too: only a full one asks. Must not change anything."""
-        return self.grows(op)
+    def would_grow_state(self, op: Any) -> bool:
+        """Return whether `op` would grow the current state.
+
+        This is called only when a quota is exhausted. It may read the tables but must not modify them.
+        """
+        return self.may_grow_state(op)
 
     def size(self) -> int:
-        """Bytes that the state counts for: a function of its rows alone. Asked now and then, so it may take 0.1 ms."""
-        return ROW_BYTES * sum(map(len, self.tables()))
+        """Return the accounted size of the state in bytes, for quota enforcement.
 
-    # Series: many operations in one request. The session table keeps the results of one series per session.
+        It must depend only on the rows. It is called periodically and should take no more than about 0.1 ms.
+        """
+        return ROW_OVERHEAD_BYTES * sum(map(len, self.tables()))
 
-    series_type: type[Packed] | None = None
-    """The type of `Series.ops`; None: the application takes no series. Who takes them has short results only
-    (SERIES_RESULT_BYTES_MAX), so that SERIES_MAX of them make one answer."""
+    # Operation batches. A session caches the results of its latest batch.
 
-    def apply_series(self, ops: Any, client: int) -> list[Any]:
-        """The same as `apply` for one after the other; returns their results in brief."""
-        apply, brief = self.apply, ops.brief
-        return [brief(apply(op, client)) for op in ops]
+    op_batch_type: type[PackedOps] | None = None
+    """The type of `OpBatch.ops`, or None if batches are not supported.
 
-    # Interference. Leaderless engines order two commands only if their order matters.
+    Each compact result must fit in `COMPACT_RESULT_BYTES_MAX`, so that the results of a full batch fit in one reply.
+    """
+
+    def apply_batch(self, ops: Any, client: int) -> list[Any]:
+        """Execute a batch, with the same effect as calling `apply` on each operation in order.
+
+        Args:
+            ops: An instance of `op_batch_type`.
+            client: The ID of the session that sent it.
+
+        Returns:
+            One compact result per operation.
+        """
+        apply, compact_result = self.apply, ops.compact_result
+        return [compact_result(apply(op, client)) for op in ops]
+
+    # Interference. Leaderless engines order two commands only if their footprints conflict.
 
     def footprint(self, op: Any) -> Footprint:
-        """What `op` may read or write, rather too much than too little. It must not depend on the state. Two
-        operations that write the same row must share a key, even if the row comes out alike in both orders."""
+        """Return the keys that `op` may read or write. They must not depend on the state.
+
+        Overestimating is safe. Operations that write the same row must share a key, even if they commute.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            The footprint. The default conflicts with every other operation.
+        """
         return Footprint(everything=True)
 
-    def footprints_of_series(self, ops: Any) -> Sequence[Footprint]:
-        """The same for all operations of a series; faster, where the application knows them column by column."""
+    def batch_footprints(self, ops: Any) -> Sequence[Footprint]:
+        """Return footprints that cover all operations of a batch. Override this to avoid unpacking it."""
         return [self.footprint(op) for op in ops]
 
-    # Reads. They need no slot (`paxos_twisted.replica.reads`), and `apply` writes nothing for them.
+    # Reads. They can bypass the log (see `paxos_twisted.replica.reads`), and must not write to any table.
 
     read_types: tuple[type, ...] = ()
-    """Types of operations that only read. Where they do take a slot, their results are not kept by the session table,
-    for they may be long: a repeated read is executed again. That is as linearizable as the first outcome, as whoever
-    repeats a request has not seen its answer yet."""
+    """The read-only operation types.
+
+    Their results can be large, so they are not cached even when a read goes through the log. A retry is executed again.
+    This is still linearizable, because a client retries only if it has not seen the first result.
+    """
 
     def is_read(self, op: Any) -> bool:
-        """Whether `op` only reads."""
+        """Return whether `op` is read-only."""
         return type(op) in self.read_types
 
-    # Time. No application looks at a clock: the node that proposes an operation writes its time into it.
+    # Time. Applications never read a clock; the proposing node stamps the time into the operation.
 
-    stamps: bool = False
-    """`stamp` wants to see the operations."""
+    uses_timestamps: bool = False
+    """Whether operations are passed through `stamp` before they are proposed."""
 
     def stamp(self, op: Any, now_ms: int) -> Any:
-        """The operation as it is proposed at `now_ms` (wall clock, Unix milliseconds). Called once, before the log.
+        """Add a timestamp to an operation before it is proposed.
 
-        A repeated request is stamped anew; as it is applied once at most, one of the stamps counts, on every replica.
+        A retry gets a new timestamp. The request is applied at most once, so all replicas use the same one.
+
+        Args:
+            op: The operation as sent by the client.
+            now_ms: The cluster time in Unix milliseconds.
+
+        Returns:
+            The operation to write to the log.
         """
         return op
 
     has_deadlines: bool = False
-    """`due` wants to be asked."""
+    """Whether nodes should poll `due_operations`."""
 
-    def due(self, now_ms: int) -> Sequence[Any]:
-        """Operations that the node that takes commands should propose by itself, because their time has come.
+    def due_operations(self, now_ms: int) -> Sequence[Any]:
+        """Return the operations whose deadline has passed, for the node to propose.
 
-        Asked every 100 ms at most, of the applied state; what is under way is asked for again, and several nodes may
-        propose the same. So each must change nothing when it is applied a second time.
+        This is called at most every 100 ms and sees only the applied state. An operation may be proposed repeatedly or
+        by several nodes, so it must be idempotent.
+
+        Args:
+            now_ms: The cluster time in Unix milliseconds.
+
+        Returns:
+            Hashable instances of `op_type`.
         """
         return ()
 
-    waiting_operations: tuple[str, ...] = ()
-    """Names of operations whose answers a node may be told to hold back, see
-    `paxos_twisted.server.clients.reply_delay`."""
+    delayable_operations: tuple[str, ...] = ()
+    """Names of the operations whose replies `paxosnode --reply-delay` delays."""
 
-    # Metrics. What a node shows beside the requests and their times. Nothing that clients name is a label.
+    # Metrics. To bound cardinality, never use client-supplied values as labels.
 
-    numbers: tuple[Number, ...] = ()
-    """Which there are."""
+    metrics: tuple[MetricSpec, ...] = ()
+    """The metrics that the application exports."""
 
-    def measure(self) -> Sequence[float | Mapping[str, int]]:
-        """The numbers, one after the other; a mapping where there is one for each value. Every scrape asks, so it must
-        be quick whatever the state holds."""
-        return ()
-
-    # Feeds. A topic is a list of events in the state that clients follow: it grows at its end, and may be cut at its
-    # beginning. Positions count from 0 and are never used twice.
-
-    event_type: Any = None
-    """The type of a feed's events, None when there are no feeds."""
-
-    def feeds_of(self, op: Any, result: Any) -> Sequence[str]:
-        """The topics to which this operation, with this result, has appended."""
-        return ()
-
-    def read_feed(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Any]]:
-        """Up to `limit` events from position `start` on; from the end when `start` is negative: -10 are the last ten.
+    def collect_metrics(self) -> Sequence[float | Mapping[str, int]]:
+        """Return the current metric values. This runs on every scrape and must be fast for any state size.
 
         Returns:
-            The position of the first of them, and the events. The position is larger than `start` when the history has
-            been cut meanwhile. Without events it is the position of the next one that this replica would show.
+            One entry for each of `metrics`, in order: a number, or a mapping from label value to number.
+        """
+        return ()
+
+    # Subscriptions. A topic is an append-only list of events in the state, whose oldest events may be discarded.
+    # Positions start at 0 and are never reused.
+
+    event_type: Any = None
+    """The type of events, or None if subscriptions are not supported."""
+
+    def affected_topics(self, op: Any, result: Any) -> Sequence[str]:
+        """Return the topics to which `op` appended events when it produced `result`."""
+        return ()
+
+    def read_events(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Any]]:
+        """Read consecutive events from a topic.
+
+        Args:
+            topic: The topic name.
+            start: The position of the first event. Negative values count from the end: -10 selects the last ten.
+            limit: The maximum number of events.
+
+        Returns:
+            The position of the first returned event, and the events. The position is greater than `start` if earlier
+            events were discarded. If there are no events, it is the position of the next event to deliver.
         """
         return max(start, 0), ()
 
 
-def members(kind: Any) -> tuple[type[Any], ...]:
-    """The structs of a union, or the one that it is."""
-    return get_args(kind) or (kind,)
+def get_union_members(union_type: Any) -> tuple[type[Any], ...]:
+    """Return the members of a union type, or a one-element tuple for any other type."""
+    return get_args(union_type) or (union_type,)
 
 
-def pricing(application: Application) -> Callable[[Any], int] | None:
-    """How to price an operation; None: each is an ordinary one, and nobody need look at them."""
-    return application.price if type(application).price is not Application.price else None
+def get_cost_function(application: Application) -> Callable[[Any], int] | None:
+    """Return the application's `cost` method, or None if it is not overridden and every cost is 1."""
+    return application.cost if type(application).cost is not Application.cost else None

@@ -6,16 +6,19 @@ import msgspec
 
 
 class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
-    """The application has raised an exception, which is a mistake in it. Nothing was changed, and the node goes on."""
+    """An event reporting that the application raised an exception. The state is unchanged and the node continues."""
 
-    place: str
-    """apply: an operation was refused because of it, at all replicas. Otherwise what else this node was doing: propose,
-    read, feed, log, answer."""
+    phase: str
+    """The activity that failed.
+
+    With "apply", every replica rejected the operation. The others are local to this node: "propose", "read",
+    "subscription", "log" and "reply".
+    """
     text: str
-    """What was raised where, and at which command."""
+    """The offending command and the traceback."""
 
 
-def failure_text(error: BaseException, about: object) -> str:
-    """For `ApplicationFailed`."""
-    raised = "".join(traceback.format_exception(error))
-    return f"{repr(about)[:1000]}\n{raised}"
+def format_failure(error: BaseException, context: object) -> str:
+    """Format an exception and the value being processed for `ApplicationFailed.text`."""
+    formatted_traceback = "".join(traceback.format_exception(error))
+    return f"{repr(context)[:1000]}\n{formatted_traceback}"

@@ -1,40 +1,51 @@
-"""What a user is told: only what he may see of a result, and which rights he lacks if he is refused."""
+"""Redaction of results, and rejections that name the required permissions."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from paxos_twisted.protocol.command import Refusal, Series
+from paxos_twisted.protocol.command import OpBatch, Rejection
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.sessions import FORBIDDEN
-from paxos_twisted.statemachine.users import Users
+from paxos_twisted.statemachine.users import UserTable
 
 
-class Rights:
-    """Those that users have, beside those that the operations of an application need."""
+class PermissionFilter:
+    """Filter that tailors results to the permissions of the requesting user."""
 
-    def __init__(self, application: Application, users: Users) -> None:
+    def __init__(self, application: Application, users: UserTable) -> None:
         self._application = application
         self._users = users
 
-    def shown(self, user: int, op: Any, result: Any) -> Any:
-        """What this user may see of a result."""
+    def redact(self, user_id: int, op: Any, result: Any) -> Any:
+        """Return the result, redacted unless the user has the operation's `result_permissions`."""
         application = self._application
-        return result if self._users.may(user, application.needs_to_see(op)) else application.censored(op, result)
+        return (
+            result
+            if self._users.has_permission(user_id, application.result_permissions(op))
+            else application.redact(op, result)
+        )
 
-    def execute_series(self, user: int, series: Series[Any]) -> Sequence[Any]:
-        """The results as this user may see them. That takes longer, if he may not see all."""
-        application, ops = self._application, series.ops
-        if not user or self._users.may(user, {right for op in ops for right in application.needs_to_see(op)}):
-            return application.apply_series(ops, series.client)
-        return [ops.brief(self.shown(user, op, application.apply(op, series.client))) for op in ops]
+    def execute_batch(self, user_id: int, op_batch: OpBatch[Any]) -> Sequence[Any]:
+        """Apply a batch and return its compact results, using a slower path if any must be redacted."""
+        application, ops = self._application, op_batch.ops
+        if not user_id or self._users.has_permission(
+            user_id, {permission for op in ops for permission in application.result_permissions(op)}
+        ):
+            return application.apply_batch(ops, op_batch.client)
+        return [ops.compact_result(self.redact(user_id, op, application.apply(op, op_batch.client))) for op in ops]
 
-    def refusal(self, ops: Iterable[Any]) -> Refusal:
-        """It names the rights that these operations need."""
-        return Refusal("forbidden", tuple(dict.fromkeys(right for op in ops for right in self._application.needs(op))))
+    def make_rejection(self, ops: Iterable[Any]) -> Rejection:
+        """Build a "forbidden" rejection that lists the permissions required by `ops`."""
+        return Rejection(
+            "forbidden",
+            tuple(dict.fromkeys(permission for op in ops for permission in self._application.required_permissions(op))),
+        )
 
-    def told(self, command: Any, result: Any) -> Any:
-        """The result; with the rights that the operation needs, if it was forbidden. (They follow from it, so that
-        nobody has to keep them.)"""
+    def annotate_rejection(self, command: Any, result: Any) -> Any:
+        """Add the required permissions to a `FORBIDDEN` result, and return other results unchanged.
+
+        They are derived from the command, so the session table need not cache them.
+        """
         if result is not FORBIDDEN:
             return result
-        return self.refusal(command.ops if type(command) is Series else (command.op,))
+        return self.make_rejection(command.ops if type(command) is OpBatch else (command.op,))

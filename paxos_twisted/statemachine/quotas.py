@@ -1,12 +1,11 @@
-"""Whose the rows of the application are, so that no user takes the room of all others.
+"""Per-user storage quotas, which keep one user from filling the whole state.
 
-A row belongs to whoever has written it last, and counts with ROW_BYTES and its length, until it is written again or
-removed, by anybody. The operator's rows count for nobody. What a user has follows from the rows alone, so all replicas
-find alike that it is too much.
+Each row is charged to the user who last wrote it, at `ROW_OVERHEAD_BYTES` plus its encoded size. The operator is never
+charged. Usage is derived from replicated rows, so all replicas agree on it.
 
-Where only commands that interfere have one order (EPaxos), those that write the same row have it, too. But what a user
-has in all is equal at all replicas only at a command that interferes with everything. So users are weighed at those,
-and what is found there counts until the next one. Replicas propose `WEIGH` when it is no longer true.
+EPaxos orders only interfering commands. That includes all writes to one row, but a user's total is the same on all
+replicas only at a command that interferes with everything. Quotas are therefore evaluated at those commands, and the
+result holds until the next one. Replicas propose `RECOMPUTE_USAGE` when it is out of date.
 """
 
 from collections import Counter
@@ -17,87 +16,94 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from paxos_twisted.common.limits import ROW_BYTES
-from paxos_twisted.statemachine.table import Note, Table
+from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
+from paxos_twisted.statemachine.table import Table, UndoEntry
 from paxos_twisted.statemachine.users import User
 
-BYTES_BITS: Final = 40
-"""Of a number that holds a user and the length of a row: a small one takes a third of the memory."""
+SIZE_BITS: Final = 40
+"""Bits for the row size in an integer that also holds the user ID. Packing saves two thirds of the memory."""
 
 DIGEST_BYTES: Final = 16
-"""Nobody may find two rows with one digest: they would have no order, and replicas would differ in whose it is."""
+"""Size of a row's hash. It must resist collisions, or replicas could disagree about a row's owner."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Owners:
-    """The table, and what follows from it.
+class QuotaTracker:
+    """Tracker of row ownership and per-user usage.
 
     Args:
-        room: bytes that a user may have, unless his row says otherwise.
-        is_ordered: all replicas apply all commands in one order.
+        users: The replicated user rows.
+        default_quota: Quota in bytes for users who have none of their own.
+        is_ordered: Whether all replicas apply commands in the same total order.
     """
 
-    def __init__(self, users: Table[int, User], room: int, *, is_ordered: bool) -> None:
+    def __init__(self, users: Table[int, User], default_quota: int, *, is_ordered: bool) -> None:
         self.table: Table[bytes, int] = Table("owners", tuple[bytes, int])
-        """The digest of a row's table and key -> its user and length."""
-        self.used: Counter[int] = Counter()
-        """Bytes by user."""
+        """Mapping from the hash of a row's table and key to its packed user ID and size."""
+        self.used_bytes: Counter[int] = Counter()
+        """Usage by user ID."""
         self._users = users
-        self._room = room
+        self._default_quota = default_quota
         self._is_ordered = is_ordered
-        self._changed: set[int] = set()  # at least all users whose `is_full` is no longer true
+        self._dirty_users: set[int] = set()  # Superset of the users whose stored quota flag is stale.
 
-    def derive(self) -> None:
-        """The tables hold other rows now."""
-        self.used.clear()
-        for _, owned in self.table.items():
-            self.used[owned >> BYTES_BITS] += owned & (1 << BYTES_BITS) - 1
-        self._changed = {user for user, _ in self._users.items()}
+    def rebuild_indexes(self) -> None:
+        """Recompute usage after the tables have been replaced."""
+        self.used_bytes.clear()
+        for _, packed in self.table.items():
+            self.used_bytes[packed >> SIZE_BITS] += packed & (1 << SIZE_BITS) - 1
+        self._dirty_users = {user_id for user_id, _ in self._users.items()}
 
-    def note(self, user: int, notes: Iterable[Note]) -> None:
-        """An operation of this user has changed these rows."""
-        if not (user or self.used):
+    def record_writes(self, user_id: int, undo_log: Iterable[UndoEntry]) -> None:
+        """Charge the rows that an operation modified to its user, crediting their previous owners."""
+        if not (user_id or self.used_bytes):
             return
-        for table, key, _ in notes:
-            place = blake2b(_encode((table.name, key)), digest_size=DIGEST_BYTES).digest()
-            before, row = self.table.get(place), table.get(key)
-            if before is not None:
-                self._count(before >> BYTES_BITS, -(before & (1 << BYTES_BITS) - 1))
-            if user and row is not None:
-                size = ROW_BYTES + len(_encode((key, row)))
-                self._count(user, size)
-                self.table.writable(place)[place] = user << BYTES_BITS | size
-            elif before is not None:
-                self.table.pop(place)
+        for table, key, _ in undo_log:
+            row_hash = blake2b(_encode((table.name, key)), digest_size=DIGEST_BYTES).digest()
+            previous, row = self.table.get(row_hash), table.get(key)
+            if previous is not None:
+                self._charge(previous >> SIZE_BITS, -(previous & (1 << SIZE_BITS) - 1))
+            if user_id and row is not None:
+                size = ROW_OVERHEAD_BYTES + len(_encode((key, row)))
+                self._charge(user_id, size)
+                self.table.writable(row_hash)[row_hash] = user_id << SIZE_BITS | size
+            elif previous is not None:
+                self.table.pop(row_hash)
 
-    def room_of(self, user: int) -> int:
-        """Bytes that a user may have in the application's state."""
-        row = self._users.get(user)
-        return (row.bytes_max if row is not None else 0) or self._room
+    def get_quota(self, user_id: int) -> int:
+        """Return a user's quota in bytes."""
+        row = self._users.get(user_id)
+        return (row.quota_bytes if row is not None else 0) or self._default_quota
 
-    def is_full(self, user: int) -> bool:
-        """Whether a user may add nothing."""
+    def is_over_quota(self, user_id: int) -> bool:
+        """Return whether a user's quota is exhausted."""
         if self._is_ordered:
-            return self.used[user] >= self.room_of(user)
-        row = self._users.get(user)
-        return row is not None and row.is_full
+            return self.used_bytes[user_id] >= self.get_quota(user_id)
+        row = self._users.get(user_id)
+        return row is not None and row.is_over_quota
 
-    def misjudged(self) -> set[int]:
-        """The users who count as full and have room, or the other way round."""
-        self._changed = {
-            user
-            for user in self._changed
-            if self._users.get(user) is not None and self.is_full(user) != (self.used[user] >= self.room_of(user))
+    def find_stale_users(self) -> set[int]:
+        """Return the users whose stored quota flag no longer matches their usage."""
+        self._dirty_users = {
+            user_id
+            for user_id in self._dirty_users
+            if self._users.get(user_id) is not None
+            and self.is_over_quota(user_id) != (self.used_bytes[user_id] >= self.get_quota(user_id))
         }
-        return self._changed
+        return self._dirty_users
 
-    def weigh(self, changed: int = 0) -> None:
-        """All replicas have applied the same commands now. The last one may have changed the limit of a user."""
-        self._changed.add(changed)
-        for user in sorted(self.misjudged()):
-            self._users.writable(user)[user] = replace(self._users[user], is_full=not self.is_full(user))
+    def update_quota_flags(self, changed_user: int = 0) -> None:
+        """Update stale quota flags. Call this only where all replicas have applied the same commands.
 
-    def _count(self, user: int, size: int) -> None:
-        self.used[user] += size
-        self._changed.add(user)
+        `changed_user` is a user whose quota may have just been changed.
+        """
+        self._dirty_users.add(changed_user)
+        for user_id in sorted(self.find_stale_users()):
+            self._users.writable(user_id)[user_id] = replace(
+                self._users[user_id], is_over_quota=not self.is_over_quota(user_id)
+            )
+
+    def _charge(self, user_id: int, size: int) -> None:
+        self.used_bytes[user_id] += size
+        self._dirty_users.add(user_id)

@@ -1,4 +1,4 @@
-"""The replicated state: sessions and application, fed with decided commands in log order, and its pictures."""
+"""The replicated state machine, which applies decided commands, and its snapshots."""
 
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
@@ -15,31 +15,31 @@ from paxos_twisted.protocol.command import (
     CLIENT_ID_MAX,
     Barrier,
     Command,
-    Refusal,
-    Seal,
-    Series,
+    OpBatch,
+    Reconfiguration,
+    Rejection,
     UserChange,
-    array_of,
-    request_type,
+    make_request_type,
+    wrap_in_array,
 )
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.failures import ApplicationFailed, failure_text
-from paxos_twisted.statemachine.permissions import Rights
-from paxos_twisted.statemachine.quotas import Owners
-from paxos_twisted.statemachine.sessions import FAILED, KEPT, Sessions
-from paxos_twisted.statemachine.table import Note, Parts, Rows, undo
-from paxos_twisted.statemachine.users import Users, user_of
+from paxos_twisted.statemachine.failures import ApplicationFailed, format_failure
+from paxos_twisted.statemachine.permissions import PermissionFilter
+from paxos_twisted.statemachine.quotas import QuotaTracker
+from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, SessionManager
+from paxos_twisted.statemachine.table import EncodedRows, ShardedTable, UndoEntry, roll_back
+from paxos_twisted.statemachine.users import UserTable, extract_user_id
 
 _encode = msgspec.msgpack.Encoder().encode
-ENGINE_PART = 255
-"""Stands in place of a table's number for what the engine puts into a snapshot."""
+ENGINE_STATE_ID = 255
+"""Pseudo table ID under which a snapshot stores the engine's state."""
 
-USERS_PART, KEYS_PART, OWNERS_PART = 254, 253, 252
-"""The numbers of the table of users, of what lets them in, and of what is theirs."""
+USERS_TABLE_ID, TOKENS_TABLE_ID, OWNERS_TABLE_ID = 254, 253, 252
+"""Snapshot IDs of the user, token and row ownership tables."""
 
 
 class SnapshotError(Exception):
-    """A snapshot's pieces do not decode or do not have the digest that they should have. Nothing was installed."""
+    """A snapshot could not be decoded or has the wrong digest. The state is unchanged."""
 
 
 class UnsupportedCommandError(Exception):
@@ -48,617 +48,647 @@ class UnsupportedCommandError(Exception):
 
 _OTHER_VERSION_HINT: Final = "use the version that wrote the data to export it (see CHANGELOG.md)"
 
-NOT_EVERYWHERE: Final = (MemoryError, RecursionError, OSError)
-"""What an application may meet at one replica and not at another: how much memory and stack there is, files. The node
-must end rather than differ from the others."""
+NONDETERMINISTIC_ERRORS: Final = (MemoryError, RecursionError, OSError)
+"""Exceptions that may occur on only some replicas. They stop the node, which would otherwise diverge."""
 
 
-class _NoRoom(Exception):
-    """The state is full, and an operation would add to it."""
+class _QuotaExceededError(Exception):
+    """An operation would grow the state although a quota is exhausted."""
 
 
-class _Forbidden(Exception):
-    """The user who asks has no right to this."""
+class _PermissionDeniedError(Exception):
+    """The user lacks a permission that the operation requires."""
 
 
 class ReplicatedState:
-    """What every replica holds alike after the same slots: EQ and XO of docs/fault-injection.md.
+    """The application state, sessions and users, identical on all replicas after the same commands.
 
-    An application that raises has a mistake, and every replica makes the same. So what the operation has written is
-    undone, and its client is told the same refusal everywhere; no process ends.
+    An application exception occurs on every replica alike. The operation is rolled back and rejected, and the node
+    keeps running.
 
-    The state has a quota, and all replicas find alike that it is full: they look at the same places of the log, each
-    multiple of `Limits.shards`, or at barriers. So it may grow beyond by what so many commands add (STATE_EXCESS_MIB),
-    or what is written until a barrier is decided, a second or so. From then on what would add to it is refused. So
-    it is for a user who has more in it than is his: see `Owners`.
+    To keep the state quota deterministic, it is checked at fixed points: at each multiple of `Limits.shards`, or at
+    barriers. The state can therefore overshoot by `STATE_QUOTA_OVERSHOOT_MIB`, or by about a second of writes while a
+    barrier is decided. After that, operations that would grow it are rejected. `QuotaTracker` enforces per-user quotas.
+
+    Args:
+        application: The application to run.
+        session_ttl_slots: Number of idle slots after which a session expires.
+        is_ordered: Whether all replicas apply commands in the same total order. If not, session age is measured in
+            generations.
+        state_quota_mib: Limit on `Application.size`, or None for the default. It must be the same on all replicas.
+        limits: Resource limits.
     """
 
     def __init__(
         self,
         application: Application,
-        session_expiry_slots: int,
+        session_ttl_slots: int,
         *,
         is_ordered: bool = True,
-        state_mib: float | None = None,
+        state_quota_mib: float | None = None,
         limits: Limits = LIMITS,
     ) -> None:
-        """`is_ordered`: all replicas apply all commands in one order. Otherwise sessions are counted in generations.
-        `state_mib`: the quota, see `Application.size`; equal at all replicas."""
         self.application = application
         self.limits = limits
         self.is_ordered = is_ordered
         outcome_type: Any = application.result_type
-        kind = request_type(application.op_type, application.series_type) | Seal | UserChange | None
-        if application.series_type is not None:
-            assert not (application.stamps or application.event_type)  # nobody looks into a series for those
+        command_type = (
+            make_request_type(application.op_type, application.op_batch_type) | Reconfiguration | UserChange | None
+        )
+        if application.op_batch_type is not None:
+            # Batches support neither timestamps nor subscriptions.
+            assert not (application.uses_timestamps or application.event_type)
             outcome_type |= bytes
-        self._plain = self._without_stamp if application.stamps else None
-        self.sessions = Sessions(
-            outcome_type, session_expiry_slots, in_generations=not is_ordered, plain=self._plain, limits=limits
+        self._normalize_op = self._strip_timestamp if application.uses_timestamps else None
+        self.sessions = SessionManager(
+            outcome_type,
+            session_ttl_slots,
+            uses_generations=not is_ordered,
+            normalize_op=self._normalize_op,
+            limits=limits,
         )
-        self.users = Users()
-        self._rights = Rights(application, self.users)
-        self._size_max = int((state_mib or limits.state_mib) * 2**20)
-        self.owners = Owners(self.users.table, self._size_max // 2, is_ordered=is_ordered)
+        self.users = UserTable()
+        self._permissions = PermissionFilter(application, self.users)
+        self._quota_bytes = int((state_quota_mib or limits.state_quota_mib) * 2**20)
+        self.quotas = QuotaTracker(self.users.table, self._quota_bytes // 2, is_ordered=is_ordered)
         self.applied: Slot = NO_SLOT
-        """Every slot up to here is applied; never goes down."""
+        """The slot up to which all commands have been applied."""
         if not is_ordered:
-            kind |= Barrier  # it looks like a command that no client waits for
-        self.decoder: msgspec.msgpack.Decoder[list[Command[Any] | Series[Any] | None]] = msgspec.msgpack.Decoder(
-            list[kind]  # type: ignore[valid-type]
+            command_type |= Barrier
+        self.decoder: msgspec.msgpack.Decoder[list[Command[Any] | OpBatch[Any] | None]] = msgspec.msgpack.Decoder(
+            list[command_type]  # type: ignore[valid-type]
         )
-        """Decodes a run (see `paxos_twisted.protocol.command.array_of`)."""
+        """Decoder for a run that has been passed through `wrap_in_array`."""
         self.commands_applied = 0
         self.duplicates = 0
         self.noops = 0
-        self.engine_part = b""
-        """What the engine had put into the snapshot that was installed last."""
+        self.engine_state = b""
+        """The engine state from the last installed snapshot."""
         self.epoch = 0
-        """How often the members have changed."""
-        self.seal: Seal | None = None
-        """What has ended the epoch; nothing is applied any more."""
-        self._since_barrier = 0
+        """Number of reconfigurations so far."""
+        self.reconfiguration: Reconfiguration | None = None
+        """The command that ended the epoch, if any. Nothing more is applied until the next epoch starts."""
+        self._slots_since_barrier = 0
         self.is_full = False
-        """The application's state is as large as it may become."""
+        """Whether the state quota is exhausted."""
         self.snapshot_bytes = 0
-        """Length of the snapshot that was installed last."""
-        self.from_snapshot = 0
-        """Slots whose effect came with a snapshot. The four together are always `applied` + 1."""
-        self._series: tuple[bool, int] | None = None  # the last one: applied as new, and slots that are still to come
+        """Size of the last installed snapshot."""
+        self.slots_from_snapshot = 0
+        """Slots skipped by snapshots. With `commands_applied`, `duplicates` and `noops`, it sums to `applied + 1`."""
+        self._batch_progress: tuple[bool, int] | None = None  # (is new, remaining slots) of the current batch.
         self.is_awaited: Callable[[int], bool] = lambda client: True
-        """Whether anybody here wants to know what a client is answered. Reads of the others are not executed: they take
-        long, change nothing, and the answer of one replica is enough."""
-        self._notes: list[Note] = []  # what the operation that is being executed has changed
+        """Predicate for whether a client awaits its reply on this node. Other clients' logged reads are skipped."""
+        self._undo_log: list[UndoEntry] = []  # Rows modified by the current operation.
         for table in application.tables():
-            table.notes = self._notes
-            table.part_rows = limits.part_rows
+            table.undo_log = self._undo_log
+            table.shard_rows = limits.shard_rows
         self.failures: list[ApplicationFailed] = []
-        """Operations at which the application failed. Whoever reads them clears them."""
+        """Application exceptions that have not been reported yet. The consumer clears the list."""
 
-    def apply(self, slot: Slot, commands: Sequence[Command[Any] | Series[Any] | None]) -> list[Any]:
-        """Apply the commands of consecutive slots from `slot` = `applied` + 1 on.
+    def apply(self, slot: Slot, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> list[Any]:
+        """Apply the commands of consecutive slots.
+
+        Args:
+            slot: The first slot, which must be `applied + 1`.
+            commands: The decoded commands, with None for a no-op.
 
         Returns:
-            For each command its result, or a `Refusal` by the session table, or None for a no-op, or for a read that
-            nobody here waits for; for a series the encoded list of its results. Nothing for what stands behind a seal.
+            One entry per command: the result, a `Rejection`, or the encoded results of a batch. It is None for no-ops,
+            internal commands and reads that no local client awaits. The list ends early at a reconfiguration.
         """
         assert slot == self.applied + 1, f"slot {slot} is not the next after {self.applied}"
         if not self.is_ordered:
             return self._apply_in_generations(commands)
-        claim, execute, read_types = self.sessions.claim, self._executor(), self.application.read_types
-        plain, notes = self._plain, self._notes
-        due = slot + -slot % self.limits.shards  # the next slot at which sessions may expire
-        claimed = 0
+        claim, execute, read_types = self.sessions.claim, self._select_executor(), self.application.read_types
+        normalize_op, undo_log = self._normalize_op, self._undo_log
+        maintenance_slot = slot + -slot % self.limits.shards
+        fast_path_count = 0
         results: list[Any] = []
-        rest = iter(commands)
-        for command in rest:
-            if slot == due:
-                self._look_around(slot)
-                execute = self._executor()
-                due += self.limits.shards
+        remaining = iter(commands)
+        for command in remaining:
+            if slot == maintenance_slot:
+                self._run_maintenance(slot)
+                execute = self._select_executor()
+                maintenance_slot += self.limits.shards
             if type(command) is Command:
                 op = command.op
-                answers = None if type(op) in read_types else claim(slot, command)
-                if answers is None:
-                    result = self._apply_carefully(slot, command)
+                result_cache = None if type(op) in read_types else claim(slot, command)
+                if result_cache is None:
+                    result = self._apply_slow_path(slot, command)
                 else:
-                    mark = crc32(_encode(op if plain is None else plain(op)))
+                    op_checksum = crc32(_encode(op if normalize_op is None else normalize_op(op)))
                     try:
                         result = execute(op, command.client)
-                        answers[command.seq] = mark, result
+                        result_cache[command.seq] = op_checksum, result
                     except Exception as error:
-                        kept = self._fail(slot, command, error)
-                        answers[command.seq] = mark, kept
-                        result = self._rights.told(command, KEPT[kept])
-                    if notes:
-                        notes.clear()
-                    claimed += 1
-                self._series = None
+                        cached = self._handle_failure(slot, command, error)
+                        result_cache[command.seq] = op_checksum, cached
+                        result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
+                    if undo_log:
+                        undo_log.clear()
+                    fast_path_count += 1
+                self._batch_progress = None
                 results.append(result)
             elif command is None:
-                if self._series is None:
+                if self._batch_progress is None:
                     self.noops += 1
                 else:
-                    self._count_series_slots(self._series, 1)
+                    self._count_batch_slots(self._batch_progress, 1)
                 results.append(None)
-            elif isinstance(command, Seal):
-                results.append(self._apply_seal(command))
-                if self.seal is not None:
+            elif isinstance(command, Reconfiguration):
+                results.append(self._apply_reconfiguration(command))
+                if self.reconfiguration is not None:
                     slot += 1
                     break
             elif isinstance(command, UserChange):
-                results.append(self._change_users(command))
-                execute = self._executor()
+                results.append(self._apply_user_change(command))
+                execute = self._select_executor()
             else:
-                assert type(command) is Series
-                results.append(self._apply_series(slot, command))
+                assert type(command) is OpBatch
+                results.append(self._apply_batch(slot, command))
                 noops = commands[len(results) : len(results) + len(command.ops) - 1]
-                if noops.count(None) == len(noops):  # as it came, all at once; pieces of a series go the long way
-                    results += islice(rest, len(noops))
-                    self._pass_over(slot + 1, len(noops))
-                    execute = self._executor()
+                if noops.count(None) == len(noops):  # Fast path: skip the batch's padding in one step.
+                    results += islice(remaining, len(noops))
+                    self._skip_padding(slot + 1, len(noops))
+                    execute = self._select_executor()
                     slot += len(noops)
-                    due = slot + 1 + -(slot + 1) % self.limits.shards
+                    maintenance_slot = slot + 1 + -(slot + 1) % self.limits.shards
             slot += 1
         self.applied = slot - 1
-        self.commands_applied += claimed
+        self.commands_applied += fast_path_count
         return results
 
-    def decode_run(self, slot: Slot, count: int, body: bytes) -> list[Command[Any] | Series[Any] | None]:
+    def decode_run(self, slot: Slot, count: int, body: bytes) -> list[Command[Any] | OpBatch[Any] | None]:
         """Decode the `count` decided commands that start at `slot`.
 
         Raises:
             UnsupportedCommandError: A command is not an operation of this application.
         """
         try:
-            return self.decoder.decode(array_of(body, count))
+            return self.decoder.decode(wrap_in_array(body, count))
         except msgspec.DecodeError as error:
             raise UnsupportedCommandError(
                 f"the commands decided from slot {slot} on cannot be read: this version of {self.application.name} "
                 f"does not support one of them ({error}); {_OTHER_VERSION_HINT}"
             ) from error
 
-    def read(self, op: Any, client: int, date_ms: Callable[[], int]) -> Any:
-        """What `op`, which only reads, gives after slot `applied`; a Refusal, if the application fails at it."""
+    def read(self, op: Any, client: int, wall_time_ms: Callable[[], int]) -> Any:
+        """Execute a read against the applied state. Return a `Rejection` if it is forbidden or raises."""
         try:
-            if self._plain is not None:
-                op = self.application.stamp(op, date_ms())
-            if client > CLIENT_ID_MAX and not self.users.may(user_of(client), self.application.needs(op)):
-                return self._rights.refusal((op,))
+            if self._normalize_op is not None:
+                op = self.application.stamp(op, wall_time_ms())
+            if client > CLIENT_ID_MAX and not self.users.has_permission(
+                extract_user_id(client), self.application.required_permissions(op)
+            ):
+                return self._permissions.make_rejection((op,))
             result = self.application.apply(op, client)
-            assert not self._notes, "a read has written"
-            return result if client <= CLIENT_ID_MAX else self._rights.shown(user_of(client), op, result)
+            assert not self._undo_log, "a read-only operation modified the state"
+            return result if client <= CLIENT_ID_MAX else self._permissions.redact(extract_user_id(client), op, result)
         except Exception as error:
-            _be_sure(error)
-            if self._notes:
-                undo(self._notes)
-                self.application.derive()
-            self.failures.append(ApplicationFailed("read", failure_text(error, op)))
+            _reraise_if_nondeterministic(error)
+            if self._undo_log:
+                roll_back(self._undo_log)
+                self.application.rebuild_indexes()
+            self.failures.append(ApplicationFailed("read", format_failure(error, op)))
             return FAILED
 
-    def _apply_carefully(self, stamp: Slot, command: Command[Any]) -> Any:
-        """One command, which may be a repetition, a session's first, or a read that is not kept."""
+    def _apply_slow_path(self, position: Slot, command: Command[Any]) -> Any:
+        """Apply a command that may be a duplicate, the first of its session, or an uncached read."""
         result = self.sessions.find(command)
         if result is not None:
             self.duplicates += 1
-            return self._rights.told(command, result)
+            return self._permissions.annotate_rejection(command, result)
         self.commands_applied += 1
-        is_kept = type(command.op) not in self.application.read_types
-        if not is_kept and not self.is_awaited(command.client):
+        should_cache = type(command.op) not in self.application.read_types
+        if not should_cache and not self.is_awaited(command.client):
             return None
         try:
-            result = kept = self._executor()(command.op, command.client)
+            result = cached = self._select_executor()(command.op, command.client)
         except Exception as error:
-            kept = self._fail(stamp, command, error)
-            result = self._rights.told(command, KEPT[kept])
-        self._notes.clear()
-        if is_kept:
-            self.sessions.store(stamp, command, kept)
+            cached = self._handle_failure(position, command, error)
+            result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
+        self._undo_log.clear()
+        if should_cache:
+            self.sessions.store(position, command, cached)
         return result
 
-    def _apply_series(self, slot: Slot, series: Series[Any]) -> Any:
-        """All operations at once. The slots behind this one, which hold no-ops, count for them."""
-        outcome = self._rights.told(series, self.sessions.find(series))
-        if outcome is None and series.ack != series.seq:
-            outcome = Refusal("window")
+    def _apply_batch(self, slot: Slot, op_batch: OpBatch[Any]) -> Any:
+        """Apply all operations of a batch at its first slot."""
+        outcome = self._permissions.annotate_rejection(op_batch, self.sessions.find(op_batch))
+        if outcome is None and op_batch.ack != op_batch.seq:
+            outcome = Rejection("window")
         is_new = outcome is None
-        kept: Any
+        cached: Any
         if is_new:
             try:
-                user, needs = user_of(series.client), self.application.needs
-                if user and not self.users.may(user, {right for op in series.ops for right in needs(op)}):
-                    raise _Forbidden
-                if self._has_no_room(user) and any(map(self.application.adds, series.ops)):
-                    raise _NoRoom
-                outcome = kept = _encode(self._rights.execute_series(user, series))
-                self.owners.note(user, self._notes)
+                user_id, required_permissions = extract_user_id(op_batch.client), self.application.required_permissions
+                if user_id and not self.users.has_permission(
+                    user_id, {permission for op in op_batch.ops for permission in required_permissions(op)}
+                ):
+                    raise _PermissionDeniedError
+                if self._is_over_quota(user_id) and any(map(self.application.would_grow_state, op_batch.ops)):
+                    raise _QuotaExceededError
+                outcome = cached = _encode(self._permissions.execute_batch(user_id, op_batch))
+                self.quotas.record_writes(user_id, self._undo_log)
             except Exception as error:
-                place = kept = self._fail(slot, series, error)
-                outcome = self._rights.told(series, KEPT[place])
-            self._notes.clear()
-            self.sessions.store(slot, series, kept)
-        self._series = is_new, len(series.ops)
-        self._count_series_slots(self._series, 1)
+                rejection_index = cached = self._handle_failure(slot, op_batch, error)
+                outcome = self._permissions.annotate_rejection(op_batch, CACHED_REJECTIONS[rejection_index])
+            self._undo_log.clear()
+            self.sessions.store(slot, op_batch, cached)
+        self._batch_progress = is_new, len(op_batch.ops)
+        self._count_batch_slots(self._batch_progress, 1)
         return outcome
 
-    def _apply_seal(self, seal: Seal) -> None:
-        self._series = None
+    def _apply_reconfiguration(self, reconfiguration: Reconfiguration) -> None:
+        self._batch_progress = None
         self.noops += 1
-        if seal.epoch == self.epoch:
-            self.seal = seal
+        if reconfiguration.epoch == self.epoch:
+            self.reconfiguration = reconfiguration
 
-    def _change_users(self, change: UserChange) -> None:
-        self._series = None
+    def _apply_user_change(self, change: UserChange) -> None:
+        self._batch_progress = None
         self.noops += 1
-        if change.kind != "weigh":
+        if change.kind != "usage":
             self.users.apply(change)
-        self.owners.weigh(self.users.called(change.name))
+        self.quotas.update_quota_flags(self.users.get_user_id(change.name))
 
-    def _executor(self) -> Callable[[Any, int], Any]:
-        """What executes operations until the state is full, or users change."""
-        return self._execute_if_allowed if self.is_full or self.users.are_there else self.application.apply
+    def _select_executor(self) -> Callable[[Any, int], Any]:
+        """Return the function that executes operations. It is valid until the quota status or the users change."""
+        return self._execute_if_allowed if self.is_full or self.users.has_users else self.application.apply
 
     def _execute_if_allowed(self, op: Any, client: int) -> Any:
-        user = user_of(client)
-        if user and not self.users.may(user, self.application.needs(op)):
-            raise _Forbidden
-        if self._has_no_room(user) and self.application.adds(op):
-            raise _NoRoom
+        user_id = extract_user_id(client)
+        if user_id and not self.users.has_permission(user_id, self.application.required_permissions(op)):
+            raise _PermissionDeniedError
+        if self._is_over_quota(user_id) and self.application.would_grow_state(op):
+            raise _QuotaExceededError
         result = self.application.apply(op, client)
-        if self._notes:
-            self.owners.note(user, self._notes)
-        return self._rights.shown(user, op, result) if user else result
+        if self._undo_log:
+            self.quotas.record_writes(user_id, self._undo_log)
+        return self._permissions.redact(user_id, op, result) if user_id else result
 
-    def _has_no_room(self, user: int) -> bool:
-        """Whether the state is full, or the user's part of it."""
-        return self.is_full or (user > 0 and self.owners.is_full(user))
+    def _is_over_quota(self, user_id: int) -> bool:
+        """Return whether the state quota or the user's quota is exhausted."""
+        return self.is_full or (user_id > 0 and self.quotas.is_over_quota(user_id))
 
-    def _look_around(self, slot: Slot) -> None:
-        """At certain places of the log: which sessions have expired, and whether the state is full."""
+    def _run_maintenance(self, slot: Slot) -> None:
+        """Expire sessions and check the state quota. All replicas do this at the same slots."""
         self.sessions.expire(slot)
-        self._weigh()
+        self._update_quota_status()
 
-    def _weigh(self) -> None:
+    def _update_quota_status(self) -> None:
         is_full = self._is_too_large()
         if is_full is not self.is_full:
             self.is_full = is_full
-            self.sessions.note_full(is_full)
+            self.sessions.set_full(is_full)
 
     def _is_too_large(self) -> bool:
         try:
-            return self.application.size() > self._size_max
+            return self.application.size() > self._quota_bytes
         except Exception as error:
-            _be_sure(error)
+            _reraise_if_nondeterministic(error)
             if not self.failures:
-                self.failures.append(ApplicationFailed("apply", failure_text(error, "how large the state is")))
+                self.failures.append(ApplicationFailed("apply", format_failure(error, "computing the state size")))
             return self.is_full
 
-    def _fail(self, slot: Slot, command: Command[Any] | Series[Any], error: Exception) -> int:
-        """Undo what the application had done when it raised. Returns the place of the refusal in KEPT."""
-        if isinstance(error, _NoRoom):
+    def _handle_failure(self, slot: Slot, command: Command[Any] | OpBatch[Any], error: Exception) -> int:
+        """Roll back a failed operation and return the index of its rejection in `CACHED_REJECTIONS`."""
+        if isinstance(error, _QuotaExceededError):
             return 1
-        if isinstance(error, _Forbidden):
+        if isinstance(error, _PermissionDeniedError):
             return 2
-        _be_sure(error)
-        undo(self._notes)
-        self.application.derive()
-        self.failures.append(ApplicationFailed("apply", failure_text(error, command)))
+        _reraise_if_nondeterministic(error)
+        roll_back(self._undo_log)
+        self.application.rebuild_indexes()
+        self.failures.append(ApplicationFailed("apply", format_failure(error, command)))
         return 0
 
-    def _without_stamp(self, op: Any) -> Any:
-        """A repetition may have been stamped anew."""
+    def _strip_timestamp(self, op: Any) -> Any:
+        """Zero the timestamp of `op`, so that retries have the same checksum."""
         try:
             return self.application.stamp(op, 0)
         except Exception as error:
-            _be_sure(error)
+            _reraise_if_nondeterministic(error)
             return op
 
-    def _pass_over(self, slot: Slot, count: int) -> None:
-        """Slots of a series behind its first one."""
+    def _skip_padding(self, slot: Slot, count: int) -> None:
+        """Account for `count` padding slots of a batch, running any maintenance that is due in them."""
         if count:
-            assert self._series is not None
-            self._count_series_slots(self._series, count)
-            for due in range(slot + -slot % self.limits.shards, slot + count, self.limits.shards):
-                self._look_around(Slot(due))
+            assert self._batch_progress is not None
+            self._count_batch_slots(self._batch_progress, count)
+            for maintenance_slot in range(slot + -slot % self.limits.shards, slot + count, self.limits.shards):
+                self._run_maintenance(Slot(maintenance_slot))
 
-    def _count_series_slots(self, series: tuple[bool, int], count: int) -> None:
-        is_new, slots = series
+    def _count_batch_slots(self, progress: tuple[bool, int], count: int) -> None:
+        is_new, slots = progress
         if is_new:
             self.commands_applied += count
         else:
             self.duplicates += count
-        self._series = (is_new, slots - count) if slots > count else None
+        self._batch_progress = (is_new, slots - count) if slots > count else None
 
-    def _apply_in_generations(self, commands: Sequence[Command[Any] | Series[Any] | None]) -> list[Any]:
-        """The same where positions differ between replicas: nothing that they share may depend on one."""
+    def _apply_in_generations(self, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> list[Any]:
+        """Apply commands without letting the replicated state depend on slots, which differ between replicas."""
         sessions = self.sessions
         results: list[Any] = []
         for command in commands:
             result: Any = None
             if command is None:
-                if self._series is None:
+                if self._batch_progress is None:
                     self.noops += 1
                 else:
-                    self._count_series_slots(self._series, 1)
+                    self._count_batch_slots(self._batch_progress, 1)
             elif isinstance(command, Barrier):
                 self.noops += 1
-                self._since_barrier = 0
-                sessions.end_generation(command.oldest, self.applied + len(results))
-                self.owners.weigh()
-                self._weigh()
-            elif isinstance(command, Seal):
-                results.append(self._apply_seal(command))
-                if self.seal is not None:
+                self._slots_since_barrier = 0
+                sessions.end_generation(command.oldest_generation, self.applied + len(results))
+                self.quotas.update_quota_flags()
+                self._update_quota_status()
+            elif isinstance(command, Reconfiguration):
+                results.append(self._apply_reconfiguration(command))
+                if self.reconfiguration is not None:
                     break
                 continue
             elif isinstance(command, UserChange):
-                self._change_users(command)
-            elif type(command) is Series:
-                result = self._apply_series(Slot(sessions.generation), command)
+                self._apply_user_change(command)
+            elif type(command) is OpBatch:
+                result = self._apply_batch(Slot(sessions.generation), command)
             else:
-                self._series = None
-                result = self._apply_carefully(Slot(sessions.generation), command)
+                self._batch_progress = None
+                result = self._apply_slow_path(Slot(sessions.generation), command)
             results.append(result)
-        self._since_barrier += len(results)
+        self._slots_since_barrier += len(results)
         self.applied += len(results)
         return results
 
-    def pass_seal(self, seal: Seal) -> None:
-        """Make of the state after `seal` what the next epoch begins with."""
-        self.application.format = seal.format
-        self.engine_part = b""
+    def finish_epoch(self, reconfiguration: Reconfiguration) -> None:
+        """Convert the state after a reconfiguration into the initial state of the next epoch."""
+        self.application.format = reconfiguration.format
+        self.engine_state = b""
         if not self.is_ordered:
-            self.from_snapshot += seal.position - self.applied
-            self.applied = seal.position
+            self.slots_from_snapshot += reconfiguration.position - self.applied
+            self.applied = reconfiguration.position
 
-    def begin(self, epoch: int) -> None:
-        """Apply commands again: those of this epoch."""
-        self.epoch, self.seal = epoch, None
+    def start_epoch(self, epoch: int) -> None:
+        """Resume applying commands in `epoch`."""
+        self.epoch, self.reconfiguration = epoch, None
 
     @property
-    def birth(self) -> int:
-        """What a client that chooses its id now takes for the birth of its session."""
+    def session_start(self) -> int:
+        """The value of `Command.session_start` for a session created now."""
         return self.applied if self.is_ordered else self.sessions.generation
 
     @property
-    def wants_barrier(self) -> bool:
-        """A generation of sessions should end: somebody should propose a barrier."""
+    def needs_barrier(self) -> bool:
+        """Whether a barrier should be proposed, to sweep sessions or update the quota status."""
         if self.is_ordered:
             return False
         has_changed = self._is_too_large() is not self.is_full
-        return self._since_barrier >= self.sessions.step_slots or self.sessions.wants_barrier or has_changed
+        return (
+            self._slots_since_barrier >= self.sessions.barrier_interval_slots
+            or self.sessions.needs_barrier
+            or has_changed
+        )
 
     @property
     def barrier(self) -> bytes:
-        """The command that this replica would propose for that."""
-        return msgspec.msgpack.encode(Barrier(self.sessions.oldest))
+        """The encoded barrier that this replica would propose."""
+        return msgspec.msgpack.encode(Barrier(self.sessions.oldest_generation))
 
     @property
-    def wants_weighing(self) -> bool:
-        """A user has filled his part of the state, or has room again: somebody should propose `WEIGH`."""
-        return not self.is_ordered and bool(self.owners.misjudged())
+    def needs_usage_update(self) -> bool:
+        """Whether `RECOMPUTE_USAGE` should be proposed because a user's usage has crossed the quota."""
+        return not self.is_ordered and bool(self.quotas.find_stale_users())
 
-    def tables(self) -> dict[int, Parts[Any, Any]]:
-        """By the numbers that they have in snapshots: the sessions, the application's tables, the users."""
-        own: dict[int, Parts[Any, Any]] = {USERS_PART: self.users.table, KEYS_PART: self.users.keys}
-        own[OWNERS_PART] = self.owners.table
-        return {**dict(enumerate((self.sessions.table, *self.application.tables()))), **own}
+    def tables(self) -> dict[int, ShardedTable[Any, Any]]:
+        """Return the session, application and user tables, keyed by their IDs in snapshots."""
+        system_tables: dict[int, ShardedTable[Any, Any]] = {
+            USERS_TABLE_ID: self.users.table,
+            TOKENS_TABLE_ID: self.users.tokens,
+        }
+        system_tables[OWNERS_TABLE_ID] = self.quotas.table
+        return {**dict(enumerate((self.sessions.table, *self.application.tables()))), **system_tables}
 
-    def photograph(self) -> "Picture":
-        """Start a picture of the state after slot `applied`."""
-        return Picture(self)
+    def begin_snapshot(self) -> "SnapshotBuilder":
+        """Start a copy-on-write snapshot of the state as of slot `applied`."""
+        return SnapshotBuilder(self)
 
-    def install(self, slot: Slot, pieces: Sequence[bytes], digest: str) -> None:
-        """Replace the whole state by a snapshot, or raise and leave it as it was.
+    def install(self, slot: Slot, chunks: Sequence[bytes], digest: str) -> None:
+        """Atomically replace the state with a snapshot.
 
         Raises:
-            SnapshotError: the pieces do not decode, or do not have this digest.
+            SnapshotError: The chunks cannot be decoded or do not match `digest`.
         """
-        assembly = Assembly(self, slot)
-        for piece in pieces:
-            assembly.add(piece)
-        assembly.check(digest)
-        self.take_over(assembly)
+        loader = SnapshotLoader(self, slot)
+        for chunk in chunks:
+            loader.add(chunk)
+        loader.verify(digest)
+        self.install_from(loader)
 
-    def take_over(self, assembly: "Assembly") -> None:
-        """Replace the whole state by one that was put together, and checked."""
-        for number, table in self.tables().items():
-            table.take_over(assembly.tables[number])
-        self.application.derive()
-        self.users.take_over()
-        self.owners.derive()
+    def install_from(self, loader: "SnapshotLoader") -> None:
+        """Replace the state with the contents of a loader whose snapshot has been verified."""
+        for table_id, table in self.tables().items():
+            table.replace_contents(loader.tables[table_id])
+        self.application.rebuild_indexes()
+        self.users.rebuild_indexes()
+        self.quotas.rebuild_indexes()
         self.is_full = self.sessions.is_full
-        self.snapshot_bytes = assembly.size
-        self.from_snapshot += assembly.slot - self.applied
-        self._series = None
-        self.applied = assembly.slot
-        self.engine_part = assembly.engine_part
+        self.snapshot_bytes = loader.size
+        self.slots_from_snapshot += loader.slot - self.applied
+        self._batch_progress = None
+        self.applied = loader.slot
+        self.engine_state = loader.engine_state
 
 
-class Assembly:
-    """A state that is put together from the pieces of a snapshot, one after the other: nobody has to keep them."""
+class SnapshotLoader:
+    """Incremental deserializer that loads snapshot chunks into new tables without retaining the chunks."""
 
     def __init__(self, state: ReplicatedState, slot: Slot) -> None:
         self.slot = slot
-        self.tables = {number: table.like() for number, table in state.tables().items()}
+        self.tables = {table_id: table.make_empty() for table_id, table in state.tables().items()}
         self.digest = ""
-        """Of all pieces, once `check` was called."""
+        """Digest of the snapshot, set by `verify`."""
         self.size = 0
-        """Bytes of the pieces."""
-        self._hashes = StateDigest(slot)
-        self._engine_parts: list[bytes] = []
-        self._error: Exception | None = None  # the first that a row has led to
+        """Total size of the chunks in bytes."""
+        self._hasher = StateDigest(slot)
+        self._engine_state_parts: list[bytes] = []
+        self._error: Exception | None = None  # First error from loading a row.
 
-    def add(self, piece: bytes) -> None:
-        """The next piece.
+    def add(self, chunk: bytes) -> None:
+        """Load the next chunk.
 
         Raises:
-            SnapshotError: it is none.
+            SnapshotError: The chunk is malformed.
         """
         try:
-            parts = _decode_piece(piece)
-        except _MALFORMED as error:
-            raise self._does_not_decode(error) from error
-        self.size += len(piece)
-        self._hashes.add(parts)
+            sections = _decode_chunk(chunk)
+        except _DECODE_ERRORS as error:
+            raise self._make_decode_error(error) from error
+        self.size += len(chunk)
+        self._hasher.add(sections)
         try:
-            for index, count, body in parts:
-                if index == ENGINE_PART:
-                    self._engine_parts.append(body)
+            for table_id, count, body in sections:
+                if table_id == ENGINE_STATE_ID:
+                    self._engine_state_parts.append(body)
                 elif self._error is None:
-                    if index not in self.tables:
-                        raise ValueError(f"this version does not support table {index}; {_OTHER_VERSION_HINT}")
-                    self.tables[index].load((count, body))
-        except (*_MALFORMED, KeyError) as error:
-            self._error = error  # damaged, or made by somebody who is wrong: the digest will tell
+                    if table_id not in self.tables:
+                        raise ValueError(f"this version does not support table {table_id}; {_OTHER_VERSION_HINT}")
+                    self.tables[table_id].load((count, body))
+        except (*_DECODE_ERRORS, KeyError) as error:
+            self._error = error  # Deferred, since the digest distinguishes corruption from incompatibility.
 
-    def check(self, digest: str) -> None:
-        """All pieces were added: they must decode, and have this digest.
+    def verify(self, digest: str) -> None:
+        """Validate the snapshot after all chunks have been added.
 
         Raises:
-            SnapshotError: they do not.
+            SnapshotError: The digest does not match, or a row could not be loaded.
         """
-        self.digest = self._hashes.digest()
+        self.digest = self._hasher.digest()
         if self.digest != digest:
-            raise SnapshotError(f"the snapshot of slot {self.slot} does not have digest {digest}")
+            raise SnapshotError(f"the snapshot of slot {self.slot} does not match digest {digest}")
         if self._error is not None:
-            raise self._does_not_decode(self._error) from self._error
+            raise self._make_decode_error(self._error) from self._error
 
     @property
-    def engine_part(self) -> bytes:
-        """What the engine has put into the snapshot; empty when it has nothing of its own there."""
-        return b"".join(self._engine_parts)
+    def engine_state(self) -> bytes:
+        """The engine state in the snapshot, or empty bytes if there is none."""
+        return b"".join(self._engine_state_parts)
 
-    def _does_not_decode(self, error: Exception) -> SnapshotError:
-        return SnapshotError(f"the snapshot of slot {self.slot} does not decode: {error}")
+    def _make_decode_error(self, error: Exception) -> SnapshotError:
+        return SnapshotError(f"the snapshot of slot {self.slot} cannot be decoded: {error}")
 
 
-class Picture:
-    """The state after one slot, as pieces for a snapshot and as a digest. Taken a little at a time."""
+class SnapshotBuilder:
+    """Incremental serializer for the replicated state as of one slot.
+
+    It reads copy-on-write views of the tables, so the node can keep applying commands. Call `next_chunk` until it
+    returns None, then call `digest`.
+    """
 
     def __init__(self, state: ReplicatedState) -> None:
         self.slot = state.applied
-        self._piece_bytes = state.limits.piece_bytes
-        self._tables = [(index, table.freeze()) for index, table in state.tables().items()]
-        self._hashes = StateDigest(self.slot)
-        self._engine_part = b""
+        self._chunk_bytes = state.limits.chunk_bytes
+        self._tables = [(table_id, table.freeze()) for table_id, table in state.tables().items()]
+        self._hasher = StateDigest(self.slot)
+        self._engine_state = b""
 
-    def add_engine_part(self, part: bytes) -> None:
-        """Put what belongs to the engine before the state. Called at once after the picture was started."""
-        self._engine_part = part
+    def set_engine_state(self, engine_state: bytes) -> None:
+        """Include the engine's state ahead of the tables. Call this before the first `next_chunk`."""
+        self._engine_state = engine_state
 
-    def next_piece(self) -> bytes | None:
-        """Encode some further rows and return them as one piece; None after the last.
+    def next_chunk(self) -> bytes | None:
+        """Serialize and return the next chunk, or None when the snapshot is complete.
 
-        As much as takes a few milliseconds at most, but not less: while a picture is being taken, writes cost more.
+        A chunk takes a few milliseconds. Smaller chunks would prolong the snapshot, during which writes are slower.
         """
-        parts: list[_Part] = []
+        sections: list[_Section] = []
         size = 0
-        if self._engine_part:
-            body, self._engine_part = self._engine_part[: self._piece_bytes], self._engine_part[self._piece_bytes :]
-            parts.append((ENGINE_PART, 0, body))
+        if self._engine_state:
+            body, self._engine_state = self._engine_state[: self._chunk_bytes], self._engine_state[self._chunk_bytes :]
+            sections.append((ENGINE_STATE_ID, 0, body))
             size = len(body)
-        while self._tables and size < self._piece_bytes:
-            index, photograph = self._tables[0]
-            some: list[Rows] = []
-            for rows in photograph:
-                some.append(rows)
+        while self._tables and size < self._chunk_bytes:
+            table_id, view = self._tables[0]
+            row_groups: list[EncodedRows] = []
+            for rows in view:
+                row_groups.append(rows)
                 size += len(rows[1])
-                if size >= self._piece_bytes:
+                if size >= self._chunk_bytes:
                     break
             else:
                 del self._tables[0]
-            if some:
-                parts.append((index, sum([count for count, _ in some]), b"".join([body for _, body in some])))
-        if not parts:
+            if row_groups:
+                sections.append(
+                    (table_id, sum([count for count, _ in row_groups]), b"".join([body for _, body in row_groups]))
+                )
+        if not sections:
             return None
-        self._hashes.add(parts)
-        return msgspec.msgpack.encode(parts)
+        self._hasher.add(sections)
+        return msgspec.msgpack.encode(sections)
 
     def digest(self) -> str:
-        """The digest, once `next_piece` has returned None."""
+        """Return the snapshot's digest. This is valid only after `next_chunk` has returned None."""
         assert not self._tables
-        return self._hashes.digest()
+        return self._hasher.digest()
 
 
 class StateDigest:
-    """The digest of a state, however its rows are spread over pieces."""
+    """Incremental state hash that is independent of chunk boundaries."""
 
     def __init__(self, slot: Slot) -> None:
         self._slot = slot
-        self._hashes: dict[int, hashlib._Hash] = {}  # of each table's rows
+        self._hashes: dict[int, hashlib._Hash] = {}  # By table ID.
 
-    def add(self, parts: "list[_Part]") -> None:
-        """The next rows."""
-        for index, _, body in parts:
-            self._hashes.setdefault(index, hashlib.sha256()).update(body)
+    def add(self, sections: "list[_Section]") -> None:
+        """Hash the sections of a decoded chunk."""
+        for table_id, _, body in sections:
+            self._hashes.setdefault(table_id, hashlib.sha256()).update(body)
 
-    def add_piece(self, piece: bytes) -> None:
-        """The next piece of a snapshot.
+    def add_chunk(self, chunk: bytes) -> None:
+        """Decode and hash a chunk.
 
         Raises:
-            SnapshotError: it does not decode.
+            SnapshotError: The chunk is malformed.
         """
         try:
-            self.add(_decode_piece(piece))
-        except _MALFORMED as error:
-            raise SnapshotError(f"a piece of the snapshot of slot {self._slot} does not decode: {error}") from error
+            self.add(_decode_chunk(chunk))
+        except _DECODE_ERRORS as error:
+            raise SnapshotError(f"a chunk of the snapshot of slot {self._slot} cannot be decoded: {error}") from error
 
     def digest(self) -> str:
-        """Of all that was added."""
-        whole = hashlib.sha256(self._slot.to_bytes(8, "big", signed=True))
-        for index, one in sorted(self._hashes.items()):
-            whole.update(bytes([index]) + one.digest())
-        return whole.hexdigest()
+        """Return the hex SHA-256 digest of the slot and all sections added so far."""
+        combined = hashlib.sha256(self._slot.to_bytes(8, "big", signed=True))
+        for table_id, table_hash in sorted(self._hashes.items()):
+            combined.update(bytes([table_id]) + table_hash.digest())
+        return combined.hexdigest()
 
 
-def digest_of(slot: Slot, pieces: Sequence[bytes]) -> str:
-    """The digest that `Picture.digest` gives for these pieces.
+def compute_snapshot_digest(slot: Slot, chunks: Sequence[bytes]) -> str:
+    """Compute the digest of a serialized snapshot.
 
     Raises:
-        SnapshotError: a piece does not decode.
+        SnapshotError: A chunk is malformed.
     """
     digest = StateDigest(slot)
-    for piece in pieces:
-        digest.add_piece(piece)
+    for chunk in chunks:
+        digest.add_chunk(chunk)
     return digest.digest()
 
 
-def pieces_of(state: ReplicatedState) -> Iterator[bytes]:
-    """All pieces of a picture of `state`, taken at once."""
-    picture = state.photograph()
-    while (piece := picture.next_piece()) is not None:
-        yield piece
+def iter_snapshot_chunks(state: ReplicatedState) -> Iterator[bytes]:
+    """Yield all chunks of a new snapshot of `state`."""
+    builder = state.begin_snapshot()
+    while (chunk := builder.next_chunk()) is not None:
+        yield chunk
 
 
-def replay(state: ReplicatedState, slot: Slot, count: int, body: bytes, last: Slot | None = None) -> None:
-    """Apply what the state lacks of a run that was applied before, or elsewhere: up to a seal, or to slot `last`."""
-    first = Slot(state.applied + 1)
-    if state.seal is None and slot + count > first:
-        assert slot <= first, f"slot {first} is missing"
-        stop = None if last is None else last + 1 - slot
-        state.apply(first, state.decode_run(slot, count, body)[first - slot : stop])
+def replay(state: ReplicatedState, slot: Slot, count: int, body: bytes, last_slot: Slot | None = None) -> None:
+    """Apply the unapplied part of a stored run, stopping after a reconfiguration or after `last_slot`."""
+    next_slot = Slot(state.applied + 1)
+    if state.reconfiguration is None and slot + count > next_slot:
+        assert slot <= next_slot, f"slot {next_slot} is missing"
+        stop = None if last_slot is None else last_slot + 1 - slot
+        state.apply(next_slot, state.decode_run(slot, count, body)[next_slot - slot : stop])
         state.failures.clear()
 
 
-def _be_sure(error: Exception) -> None:
-    """Raise it again, unless every replica meets it."""
-    if isinstance(error, NOT_EVERYWHERE):
+def _reraise_if_nondeterministic(error: Exception) -> None:
+    """Re-raise `error` if it may not occur on every replica."""
+    if isinstance(error, NONDETERMINISTIC_ERRORS):
         raise error
 
 
-def is_refusal(result: Any) -> bool:
-    """Whether a result is the session table's refusal instead of the application's answer."""
-    return type(result) is Refusal
+def is_rejection(result: Any) -> bool:
+    """Return whether `result` is a `Rejection` rather than an application result."""
+    return type(result) is Rejection
 
 
-_Part = tuple[Annotated[int, Meta(ge=0, le=255)], Annotated[int, Meta(ge=0, lt=2**32)], bytes]
-"""Number of a table, and rows of it; or ENGINE_PART, 0, and some bytes."""
+_Section = tuple[Annotated[int, Meta(ge=0, le=255)], Annotated[int, Meta(ge=0, lt=2**32)], bytes]
+"""A chunk section: `(table ID, row count, encoded rows)` or `(ENGINE_STATE_ID, 0, data)`."""
 
-_MALFORMED = (msgspec.DecodeError, ValueError, RecursionError)
-"""What msgspec raises for bytes that are not of the type asked for, also for bad text and deep nesting; and what tables
-say of rows that are not in order."""
+_DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
+"""Exceptions caused by malformed data: wrong types, invalid UTF-8, excessive nesting or unsorted rows."""
 
 
-def _decode_piece(piece: bytes) -> list[_Part]:
-    return msgspec.msgpack.decode(piece, type=list[_Part])
+def _decode_chunk(chunk: bytes) -> list[_Section]:
+    return msgspec.msgpack.decode(chunk, type=list[_Section])

@@ -1,40 +1,37 @@
-"""Exactly once: what each client has been answered, as part of the replicated state. [Raft dissertation, 6.3]
+"""Client sessions, which make retries idempotent by caching results [Raft dissertation, 6.3].
 
-A command may be decided in two slots (a retry at a new leader while the old Accept survives), so the check is made when
-a command is applied, on state that all replicas share.
+A command can be decided twice, for example when it is retried at a new leader while the old Accept survives. Duplicates
+are therefore detected at apply time, using replicated state.
 
-A session is opened by its first command and takes no slot of its own. It goes when it has been silent for
-`expiry_slots`, or when its part of the table is full:
+A session is created implicitly by its first command. It expires after `ttl_slots` idle slots, and can be evicted
+earlier if its shard exceeds a limit:
 
-- of sessions: then one goes of the user who has most, and where there is one user only (or all is in clear text) the
-  one that was silent for longest *of the younger half*. Anybody can open a hundred thousand
-  sessions in seconds, but nobody can have opened them long ago: clients that were there before keep their answers, and
-  so do those that came later and have asked again.
-- of answers, in bytes: then one goes of the user who holds most: the one that was silent for longest of those that
-  hold more than half an equal share.
+- Too many sessions: evict from the user who has the most. With a single user (or without TLS), evict the least recently
+  active session in the newer half. An attacker can open 100,000 sessions in seconds but cannot make them old, so
+  established clients keep their results, as do newer clients that are active.
+- Too many result bytes: evict from the user who has the most, choosing the least recently active session that is at
+  least half their average size.
 
-How do we tell the late retry of an expired session (which must be refused) from the first command of a new one (which
-must be applied)? By its `birth`, a log position from before the session's first command:
+A late retry from an expired session must be rejected, whereas the first command of a new session must be applied. They
+are distinguished by `Command.session_start`, a log position from before the session's first command:
 
-1. An expired session was last active at some slot L. Its birth is below L.
-2. When it goes, the shard's `horizon` becomes at least L.
-3. An unknown client with birth < horizon may have been there before: it is refused. Its command was not applied here.
-4. A client that chooses its id now has birth = now, above every horizon of sessions that were silent for long.
+1. An expired session was last active at some slot L, so its start is below L.
+2. Evicting it raises the shard's *horizon* to at least L.
+3. An unknown session that starts below the horizon may have existed before, so its command is rejected.
+4. A session created now starts at the current slot, above the horizon left by any long-idle session.
 
-Where replicas apply commands in different orders (only those that interfere have one order), positions say nothing that
-all share. There a *generation* takes the place of the slot: the number of barriers applied so far. A barrier is a
-logged command that interferes with everything, so all replicas have applied the same commands before it. Sessions are
-stamped with generations, go at barriers only, and leave a horizon one above their last generation, so that a birth in
-that very generation counts as "may have been there before", too. Generations say nothing of time:
-whoever opens many sessions makes them short. So the replica that proposes a barrier says which of them have expired, by
-its own count of slots.
+If replicas order only interfering commands, their slot numbers differ. Sessions then use the *generation*, the number
+of barriers applied so far. A barrier interferes with every command, so all replicas have applied the same commands
+before it. Sessions are evicted only at barriers and leave a horizon one above their last generation, since a session
+that starts in that same generation may also have existed before. Generations do not measure time, because a flood of
+new sessions shortens them. The replica that proposes a barrier therefore uses its own slot count to decide which
+generations have expired.
 
-A number belongs to one operation: beside each answer stands the checksum of what was asked (`mark`), and whoever uses
-the number for something else is told so, instead of getting the answer to another question. An operation that failed
-(see `ReplicatedState`) has a number for an answer (see KEPT), so that a copy that is decided later cannot succeed.
+Each result is cached with a checksum of its operation, so that reusing a sequence number for a different operation is
+rejected. Failures are cached too (see `CACHED_REJECTIONS`), so that a later duplicate cannot succeed.
 
-Most sessions belong to clients that are gone. Their answers are kept *packed*, as the bytes that snapshots want anyway,
-until such a client speaks again: a hundred answers need a tenth of the memory then.
+Most sessions belong to clients that have left. Idle sessions are *packed* into their snapshot encoding until they are
+used again, which takes about a tenth of the memory.
 """
 
 from collections import Counter, deque
@@ -47,371 +44,403 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.protocol.command import Command, Refusal, Series
-from paxos_twisted.statemachine.table import Parts, Rows
-from paxos_twisted.statemachine.users import giving_way, user_of
+from paxos_twisted.protocol.command import Command, OpBatch, Rejection
+from paxos_twisted.statemachine.table import EncodedRows, ShardedTable
+from paxos_twisted.statemachine.users import extract_user_id, select_evictions
 
 Result = TypeVar("Result")
 
 _encode = msgspec.msgpack.Encoder().encode
 
-EXPIRY_STEPS = 8
-"""So many barriers are asked for within the slots after which a session expires."""
+BARRIERS_PER_TTL = 8
+"""Number of barriers requested per session TTL."""
 
-ANSWERS_ADDED_MAX = 131_072
-"""A barrier is also asked for when the sessions keep so many answers more than at the last one."""
+RESULTS_PER_BARRIER = 131_072
+"""Growth in the number of cached results that triggers a barrier."""
 
-PACKED_AFTER = 100_000
-"""Slots of silence after which a session is packed, or a hundredth of those after which it expires, if that is less."""
+PACK_AFTER_SLOTS = 100_000
+"""Idle slots after which a session is packed, unless 1% of the TTL is less."""
 
 
-ANSWER_BYTES = 32
-"""What an answer counts for that is not packed. (A series counts with its bytes.)"""
+UNPACKED_RESULT_BYTES = 32
+"""Accounted size of an unpacked result. Batch results count at their encoded size."""
 
 
 class Session(msgspec.Struct, Generic[Result], array_like=True, gc=False):
-    """One client's answers that it has not acknowledged yet."""
+    """The cached results that one client has not acknowledged yet."""
 
-    since: Slot
-    """Slot of the first command."""
-    active: Slot
-    """Slot of the newest command."""
-    low: int
-    """Every seq below is acknowledged: its answer is forgotten and a repetition is refused as stale."""
-    answers: dict[int, tuple[int, Result | int]]
-    """seq -> mark of the operation, and its result or the place of a refusal in KEPT. All with
-    low <= seq < low + `Limits.session_window`."""
+    created: Slot
+    """Slot or generation of the first command."""
+    last_active: Slot
+    """Slot or generation of the latest command."""
+    min_seq: int
+    """Lowest unacknowledged sequence number. Retries below it are rejected as stale."""
+    results: dict[int, tuple[int, Result | int]]
+    """Mapping from sequence number to `(operation checksum, result or index into CACHED_REJECTIONS)`.
+
+    All keys are in `range(min_seq, min_seq + Limits.session_window)`.
+    """
 
 
 class PackedSession(msgspec.Struct, array_like=True, gc=False):
-    """The session of a client that is silent. It has the same bytes in a snapshot as the `Session` that it was."""
+    """An idle session with its results still encoded. It serializes to the same bytes as a `Session`."""
 
-    since: Slot
-    active: Slot
-    low: int
-    answers: msgspec.Raw
-
-
-FAILED: Final = Refusal("failed")
-FORBIDDEN: Final = Refusal("forbidden")
-KEPT: Final = (FAILED, Refusal("quota"), FORBIDDEN)
-"""Refusals that depend on the state: kept like results, so that a repetition gets the same."""
+    created: Slot
+    last_active: Slot
+    min_seq: int
+    results: msgspec.Raw
 
 
-class SessionTable(Parts[int, Any]):
-    """Sessions by client, in `shards` parts. Row -1 - i is the horizon of part i: a slot."""
+FAILED: Final = Rejection("failed")
+FORBIDDEN: Final = Rejection("forbidden")
+CACHED_REJECTIONS: Final = (FAILED, Rejection("quota"), FORBIDDEN)
+"""State-dependent rejections, which are cached like results so that a retry has the same outcome."""
 
-    __slots__ = ("shards",)
 
-    def __init__(self, row_type: Any, shards: int) -> None:
-        super().__init__("sessions", row_type, [{} for _ in range(shards)])
-        self.shards = shards
+class SessionTable(ShardedTable[int, Any]):
+    """Sessions sharded by client ID. The row with key `-1 - i` holds the horizon of shard `i`."""
 
-    def place_of(self, key: int) -> int:
-        """The part in which a row belongs."""
-        return (key if key >= 0 else -1 - key) % self.shards
+    __slots__ = ("shard_count",)
+
+    def __init__(self, row_type: Any, shard_count: int) -> None:
+        super().__init__("sessions", row_type, [{} for _ in range(shard_count)])
+        self.shard_count = shard_count
+
+    def shard_index(self, key: int) -> int:
+        """Return the index of the shard that contains `key`."""
+        return (key if key >= 0 else -1 - key) % self.shard_count
 
     def writable(self, index: int) -> dict[int, Any]:
-        """A part, for writing, now."""
-        if self.is_shown[index]:
-            self.parts[index] = {client: _copy(row) for client, row in self.parts[index].items()}
-            self.is_shown[index] = False
-        return self.parts[index]
+        """Return a shard for modification, first copying it if a snapshot shares it."""
+        if self.is_shared[index]:
+            self.shards[index] = {client: _copy_row(row) for client, row in self.shards[index].items()}
+            self.is_shared[index] = False
+        return self.shards[index]
 
-    def like(self) -> Self:
-        """See `Parts.like`."""
-        return type(self)(self.row_type, self.shards)
+    def make_empty(self) -> Self:
+        return type(self)(self.row_type, self.shard_count)
 
-    def load(self, rows: Rows) -> None:
-        """See `Parts.load`. They may come in any order."""
+    def load(self, rows: EncodedRows) -> None:
+        """Add rows from a snapshot, in any order."""
         for key, row in self.decode(rows):
-            self.parts[self.place_of(key)][key] = row
+            self.shards[self.shard_index(key)][key] = row
 
 
-def _copy(row: Any) -> Any:
-    return Session(row.since, row.active, row.low, row.answers.copy()) if type(row) is Session else row
+def _copy_row(row: Any) -> Any:
+    return Session(row.created, row.last_active, row.min_seq, row.results.copy()) if type(row) is Session else row
 
 
-class Sessions:
-    """The session table. `find` before a command is applied, `store` after it; or `claim`, if that does."""
+class SessionManager:
+    """Request deduplication and session eviction.
+
+    Call `find` before applying a command and `store` afterward, or use the `claim` fast path.
+
+    Args:
+        result_type: The type of the cached results.
+        ttl_slots: Number of idle slots after which a session expires.
+        uses_generations: Whether session age is measured in generations instead of slots.
+        normalize_op: Removes the proposer's timestamp from an operation, if the application uses timestamps.
+        limits: Resource limits.
+    """
 
     def __init__(
         self,
         result_type: Any,
-        expiry_slots: int,
+        ttl_slots: int,
         *,
-        in_generations: bool = False,
-        plain: Callable[[Any], Any] | None = None,
+        uses_generations: bool = False,
+        normalize_op: Callable[[Any], Any] | None = None,
         limits: Limits = LIMITS,
     ) -> None:
-        """`plain`: an operation as its client has sent it; None: all are."""
         self.limits = limits
         self.table = SessionTable(tuple[int, int | Session[result_type]], limits.shards)
-        self._answers: msgspec.msgpack.Decoder[dict[int, Any]] = msgspec.msgpack.Decoder(
+        self._results_decoder: msgspec.msgpack.Decoder[dict[int, Any]] = msgspec.msgpack.Decoder(
             dict[int, tuple[int, result_type | int]]
         )
-        self._packed_after = min(PACKED_AFTER, expiry_slots // 100)
-        self.expiry_slots = expiry_slots
-        self.in_generations = in_generations
-        """Stamps are generations; `end_generation` is called instead of `expire`."""
-        self._plain = plain
-        self.opened = 0
-        """New sessions that no barrier has made up for."""
-        self._answers_added = 0  # since the last barrier, less those that were acknowledged
-        self.step_slots = max(expiry_slots // EXPIRY_STEPS, 1)
-        self._steps: deque[tuple[int, int]] = deque(maxlen=EXPIRY_STEPS + 1)  # slot, generation; of this replica alone
+        self._pack_after_slots = min(PACK_AFTER_SLOTS, ttl_slots // 100)
+        self.ttl_slots = ttl_slots
+        self.uses_generations = uses_generations
+        """Whether age is measured in generations, so that `end_generation` replaces `expire`."""
+        self._normalize_op = normalize_op
+        self.new_session_count = 0
+        """Number of new sessions that barriers have not yet made up for by sweeping."""
+        self._results_added = 0  # Net growth since the last barrier.
+        self.barrier_interval_slots = max(ttl_slots // BARRIERS_PER_TTL, 1)
+        # Recent (slot, generation) pairs. Not replicated.
+        self._checkpoints: deque[tuple[int, int]] = deque(maxlen=BARRIERS_PER_TTL + 1)
 
-    def mark_of(self, command: Command[Any] | Series[Any]) -> int:
-        """What tells the command's operation from others."""
-        if type(command) is Series:
-            return ~crc32(_encode(command.ops))  # negative: never that of a single operation
-        return crc32(_encode(command.op if self._plain is None else self._plain(command.op)))
+    def compute_op_checksum(self, command: Command[Any] | OpBatch[Any]) -> int:
+        """Return a checksum that identifies the command's operation."""
+        if type(command) is OpBatch:
+            return ~crc32(_encode(command.ops))  # Negative, so it never matches a single operation.
+        return crc32(_encode(command.op if self._normalize_op is None else self._normalize_op(command.op)))
 
-    def find(self, command: Command[Any] | Series[Any]) -> Any:
-        """Return the first outcome of a repeated command (a result or a Refusal), or None: apply it now."""
+    def find(self, command: Command[Any] | OpBatch[Any]) -> Any:
+        """Return the cached result or a `Rejection` for `command`, or None if it should be applied."""
         client, seq = command.client, command.seq
         index = client % self.limits.shards
         if command.ack > seq:
-            return Refusal("invalid")
-        session = self._unpacked(index, client)
+            return Rejection("invalid")
+        session = self._get_unpacked(index, client)
         if session is None:
-            if command.birth < self.table.parts[index].get(-1 - index, NO_SLOT):
-                return Refusal("expired")
-            low = command.ack
+            if command.session_start < self.table.shards[index].get(-1 - index, NO_SLOT):
+                return Rejection("expired")
+            min_seq = command.ack
         else:
-            known = session.answers.get(seq)
-            if known is not None:
-                if known[0] != self.mark_of(command):
-                    return Refusal("reused")
-                return KEPT[known[1]] if type(known[1]) is int else known[1]
-            low = session.low
-            if low <= seq < low + self.limits.session_window:
+            cached = session.results.get(seq)
+            if cached is not None:
+                if cached[0] != self.compute_op_checksum(command):
+                    return Rejection("reused")
+                return CACHED_REJECTIONS[cached[1]] if type(cached[1]) is int else cached[1]
+            min_seq = session.min_seq
+            if min_seq <= seq < min_seq + self.limits.session_window:
                 return None
-            if seq < low:
-                return Refusal("stale")
-            low = max(low, command.ack)
-        return Refusal("window") if seq >= low + self.limits.session_window else None
+            if seq < min_seq:
+                return Rejection("stale")
+            min_seq = max(min_seq, command.ack)
+        return Rejection("window") if seq >= min_seq + self.limits.session_window else None
 
-    def store(self, slot: Slot, command: Command[Any] | Series[Any], result: Any) -> None:
-        """Remember the result of a command that was just applied in `slot`, for which `find` returned None."""
+    def store(self, slot: Slot, command: Command[Any] | OpBatch[Any], result: Any) -> None:
+        """Cache the result of a command that was applied at `slot` after `find` returned None."""
         client, ack = command.client, command.ack
-        kept = self.mark_of(command), result
+        cached = self.compute_op_checksum(command), result
         index = client % self.limits.shards
         shard = self.table.writable(index)
         session = shard.get(client)
         if session is None:
-            if self.in_generations:
-                self.opened += 1
-            elif self._count(index, shard) >= self.limits.sessions_per_shard:
-                # Several at once: to find them takes longer than to let them go.
-                for silent in self._youngest(
+            if self.uses_generations:
+                self.new_session_count += 1
+            elif self._count_sessions(index, shard) >= self.limits.sessions_per_shard:
+                # Evict several sessions at once to amortize the cost of selecting them.
+                for victim in self._select_victims(
                     shard, self.limits.sessions_per_shard - max(self.limits.sessions_per_shard // 16, 1)
                 ):
-                    _evict(shard, index, silent)
-            shard[client] = Session(slot, slot, ack, {command.seq: kept})
+                    _evict(shard, index, victim)
+            shard[client] = Session(slot, slot, ack, {command.seq: cached})
             return
-        session.active = slot
-        before = len(session.answers)
-        if ack > session.low:
-            _forget(session, ack)
-        session.answers[command.seq] = kept
-        self._answers_added += len(session.answers) - before
+        session.last_active = slot
+        previous_count = len(session.results)
+        if ack > session.min_seq:
+            _discard_acknowledged(session, ack)
+        session.results[command.seq] = cached
+        self._results_added += len(session.results) - previous_count
 
     def claim(self, slot: Slot, command: Command[Any]) -> dict[int, tuple[int, Any]] | None:
-        """`find` and `store` in one step for the usual case, a new command of a session in use. Returns where its
-        mark and result must be put, by its seq; None: nothing was changed, go the long way."""
+        """Combine `find` and `store` for the common case of a new command in an active session.
+
+        Returns:
+            The dictionary in which the caller must store `(checksum, result)` under the command's `seq`. None if the
+            fast path does not apply, in which case nothing was changed.
+        """
         client, seq, ack = command.client, command.seq, command.ack
         table, index = self.table, client % self.limits.shards
-        session = table.parts[index].get(client)
+        session = table.shards[index].get(client)
         if type(session) is not Session:
             return None
-        answers: dict[int, tuple[int, Any]] = session.answers
-        low = session.low
-        if not low <= seq < low + self.limits.session_window or ack > seq or seq in answers:
+        results: dict[int, tuple[int, Any]] = session.results
+        min_seq = session.min_seq
+        if not min_seq <= seq < min_seq + self.limits.session_window or ack > seq or seq in results:
             return None
-        if table.is_shown[index]:
+        if table.is_shared[index]:
             session = table.writable(index)[client]
-            answers = session.answers
-        session.active = slot
-        if ack > low:
-            if ack == low + 1:
-                answers.pop(low, None)
-                session.low = ack
+            results = session.results
+        session.last_active = slot
+        if ack > min_seq:
+            if ack == min_seq + 1:
+                results.pop(min_seq, None)
+                session.min_seq = ack
             else:
-                _forget(session, ack)
-        return answers
+                _discard_acknowledged(session, ack)
+        return results
 
     def expire(self, slot: Slot) -> None:
-        """Remove the sessions of some parts that were silent for `expiry_slots`, pack those that have begun to be, and
-        remove those that hold too much. Called for each multiple of `shards`."""
-        first = slot // self.limits.shards * self.limits.shards_at_once
-        for visit in range(first, first + self.limits.shards_at_once):
-            self._visit(slot, visit % self.limits.shards)
+        """Sweep the next shards to expire, pack and evict sessions. Call this at each multiple of `Limits.shards`."""
+        first_shard = slot // self.limits.shards * self.limits.shards_per_sweep
+        for index in range(first_shard, first_shard + self.limits.shards_per_sweep):
+            self._sweep_shard(slot, index % self.limits.shards)
 
-    def _visit(self, slot: Slot, index: int) -> None:
-        oldest = slot - self.expiry_slots
-        shard = self.table.parts[index]
-        silent = sorted(key for key, row in shard.items() if key >= 0 and row.active < oldest)
-        if silent:
+    def _sweep_shard(self, slot: Slot, index: int) -> None:
+        cutoff = slot - self.ttl_slots
+        shard = self.table.shards[index]
+        expired = sorted(key for key, row in shard.items() if key >= 0 and row.last_active < cutoff)
+        if expired:
             shard = self.table.writable(index)
-            for client in silent:
+            for client in expired:
                 _evict(shard, index, client)
-        _pack(shard, slot - self._packed_after)
-        self._lighten(index)
+        _pack_idle(shard, slot - self._pack_after_slots)
+        self._enforce_size_limit(index)
 
     @property
     def generation(self) -> int:
-        """Number of barriers so far. It is part of the table, in a row of its own."""
-        return self._common(-1 - self.limits.shards)
+        """The number of barriers applied so far, which is stored in a reserved row."""
+        return self._get_reserved_row(-1 - self.limits.shards)
 
     @property
     def is_full(self) -> bool:
-        """The application's state may not grow. A row of its own, like the generation."""
-        return bool(self._common(-2 - self.limits.shards))
+        """Whether the state quota is exhausted. The flag is stored in a reserved row."""
+        return bool(self._get_reserved_row(-2 - self.limits.shards))
 
-    def end_all(self, slot: Slot) -> None:
-        """End every session, as if it had expired: the state after `slot` begins another cluster."""
-        horizon = slot + 1 if self.in_generations else slot
-        self.table = self.table.like()
-        for index, shard in enumerate(self.table.parts):
+    def expire_all(self, slot: Slot) -> None:
+        """Expire every session, so that the state as of `slot` can seed a new cluster."""
+        horizon = slot + 1 if self.uses_generations else slot
+        self.table = self.table.make_empty()
+        for index, shard in enumerate(self.table.shards):
             shard[-1 - index] = horizon
-        if self.in_generations:
-            self.table.writable(self.table.place_of(-1 - self.limits.shards))[-1 - self.limits.shards] = horizon
+        if self.uses_generations:
+            self.table.writable(self.table.shard_index(-1 - self.limits.shards))[-1 - self.limits.shards] = horizon
 
-    def note_full(self, is_full: bool) -> None:
-        """Change that."""
+    def set_full(self, is_full: bool) -> None:
+        """Store whether the state quota is exhausted."""
         key = -2 - self.limits.shards
-        shard = self.table.writable(self.table.place_of(key))
+        shard = self.table.writable(self.table.shard_index(key))
         if is_full:
             shard[key] = 1
         else:
             shard.pop(key, None)
 
-    def _common(self, key: int) -> int:
-        """A row that is kept once for the whole table."""
-        row: int = self.table.parts[self.table.place_of(key)].get(key, 0)
+    def _get_reserved_row(self, key: int) -> int:
+        """Return the value of a reserved, table-wide row, or 0 if it is absent."""
+        row: int = self.table.shards[self.table.shard_index(key)].get(key, 0)
         return row
 
     @property
-    def wants_barrier(self) -> bool:
-        """So many sessions were opened, or answers kept, that some should go. A barrier looks at twice as many
-        sessions, or they pile up."""
-        return self.opened >= self.limits.sessions_visited // 2 or self._answers_added >= ANSWERS_ADDED_MAX
+    def needs_barrier(self) -> bool:
+        """Whether enough sessions or results have been added to warrant a sweep.
+
+        A barrier sweeps twice the number of sessions that triggers it, so that they cannot accumulate.
+        """
+        return (
+            self.new_session_count >= self.limits.sessions_per_barrier // 2
+            or self._results_added >= RESULTS_PER_BARRIER
+        )
 
     @property
-    def oldest(self) -> int:
-        """Sessions that were last active before this generation have been silent for `expiry_slots`."""
-        return self._steps[0][1] if len(self._steps) > EXPIRY_STEPS else 0
+    def oldest_generation(self) -> int:
+        """The oldest generation to keep. Sessions last active before it have exceeded the TTL."""
+        return self._checkpoints[0][1] if len(self._checkpoints) > BARRIERS_PER_TTL else 0
 
-    def end_generation(self, oldest: int, slot: int) -> None:
-        """A barrier was applied, here behind `slot`: remove what has been silent since before generation `oldest`, and
-        what is too much. Where there are many sessions, only from the next parts of the table."""
-        assert self.in_generations
-        self.opened = max(self.opened - self.limits.sessions_visited // 2, 0)
-        self._answers_added = 0
+    def end_generation(self, oldest_generation: int, slot: int) -> None:
+        """Apply a barrier: advance the generation and sweep the next shards.
+
+        Args:
+            oldest_generation: Sessions that have been idle since before this generation expire.
+            slot: The local slot that precedes the barrier.
+        """
+        assert self.uses_generations
+        self.new_session_count = max(self.new_session_count - self.limits.sessions_per_barrier // 2, 0)
+        self._results_added = 0
         key = -1 - self.limits.shards
         generation = self.generation + 1
-        self.table.writable(self.table.place_of(key))[key] = generation
-        if not self._steps or slot >= self._steps[-1][0] + self.step_slots:
-            self._steps.append((slot, generation))
+        self.table.writable(self.table.shard_index(key))[key] = generation
+        if not self._checkpoints or slot >= self._checkpoints[-1][0] + self.barrier_interval_slots:
+            self._checkpoints.append((slot, generation))
         key, visited = -3 - self.limits.shards, 0
-        first = self._common(key)
+        first_shard = self._get_reserved_row(key)
         for step in range(self.limits.shards):
-            index = (first + step) % self.limits.shards
-            shard = self.table.parts[index]
+            index = (first_shard + step) % self.limits.shards
+            shard = self.table.shards[index]
             visited += len(shard)
-            going = [client for client, row in shard.items() if client >= 0 and row.active < oldest]
-            if len(shard) - len(going) > self.limits.sessions_per_shard:
-                going = list({*going, *self._youngest(shard, self.limits.sessions_per_shard)})
-            if going:
+            victims = [client for client, row in shard.items() if client >= 0 and row.last_active < oldest_generation]
+            if len(shard) - len(victims) > self.limits.sessions_per_shard:
+                victims = list({*victims, *self._select_victims(shard, self.limits.sessions_per_shard)})
+            if victims:
                 shard = self.table.writable(index)
-                for client in going:
+                for client in victims:
                     _evict(shard, index, client, 1)
-            _pack(shard, generation - 1)
-            self._lighten(index, 1)
-            if visited >= self.limits.sessions_visited:
-                self.table.writable(self.table.place_of(key))[key] = (index + 1) % self.limits.shards
+            _pack_idle(shard, generation - 1)
+            self._enforce_size_limit(index, 1)
+            if visited >= self.limits.sessions_per_barrier:
+                self.table.writable(self.table.shard_index(key))[key] = (index + 1) % self.limits.shards
                 break
 
-    def _lighten(self, index: int, above: int = 0) -> None:
-        """Let sessions of a part go until the answers of the others fit. One may always stay."""
-        shard = self.table.parts[index]
-        total = sum(_held_bytes(row) for key, row in shard.items() if key >= 0)
+    def _enforce_size_limit(self, index: int, horizon_offset: int = 0) -> None:
+        """Evict sessions until a shard's results fit the size limit, always keeping at least one."""
+        shard = self.table.shards[index]
+        total = sum(_measure_results(row) for key, row in shard.items() if key >= 0)
         if total <= self.limits.session_bytes:
             return
-        by_silence = sorted((row.active, key) for key, row in shard.items() if key >= 0)
-        held = {client: _held_bytes(shard[client]) for _, client in by_silence}
+        by_activity = sorted((row.last_active, key) for key, row in shard.items() if key >= 0)
+        sizes = {client: _measure_results(shard[client]) for _, client in by_activity}
         shard = self.table.writable(index)
-        for client in islice(giving_way(held, user_of, self.limits.session_bytes), len(held) - 1):
-            _evict(shard, index, client, above)
+        for client in islice(select_evictions(sizes, extract_user_id, self.limits.session_bytes), len(sizes) - 1):
+            _evict(shard, index, client, horizon_offset)
 
-    def _unpacked(self, index: int, client: int) -> Session[Any] | None:
-        """A client's session, for use. Nothing changes that a picture would show."""
-        shard = self.table.parts[index]
+    def _get_unpacked(self, index: int, client: int) -> Session[Any] | None:
+        """Return a session, unpacking it in place. This does not affect snapshots in progress."""
+        shard = self.table.shards[index]
         session = shard.get(client)
         if type(session) is PackedSession:
-            answers = self._answers.decode(session.answers)
-            shard[client] = session = Session(session.since, session.active, session.low, answers)
+            results = self._results_decoder.decode(session.results)
+            shard[client] = session = Session(session.created, session.last_active, session.min_seq, results)
         return session
 
     def __len__(self) -> int:
-        """Number of open sessions."""
-        return sum(map(self._count, range(self.limits.shards), self.table.parts))
+        """Return the number of live sessions."""
+        return sum(map(self._count_sessions, range(self.limits.shards), self.table.shards))
 
-    def _count(self, index: int, shard: dict[int, Any]) -> int:
-        """The sessions in a part. The other rows are the part's horizon, and what is kept once for the whole table: the
-        generation, whether the state is full, and where the next barrier goes on."""
+    def _count_sessions(self, index: int, shard: dict[int, Any]) -> int:
+        """Count a shard's sessions, excluding its horizon and the generation, quota flag and sweep cursor rows."""
         return len(shard) - (-1 - index in shard) - sum([-1 - self.limits.shards - row in shard for row in range(3)])
 
-    def _youngest(self, shard: dict[int, Any], room: int) -> list[int]:
-        """Who goes so that `room` sessions are left in a part: the most silent ones, but none of those that came first.
-        Those who have asked only once go before the others, as long as they are more than half.
+    def _select_victims(self, shard: dict[int, Any], capacity: int) -> list[int]:
+        """Select the sessions to evict so that `capacity` remain in a shard.
 
-        Where several users have sessions, those of the one go who has most."""
-        users = Counter([user_of(key) for key in shard if key >= 0])
-        if len(users) > 1:
-            greedy = max(users, key=lambda user: (users[user], user))
-            own = sorted((row.active, key) for key, row in shard.items() if key >= 0 and user_of(key) == greedy)
-            return [key for _, key in own[: max(users.total() - room, 0)]]
-        by_age = sorted((row.since, key) for key, row in shard.items() if key >= 0)
-        young = [
+        With several users, these are the least recently active sessions of the user who has the most. Otherwise they
+        are the least recently active in the newer half. Single-request sessions go first while they make up more than
+        half of the candidates.
+        """
+        counts_by_user = Counter([extract_user_id(key) for key in shard if key >= 0])
+        if len(counts_by_user) > 1:
+            heaviest_user = max(counts_by_user, key=lambda user: (counts_by_user[user], user))
+            user_sessions = sorted(
+                (row.last_active, key)
+                for key, row in shard.items()
+                if key >= 0 and extract_user_id(key) == heaviest_user
+            )
+            return [key for _, key in user_sessions[: max(counts_by_user.total() - capacity, 0)]]
+        by_age = sorted((row.created, key) for key, row in shard.items() if key >= 0)
+        candidates = [
             key
-            for _, key in sorted((shard[key].active, key) for _, key in by_age[self.limits.sessions_per_shard // 2 :])
+            for _, key in sorted(
+                (shard[key].last_active, key) for _, key in by_age[self.limits.sessions_per_shard // 2 :]
+            )
         ]
-        once = [key for key in young if shard[key].since == shard[key].active]
-        first = once[: max(len(once) - len(young) // 2, 0)]
-        return list(dict.fromkeys(first + young))[: max(len(by_age) - room, 0)]
+        single_use = [key for key in candidates if shard[key].created == shard[key].last_active]
+        preferred = single_use[: max(len(single_use) - len(candidates) // 2, 0)]
+        return list(dict.fromkeys(preferred + candidates))[: max(len(by_age) - capacity, 0)]
 
 
-def _forget(session: Session[Any], ack: int) -> None:
-    """Forget the answers that the client has acknowledged."""
-    answers, low = session.answers, session.low
-    if ack - low <= len(answers):  # whichever is shorter: what is acknowledged, or what is kept
-        for seq in range(low, ack):
-            answers.pop(seq, None)
+def _discard_acknowledged(session: Session[Any], ack: int) -> None:
+    """Discard the results that the client has acknowledged."""
+    results, min_seq = session.results, session.min_seq
+    if ack - min_seq <= len(results):  # Iterate over whichever collection is smaller.
+        for seq in range(min_seq, ack):
+            results.pop(seq, None)
     else:
-        for seq in [seq for seq in answers if seq < ack]:
-            del answers[seq]
-    session.low = ack
+        for seq in [seq for seq in results if seq < ack]:
+            del results[seq]
+    session.min_seq = ack
 
 
-def _pack(shard: dict[int, Any], before: int) -> None:
-    """Pack the sessions that were active last before a slot. Nothing changes that a picture would show."""
+def _pack_idle(shard: dict[int, Any], cutoff: int) -> None:
+    """Pack the sessions last active before `cutoff`. This does not affect snapshots in progress."""
     for client, session in shard.items():
-        if type(session) is Session and session.active < before:
+        if type(session) is Session and session.last_active < cutoff:
             shard[client] = PackedSession(
-                session.since, session.active, session.low, msgspec.Raw(_encode(session.answers))
+                session.created, session.last_active, session.min_seq, msgspec.Raw(_encode(session.results))
             )
 
 
-def _held_bytes(session: Session[Any] | PackedSession) -> int:
-    """What a session's answers count for: the same at every replica, as all pack at the same slots."""
+def _measure_results(session: Session[Any] | PackedSession) -> int:
+    """Return the accounted size of a session's results. Replicas agree because they pack at the same slots."""
     if type(session) is PackedSession:
-        return len(session.answers)
+        return len(session.results)
     assert type(session) is Session
-    return sum([len(kept) if type(kept) is bytes else ANSWER_BYTES for _, kept in session.answers.values()])
+    return sum(
+        [len(cached) if type(cached) is bytes else UNPACKED_RESULT_BYTES for _, cached in session.results.values()]
+    )
 
 
-def _evict(shard: dict[int, Any], index: int, client: int, above: int = 0) -> None:
+def _evict(shard: dict[int, Any], index: int, client: int, horizon_offset: int = 0) -> None:
     session = shard.pop(client)
-    shard[-1 - index] = max(shard.get(-1 - index, NO_SLOT), session.active + above)
+    shard[-1 - index] = max(shard.get(-1 - index, NO_SLOT), session.last_active + horizon_offset)

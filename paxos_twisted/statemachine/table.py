@@ -1,13 +1,14 @@
-"""A replicated table: rows in the order of their keys, which can be photographed while they change.
+"""Sorted, replicated tables with copy-on-write snapshots and rollback.
 
-Clients choose the keys, and no choice may make a step take long. So rows lie in parts of neighbours, a dictionary each:
+Clients choose the keys, and no choice may make an operation slow. Rows are therefore partitioned by key range into
+shards of bounded size, each a dictionary::
 
-    bounds        "f"       "m"
-    parts    a … e   f … l   m … z      a part that is full is cut in the middle; small neighbours are joined
+    bounds         "f"       "m"
+    shards    a … e   f … l   m … z      full shards are split; small neighbors are merged
 
-A snapshot or a state digest must show the state after one slot, but encoding a million rows takes a second and the node
-must go on working meanwhile. `freeze` keeps the parts as they are. Whoever wants to write to one of them makes a copy
-of it first: thousands of references, a few microseconds, once.
+A snapshot must reflect a single slot, but encoding a million rows takes a second, during which the node keeps applying
+commands. `freeze` marks all shards as shared. The first write to a shared shard makes a shallow copy, which takes a few
+microseconds.
 """
 
 from bisect import bisect_left, bisect_right
@@ -20,11 +21,11 @@ from typing import Any, Final, Generic, Protocol, Self, TypeVar
 import msgspec
 
 from paxos_twisted.common.limits import LIMITS
-from paxos_twisted.protocol.command import array_of
+from paxos_twisted.protocol.command import wrap_in_array
 
 
 class Comparable(Protocol):
-    """What has an order."""
+    """A type that supports ordering."""
 
     def __lt__(self, other: Any, /) -> bool: ...
 
@@ -33,212 +34,219 @@ Key = TypeVar("Key", bound=Comparable)
 Row = TypeVar("Row")
 
 _encode = msgspec.msgpack.Encoder().encode
-_first = itemgetter(0)
+_get_key = itemgetter(0)
 
 ABSENT: Final[Any] = object()
-"""In place of a row that was not there."""
+"""Undo log sentinel for a row that did not exist."""
 
-ROWS_AT_ONCE = 8
-"""Rows that are encoded together, which is quicker, …"""
+ROW_GROUP_SIZE = 8
+"""Number of rows encoded per call, for speed."""
 
-LONG_BYTES = 16 * 1024
-"""… unless they are longer than this."""
+ROW_GROUP_BYTES_MAX = 16 * 1024
+"""Size above which a group of rows is encoded one row at a time."""
 
-Rows = tuple[int, bytes]
-"""How many rows, and `[key, row]` of each, encoded one behind the other."""
+EncodedRows = tuple[int, bytes]
+"""A row count and the concatenated msgpack encodings of that many `[key, row]` pairs."""
 
-Note = tuple["Table[Any, Any]", Any, Any]
-"""A table, a key, and the row that it had there."""
+UndoEntry = tuple["Table[Any, Any]", Any, Any]
+"""A table, a key and the previous row, or `ABSENT`."""
 
 
-class Parts(Generic[Key, Row]):
-    """What tables have in common: parts, and pictures of them."""
+class ShardedTable(Generic[Key, Row]):
+    """Base class for tables made of copy-on-write shards."""
 
-    __slots__ = ("is_shown", "name", "parts", "row_type")
+    __slots__ = ("is_shared", "name", "row_type", "shards")
 
-    def __init__(self, name: str, row_type: Any, parts: list[dict[Key, Row]]) -> None:
+    def __init__(self, name: str, row_type: Any, shards: list[dict[Key, Row]]) -> None:
         self.name = name
         self.row_type = row_type
-        """Type of `[key, row]` pairs when a piece is read back, e.g. `tuple[int, int]`."""
-        self.parts = parts
-        self.is_shown = [False] * len(parts)
-        """Of each part: a picture shows it, so it must stay as it is."""
+        """The type for decoding `[key, row]` pairs from a snapshot, such as `tuple[int, int]`."""
+        self.shards = shards
+        self.is_shared = [False] * len(shards)
+        """For each shard, whether a snapshot may reference it, so that it must be copied before a write."""
 
     def __len__(self) -> int:
-        return sum(map(len, self.parts))
+        return sum(map(len, self.shards))
 
     def items(self) -> Iterator[tuple[Key, Row]]:
-        """All rows, part by part, in the order of their keys inside a part."""
-        for part in self.parts:
-            yield from sorted(part.items(), key=_first)
+        """Yield all `(key, row)` pairs, shard by shard and in key order within each shard."""
+        for shard in self.shards:
+            yield from sorted(shard.items(), key=_get_key)
 
-    def freeze(self) -> Iterator[Rows]:
-        """Take a picture of the contents as they are now, which gives them a little at a time, always in one order.
-        The first write to each part costs a copy of it afterwards."""
-        self.is_shown = [True] * len(self.parts)
-        return _develop(deque(self.parts))
+    def freeze(self) -> Iterator[EncodedRows]:
+        """Return a lazy iterator over the current rows, encoded in a deterministic order.
 
-    def like(self) -> Self:
-        """An empty table of this kind."""
+        Later writes do not affect the iterator: the first write to each shard copies it.
+        """
+        self.is_shared = [True] * len(self.shards)
+        return _encode_shards(deque(self.shards))
+
+    def make_empty(self) -> Self:
+        """Return an empty table with the same type and settings."""
         raise NotImplementedError
 
-    def load(self, rows: Rows) -> None:
-        """Add rows behind all others: what a picture gave, in its order.
+    def load(self, rows: EncodedRows) -> None:
+        """Append rows in the order in which `freeze` produced them.
 
         Raises:
-            msgspec.ValidationError: they are not of this table's type.
-            ValueError: they do not come behind the others.
+            msgspec.ValidationError: The rows do not match `row_type`.
+            ValueError: The rows do not sort after the existing ones.
         """
         raise NotImplementedError
 
-    def take_over(self, other: Self) -> None:
-        """Replace all rows by those of a table that nobody else uses."""
-        self.parts, self.is_shown = other.parts, other.is_shown
+    def replace_contents(self, other: Self) -> None:
+        """Take ownership of the contents of `other`, which must not be used afterward."""
+        self.shards, self.is_shared = other.shards, other.is_shared
 
-    def decode(self, rows: Rows) -> list[tuple[Key, Row]]:
-        """Read back what a picture gave.
+    def decode(self, rows: EncodedRows) -> list[tuple[Key, Row]]:
+        """Decode rows produced by `freeze`.
 
         Raises:
-            msgspec.ValidationError: these are no rows of this table's type.
+            msgspec.ValidationError: The rows do not match `row_type`.
         """
         count, body = rows
-        found: list[tuple[Key, Row]] = msgspec.msgpack.decode(array_of(body, count), type=list[self.row_type])  # type: ignore[name-defined]
-        return found
+        decoded: list[tuple[Key, Row]] = msgspec.msgpack.decode(wrap_in_array(body, count), type=list[self.row_type])  # type: ignore[name-defined]
+        return decoded
 
 
-def _develop(parts: deque[dict[Any, Any]]) -> Iterator[Rows]:
-    while parts:
-        rows = sorted(parts.popleft().items(), key=_first)
-        for at in range(0, len(rows), ROWS_AT_ONCE):
-            some = rows[at : at + ROWS_AT_ONCE]
-            body = _encode(some)[1:]  # a list of up to 15 has one byte in front
-            if len(body) <= LONG_BYTES:
-                yield len(some), body
+def _encode_shards(shards: deque[dict[Any, Any]]) -> Iterator[EncodedRows]:
+    while shards:
+        rows = sorted(shards.popleft().items(), key=_get_key)
+        for offset in range(0, len(rows), ROW_GROUP_SIZE):
+            group = rows[offset : offset + ROW_GROUP_SIZE]
+            body = _encode(group)[1:]  # Strip the one-byte header of an array of up to 15 items.
+            if len(body) <= ROW_GROUP_BYTES_MAX:
+                yield len(group), body
             else:
-                yield from [(1, _encode(row)) for row in some]
+                yield from [(1, _encode(row)) for row in group]
 
 
-class Table(Parts[Key, Row]):
-    """Rows by key.
+class Table(ShardedTable[Key, Row]):
+    """A sorted mapping from keys to rows, with an undo log.
 
-    Reading: `get(key)`, `table[key]`, `walk(key)`. Writing: `writable(key)[key] = row`, `change(key)`, `pop(key)`. The
-    last three note what the row was, so that an operation that raises can be undone. Nothing else changes a row.
+    Read with `get(key)`, `table[key]` or `scan(key)`. Write only with `writable(key)[key] = row`, `get_for_update(key)`
+    or `pop(key)`, which log the previous row so that a failed operation can be rolled back.
 
-    What runs for every command may itself replace rows that are there, in parts that are not `is_shown` (see
-    `copy_part`), if nothing behind its first write can raise. Notes also say whose a row is: so whether one is made
-    must never depend on `is_shown`, which differs between replicas.
+    A hot path may replace existing rows directly in a shard that is not shared (see `copy_shard`), provided that
+    nothing can raise after its first write. The undo log also drives quota accounting, so whether a write is logged
+    must never depend on `is_shared`, which differs between replicas.
+
+    Args:
+        name: A name that is unique within the application.
+        row_type: The type of a `(key, row)` pair, such as `tuple[str, int]`.
     """
 
-    __slots__ = ("bounds", "notes", "part_rows")
+    __slots__ = ("bounds", "shard_rows", "undo_log")
 
     def __init__(self, name: str, row_type: Any) -> None:
         super().__init__(name, row_type, [{}])
         self.bounds: list[Any] = []
-        """bounds[i] <= the keys of part i + 1, and > those of part i."""
-        self.notes: list[Note] | None = None
-        """Where to note what rows were; None: nowhere."""
-        self.part_rows = LIMITS.part_rows
-        """A part with so many rows is cut in two."""
+        """Shard boundaries: keys of shard i < `bounds[i]` <= keys of shard i + 1."""
+        self.undo_log: list[UndoEntry] | None = None
+        """The list that receives undo entries, or None to disable logging."""
+        self.shard_rows = LIMITS.shard_rows
+        """Number of rows at which a shard is split."""
 
     def get(self, key: Key) -> Row | None:
-        """The row; None: there is none."""
-        return self.parts[bisect_right(self.bounds, key)].get(key)
+        """Return the row for `key`, or None if there is none. The caller must not modify it."""
+        return self.shards[bisect_right(self.bounds, key)].get(key)
 
     def __getitem__(self, key: Key) -> Row:
-        return self.parts[bisect_right(self.bounds, key)][key]
+        return self.shards[bisect_right(self.bounds, key)][key]
 
-    def walk(self, key: Key) -> Iterator[tuple[Key, Row]]:
-        """The rows from `key` on, in the order of their keys. Nothing may be written meanwhile."""
-        at = bisect_right(self.bounds, key)
-        rows = sorted(self.parts[at].items(), key=_first)
-        yield from islice(rows, bisect_left(rows, key, key=_first), None)
-        for part in islice(self.parts, at + 1, None):
-            yield from sorted(part.items(), key=_first)
+    def scan(self, key: Key) -> Iterator[tuple[Key, Row]]:
+        """Yield the `(key, row)` pairs from `key` onward in order. The table must not change during iteration."""
+        index = bisect_right(self.bounds, key)
+        rows = sorted(self.shards[index].items(), key=_get_key)
+        yield from islice(rows, bisect_left(rows, key, key=_get_key), None)
+        for shard in islice(self.shards, index + 1, None):
+            yield from sorted(shard.items(), key=_get_key)
 
     def writable(self, key: Key) -> dict[Key, Row]:
-        """The part in which this row may be written, now."""
-        at = bisect_right(self.bounds, key)
-        part = self.copy_part(at) if self.is_shown[at] else self.parts[at]
-        if len(part) >= self.part_rows:
-            part = self._cut(at, key)
-        if self.notes is not None:
-            self.notes.append((self, key, part.get(key, ABSENT)))
-        return part
+        """Log the current row and return the shard in which to assign `key`. It is valid until the next write."""
+        index = bisect_right(self.bounds, key)
+        shard = self.copy_shard(index) if self.is_shared[index] else self.shards[index]
+        if len(shard) >= self.shard_rows:
+            shard = self._split_shard(index, key)
+        if self.undo_log is not None:
+            self.undo_log.append((self, key, shard.get(key, ABSENT)))
+        return shard
 
-    def copy_part(self, at: int) -> dict[Key, Row]:
-        """Leave a part to the picture that shows it. Returns the copy that takes its place."""
-        part = self.parts[at] = self.parts[at].copy()
-        self.is_shown[at] = False
-        return part
+    def copy_shard(self, index: int) -> dict[Key, Row]:
+        """Replace a shared shard with a private copy, and return the copy."""
+        shard = self.shards[index] = self.shards[index].copy()
+        self.is_shared[index] = False
+        return shard
 
-    def change(self, key: Key) -> Row | None:
-        """The row, to be changed in place by this operation: a copy, which is in the table from now on."""
-        part = self.writable(key)
-        row = part.get(key)
+    def get_for_update(self, key: Key) -> Row | None:
+        """Replace a row with a shallow copy that may be modified in place. Return it, or None if there is no row."""
+        shard = self.writable(key)
+        row = shard.get(key)
         if row is not None:
-            part[key] = row = row.__copy__()  # type: ignore[attr-defined]
+            shard[key] = row = row.__copy__()  # type: ignore[attr-defined]
         return row
 
     def pop(self, key: Key) -> Row:
-        """Remove a row that is there."""
-        part = self.writable(key)
-        row = part.pop(key)
-        if len(part) < self.part_rows // 4 and self.bounds:
-            self._join(bisect_right(self.bounds, key))
+        """Remove and return the row for `key`.
+
+        Raises:
+            KeyError: The key does not exist.
+        """
+        shard = self.writable(key)
+        row = shard.pop(key)
+        if len(shard) < self.shard_rows // 4 and self.bounds:
+            self._merge_shards(bisect_right(self.bounds, key))
         return row
 
-    def load(self, rows: Rows) -> None:
-        """See `Parts.load`."""
-        found = self.decode(rows)
-        for at in range(0, len(found), self.part_rows):
-            part = dict(found[at : at + self.part_rows])
-            first: Any = found[at][0]
-            if self.parts[-1]:
-                if first <= max(self.parts[-1]):
+    def load(self, rows: EncodedRows) -> None:
+        decoded = self.decode(rows)
+        for offset in range(0, len(decoded), self.shard_rows):
+            shard = dict(decoded[offset : offset + self.shard_rows])
+            first_key: Any = decoded[offset][0]
+            if self.shards[-1]:
+                if first_key <= max(self.shards[-1]):
                     raise ValueError(f"the rows of {self.name} are not in order")
-                self.bounds.append(first)
-                self.parts.append(part)
-                self.is_shown.append(False)
+                self.bounds.append(first_key)
+                self.shards.append(shard)
+                self.is_shared.append(False)
             else:
-                self.parts[-1] = part
+                self.shards[-1] = shard
 
-    def like(self) -> Self:
-        """See `Parts.like`."""
+    def make_empty(self) -> Self:
         table = type(self)(self.name, self.row_type)
-        table.part_rows = self.part_rows
+        table.shard_rows = self.shard_rows
         return table
 
-    def take_over(self, other: Self) -> None:
-        """See `Parts.take_over`."""
-        super().take_over(other)
+    def replace_contents(self, other: Self) -> None:
+        super().replace_contents(other)
         self.bounds = other.bounds
 
-    def _cut(self, at: int, key: Key) -> dict[Key, Row]:
-        """Make parts of half the size of one. Returns the one in which `key` belongs."""
-        rows = sorted(self.parts[at].items(), key=_first)
-        cuts = range(0, len(rows), self.part_rows // 2)
-        self.parts[at : at + 1] = [dict(rows[cut : cut + self.part_rows // 2]) for cut in cuts]
-        self.is_shown[at : at + 1] = [False] * len(cuts)
-        self.bounds[at:at] = [rows[cut][0] for cut in cuts[1:]]
-        return self.parts[bisect_right(self.bounds, key)]
+    def _split_shard(self, index: int, key: Key) -> dict[Key, Row]:
+        """Split a shard into half-full shards, and return the one that covers `key`."""
+        rows = sorted(self.shards[index].items(), key=_get_key)
+        offsets = range(0, len(rows), self.shard_rows // 2)
+        self.shards[index : index + 1] = [dict(rows[offset : offset + self.shard_rows // 2]) for offset in offsets]
+        self.is_shared[index : index + 1] = [False] * len(offsets)
+        self.bounds[index:index] = [rows[offset][0] for offset in offsets[1:]]
+        return self.shards[bisect_right(self.bounds, key)]
 
-    def _join(self, at: int) -> None:
-        """Make one part of two, if both are small: many keys may have come and gone."""
-        for left in (at - 1, at):
-            pair = self.parts[max(left, 0) : left + 2]
-            if len(pair) == 2 and len(pair[0]) + len(pair[1]) <= self.part_rows // 2:
-                self.parts[left : left + 2] = [pair[0] | pair[1]]
-                self.is_shown[left : left + 2] = [False]
+    def _merge_shards(self, index: int) -> None:
+        """Merge a shard with a neighbor if both are small, so that deletes do not leave many tiny shards."""
+        for left in (index - 1, index):
+            pair = self.shards[max(left, 0) : left + 2]
+            if len(pair) == 2 and len(pair[0]) + len(pair[1]) <= self.shard_rows // 2:
+                self.shards[left : left + 2] = [pair[0] | pair[1]]
+                self.is_shared[left : left + 2] = [False]
                 del self.bounds[left]
                 return
 
 
-def undo(notes: list[Note]) -> None:
-    """Let all rows be again what they were when the notes began."""
-    before = notes.copy()
-    for table, key, row in reversed(before):
+def roll_back(undo_log: list[UndoEntry]) -> None:
+    """Revert all writes in the undo log, and clear it."""
+    entries = undo_log.copy()
+    for table, key, row in reversed(entries):
         if row is not ABSENT:
             table.writable(key)[key] = row
         elif key in table.writable(key):
             table.pop(key)
-    notes.clear()
+    undo_log.clear()

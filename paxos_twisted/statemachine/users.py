@@ -1,15 +1,15 @@
-"""Who may do what: the users and their rights, as a part of the replicated state.
+"""Users, credentials and permissions in the replicated state.
 
-The id of a session says whose it is. So every replica knows who asks, and no command is a byte longer for it:
+A session ID encodes its user, so replicas can authorize a command without an extra field::
 
-    0 | random (63 bits)                     the operator; where connections are in clear text, everybody
-    1 | user (20 bits) | random (43 bits)    somebody else
+    0 | random (63 bits)                        the operator, or any client if TLS is disabled
+    1 | user ID (20 bits) | random (43 bits)    any other user
 
-The node that holds a connection knows the user by the certificate, and lets nobody take the ids of others. What users
-may do is decided where a command is applied, from this table alone: so all replicas decide alike.
+The node that accepts a connection authenticates the user and rejects other users' session IDs. Authorization happens at
+apply time and uses only this table, so it is deterministic.
 
-A right is a few words, as an application or an order to a node asks for them: "account 17". With a star at its end it
-stands for all that begin so: "account *". `ALL` stands for everything.
+A permission is a string defined by the application or the admin API, such as "account 17". A trailing asterisk matches
+any suffix, as in "account *". `ALL_PERMISSIONS` matches everything.
 """
 
 from collections import Counter
@@ -20,244 +20,283 @@ from typing import Final, Literal, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from paxos_twisted.common.limits import DATES_MAX, USERS_MAX, WRONG_CLOCK_MS
-from paxos_twisted.common.principal import NODE, OPERATOR, RENEW, Stranger, Who
+from paxos_twisted.common.limits import CLOCK_SKEW_TOLERANCE_MS, REVOKED_ISSUE_TIMES_MAX, USERS_MAX
+from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, AuthenticationError, Principal
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, UserChange
 from paxos_twisted.statemachine.table import Table
 
 Holder = TypeVar("Holder")
 
-ALL: Final = "all"
+ALL_PERMISSIONS: Final = "all"
 SPEAK_AS: Final = "speak-as "
-"""And a name: to appear under it. Everybody may use his own."""
+"""Prefix of the permission to act under a given name. Users may always use their own."""
 
 RANDOM_BITS: Final = 43
-OWN_MAX: Final = (1 << RANDOM_BITS) - 1
-"""The random part of a session's id."""
+RANDOM_MASK: Final = (1 << RANDOM_BITS) - 1
+"""Mask for the random part of a session ID."""
 
-NUMBERS: Final = 1 << 20
-"""How many there are. None is used twice, whoever is removed."""
+USER_ID_COUNT: Final = 1 << 20
+"""Size of the user ID space. IDs are never reused."""
 
-KEYS_MAX: Final = 16
-"""Of one user. A further one takes the place of the token that ends first."""
+TOKENS_MAX: Final = 16
+"""Maximum number of tokens per user. A new token replaces the one that expires first."""
 
-Outcome = Literal["done", "unknown", "operator", "full"]
-"""What became of a change. unknown: there is no such user. operator: he always may do everything. full: there are
-USERS_MAX users, those included that were removed."""
+UserChangeOutcome = Literal["done", "unknown", "operator", "full"]
+"""The outcome of a `UserChange`.
+
+"unknown" means that the user does not exist, "operator" that the operator cannot be restricted, and "full" that the
+table has `USERS_MAX` rows, including deleted users.
+"""
 
 
 class User(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A row of the table."""
+    """A row of the user table."""
 
     name: str
-    rights: tuple[str, ...] | None
-    """None: the user was removed. The row stays, as the certificates do."""
-    since_ms: int = 0
-    """Certificates that were issued before do not count any more."""
-    bytes_max: int = 0
-    """See `UserChange`."""
-    is_full: bool = False
-    """He had no room left when he was weighed last, see `paxos_twisted.statemachine.quotas`."""
-    ahead_ms: tuple[int, ...] = ()
-    """Later dates of certificates that do not count either: they were made by a clock that was ahead."""
+    permissions: tuple[str, ...] | None
+    """The user's permissions, or None for a deleted user, whose row remains to keep certificates revoked."""
+    revoked_until_ms: int = 0
+    """Certificates issued at or before this time, in Unix milliseconds, are revoked."""
+    quota_bytes: int = 0
+    """The user's quota, or 0 for the default."""
+    is_over_quota: bool = False
+    """Whether the quota was exhausted when it was last evaluated. See `paxos_twisted.statemachine.quotas`."""
+    postdated_ms: tuple[int, ...] = ()
+    """Issue times of revoked certificates that a fast clock dated after `revoked_until_ms`."""
 
-    def logged_out(self, change: UserChange) -> "User":
-        """The same user, whose certificates do not count any more."""
-        since_ms = max(self.since_ms, change.time_ms)
-        ahead_ms = sorted({date for date in self.ahead_ms + change.issued_ms if date > since_ms})
-        return replace(self, since_ms=since_ms, ahead_ms=tuple(ahead_ms[-DATES_MAX:]))
+    def revoke_certificates(self, change: UserChange) -> "User":
+        """Return a copy of this row with all existing certificates revoked."""
+        revoked_until_ms = max(self.revoked_until_ms, change.time_ms)
+        postdated_ms = sorted(
+            {issued_ms for issued_ms in self.postdated_ms + change.issued_ms if issued_ms > revoked_until_ms}
+        )
+        return replace(
+            self, revoked_until_ms=revoked_until_ms, postdated_ms=tuple(postdated_ms[-REVOKED_ISSUE_TIMES_MAX:])
+        )
 
-    def check(self, who: Who, now_ms: int) -> None:
-        """Whether a certificate of his counts.
+    def check_certificate(self, principal: Principal, now_ms: int) -> None:
+        """Check a certificate of this user for revocation.
 
         Raises:
-            Stranger: it was taken back, or may have been.
+            AuthenticationError: The certificate is revoked, or is postdated and so may be.
         """
-        named = who if who.kind == NODE else who.name
-        if who.issued_ms <= self.since_ms or who.issued_ms in self.ahead_ms:
-            raise Stranger(f"this certificate of {named} was taken back; for a new one, {RENEW}")
-        if self.since_ms and who.issued_ms > now_ms + WRONG_CLOCK_MS:
-            raise Stranger(
-                f"this certificate of {named} is dated ahead of this node's clock, so it may be older than the last "
-                f"log-out; look at the clocks, then, {RENEW}"
+        subject = principal if principal.kind == NODE else principal.name
+        if principal.issued_ms <= self.revoked_until_ms or principal.issued_ms in self.postdated_ms:
+            raise AuthenticationError(f"the certificate of {subject} has been revoked; {RENEW_HINT}")
+        if self.revoked_until_ms and principal.issued_ms > now_ms + CLOCK_SKEW_TOLERANCE_MS:
+            raise AuthenticationError(
+                f"the certificate of {subject} is dated ahead of this node's clock, so it may predate the "
+                f"last revocation; check the clocks, then {RENEW_HINT}"
             )
 
 
-class Key(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What lets a user in who has no certificate. The table has it by the SHA-256 of the token."""
+class TokenInfo(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A token or password credential, stored under the SHA-256 hash of the token."""
 
-    user: int
-    ends_ms: int
-    """Since 1970. The nodes that are asked look at it, `apply` never does."""
+    user_id: int
+    expires_ms: int
+    """Expiry time in Unix milliseconds. It is checked during authentication, never in `apply`."""
     is_password: bool
-    """It has no end."""
+    """Whether the token is derived from a password, in which case it never expires."""
 
 
-def digest_of(token: str) -> str:
-    """What the state knows of a token."""
+def hash_token(token: str) -> str:
+    """Return the hash under which a token is stored."""
     return sha256(token.encode()).hexdigest()
 
 
-def user_of(client: int) -> int:
-    """The number of the user whose session this is; 0: the operator's."""
-    return client >> RANDOM_BITS & NUMBERS - 1 if client > CLIENT_ID_MAX else 0
+def extract_user_id(client: int) -> int:
+    """Return the user ID encoded in a session ID. The operator's is 0."""
+    return client >> RANDOM_BITS & USER_ID_COUNT - 1 if client > CLIENT_ID_MAX else 0
 
 
-def session_id(user: int, number: int) -> ClientId:
-    """The id of a user's session, from a random number of 63 bits."""
-    own = number & OWN_MAX
-    return ClientId(CLIENT_ID_MAX + 1 | user << RANDOM_BITS | own if user else number)
+def make_session_id(user_id: int, random_bits: int) -> ClientId:
+    """Build a session ID for a user from 63 random bits."""
+    random_part = random_bits & RANDOM_MASK
+    return ClientId(CLIENT_ID_MAX + 1 | user_id << RANDOM_BITS | random_part if user_id else random_bits)
 
 
-def giving_way(held: Mapping[Holder, int], user: Callable[[Holder], int], room: int) -> Iterator[Holder]:
-    """The sessions or connections that go, until what the others hold fits into `room`. Each belongs to the user who
-    holds most, and is the first of his that holds at least half as much as they do on average."""
-    total = sum(held.values())
-    if total <= room:
+def select_evictions(usage: Mapping[Holder, int], get_user: Callable[[Holder], int], capacity: int) -> Iterator[Holder]:
+    """Yield the sessions or connections to evict until the rest fit in `capacity`.
+
+    Each victim belongs to the user with the largest total. It is that user's first entry in `usage` that is at least
+    half their average size.
+    """
+    total = sum(usage.values())
+    if total <= capacity:
         return
     sizes: Counter[int] = Counter()
     holders: dict[int, dict[Holder, int]] = {}
-    for one, size in held.items():
-        sizes[user(one)] += size
-        holders.setdefault(user(one), {})[one] = size
-    while total > room:
-        ((greedy, most),) = sizes.most_common(1)
-        own = holders[greedy]
-        going = next(one for one, size in own.items() if 2 * size * len(own) >= most)
-        sizes[greedy] -= own[going]
-        total -= own.pop(going)
-        yield going
+    for holder, size in usage.items():
+        sizes[get_user(holder)] += size
+        holders.setdefault(get_user(holder), {})[holder] = size
+    while total > capacity:
+        ((heaviest_user, user_total),) = sizes.most_common(1)
+        user_holders = holders[heaviest_user]
+        victim = next(holder for holder, size in user_holders.items() if 2 * size * len(user_holders) >= user_total)
+        sizes[heaviest_user] -= user_holders[victim]
+        total -= user_holders.pop(victim)
+        yield victim
 
 
-class Users:
-    """The table, and who wants to know of its changes."""
+class UserTable:
+    """The replicated user and token tables, with local change notifications."""
 
     def __init__(self) -> None:
         self.table: Table[int, User] = Table("users", tuple[int, User])
-        """By number."""
-        self.keys: Table[str, Key] = Table("keys", tuple[str, Key])
-        self.are_there = False
-        """There is somebody in the table. (Asked for each command.)"""
+        """Users by ID."""
+        self.tokens: Table[str, TokenInfo] = Table("tokens", tuple[str, TokenInfo])
+        self.has_users = False
+        """Whether the table is non-empty, cached for the hot path."""
         self.on_change: Callable[[], object] = lambda: None
-        """Called when rows have changed."""
-        self.waiting: dict[str, Callable[[Outcome], object]] = {}
-        """Who waits here for a change, by its `word`."""
-        self._numbers: dict[str, int] = {}
+        """Callback that runs after the rows have changed."""
+        self.pending_changes: dict[str, Callable[[UserChangeOutcome], object]] = {}
+        """Callbacks of local requests that await a change, keyed by `UserChange.nonce`."""
+        self._ids_by_name: dict[str, int] = {}
 
-    def take_over(self) -> None:
-        """The table holds other rows now."""
-        self._numbers = {user.name: number for number, user in self.table.items()}
-        self.are_there = bool(self._numbers)
+    def rebuild_indexes(self) -> None:
+        """Rebuild the name index after the tables have been replaced."""
+        self._ids_by_name = {user.name: user_id for user_id, user in self.table.items()}
+        self.has_users = bool(self._ids_by_name)
         self.on_change()
 
-    def called(self, name: str) -> int:
-        """The number of the user who has this name, or had it last; 0: nobody but the operator."""
-        return self._numbers.get(name, 0)
+    def get_user_id(self, name: str) -> int:
+        """Return the latest user ID for `name`, or 0 for the operator and for unknown names."""
+        return self._ids_by_name.get(name, 0)
 
     def revoked_nodes(self) -> tuple[int, ...]:
-        """Those that were logged out."""
-        return tuple(sorted(int(name.partition("-")[2]) for name in self._numbers if name.startswith(f"{NODE}-")))
+        """Return the IDs of the nodes whose certificates have been revoked."""
+        return tuple(sorted(int(name.partition("-")[2]) for name in self._ids_by_name if name.startswith(f"{NODE}-")))
 
-    def number_of(self, who: Who | None, now_ms: int) -> int:
-        """The number of the user whom a certificate names. Who needs none, as all is in clear text, counts as the
-        operator, and so do nodes. `now_ms`: the date at the node that is asked.
+    def resolve_user_id(self, principal: Principal | None, now_ms: int) -> int:
+        """Map a certificate's principal to a user ID.
+
+        Args:
+            principal: The certificate's subject, or None if TLS is disabled.
+            now_ms: This node's wall-clock time, used to detect postdated certificates.
+
+        Returns:
+            The user ID. The operator, nodes and plaintext connections all map to 0.
 
         Raises:
-            Stranger: there is no such user, or the certificate was taken back.
+            AuthenticationError: The user does not exist, or the certificate is or may be revoked.
         """
-        if who is None:
+        if principal is None:
             return 0
-        if who.kind == NODE:
-            gone = self.table.get(self._numbers.get(f"{NODE}-{who.name}", -1))
-            if gone is not None:
-                gone.check(who, now_ms)
+        if principal.kind == NODE:
+            revoked_node = self.table.get(self._ids_by_name.get(f"{NODE}-{principal.name}", -1))
+            if revoked_node is not None:
+                revoked_node.check_certificate(principal, now_ms)
             return 0
-        number = 0 if who.name == OPERATOR else self._numbers.get(who.name, -1)
-        user = self.table.get(number)
-        if number < 0 or (user is not None and user.rights is None):
-            raise Stranger(f"there is no user {who.name}; to let {who.name} in, type: paxosctl users add {who.name}")
+        user_id = 0 if principal.name == OPERATOR else self._ids_by_name.get(principal.name, -1)
+        user = self.table.get(user_id)
+        if user_id < 0 or (user is not None and user.permissions is None):
+            raise AuthenticationError(
+                f"there is no user {principal.name}; to create the user, run: paxosctl user add {principal.name}"
+            )
         if user is not None:
-            user.check(who, now_ms)
-        return number
+            user.check_certificate(principal, now_ms)
+        return user_id
 
-    def may(self, number: int, needed: Iterable[str]) -> bool:
-        """Whether a user has all these rights."""
-        if not number:
+    def has_permission(self, user_id: int, required: Iterable[str]) -> bool:
+        """Return whether a user has all the `required` permissions."""
+        if not user_id:
             return True
-        user = self.table.get(number)
-        if user is None or user.rights is None:
+        user = self.table.get(user_id)
+        if user is None or user.permissions is None:
             return False
-        rights = user.rights
-        for need in needed:
-            if need not in rights and need != SPEAK_AS + user.name and not any(covers(one, need) for one in rights):
+        permissions = user.permissions
+        for permission in required:
+            if (
+                permission not in permissions
+                and permission != SPEAK_AS + user.name
+                and not any(implies(granted, permission) for granted in permissions)
+            ):
                 return False
         return True
 
     def apply(self, change: UserChange) -> None:
-        """Carry out what was decided, and tell whoever waits for it."""
+        """Apply a decided change and notify the request that awaits it, if any."""
         outcome = self._apply(change)
         if outcome == "done":
-            self.are_there = True
+            self.has_users = True
             self.on_change()
-        if (tell := self.waiting.pop(change.word, None)) is not None:
-            tell(outcome)
+        if (callback := self.pending_changes.pop(change.nonce, None)) is not None:
+            callback(outcome)
 
-    def _apply(self, change: UserChange) -> Outcome:
+    def _apply(self, change: UserChange) -> UserChangeOutcome:
         name = change.name
-        if name == OPERATOR and change.kind in ("set", "remove", "limit"):
+        if name == OPERATOR and change.kind in ("set", "delete", "quota"):
             return "operator"
-        number = self.called(name)
-        known = self.table.get(number) if number else None
-        is_there = name == OPERATOR or (known is not None and known.rights is not None)
+        user_id = self.get_user_id(name)
+        existing = self.table.get(user_id) if user_id else None
+        exists = name == OPERATOR or (existing is not None and existing.permissions is not None)
         if change.kind in ("token", "password"):
-            if is_there:
-                self._add_key(change.key, Key(number, change.ends_ms, change.kind == "password"))
-            return "done" if is_there else "unknown"
-        if is_there and change.kind in ("log-out", "remove"):
-            for key in self._keys_of(number):
-                self.keys.pop(key)
+            if exists:
+                self._add_token(change.token_hash, TokenInfo(user_id, change.expires_ms, change.kind == "password"))
+            return "done" if exists else "unknown"
+        if exists and change.kind in ("revoke", "delete"):
+            for token_hash in self._list_token_hashes(user_id):
+                self.tokens.pop(token_hash)
         if name == OPERATOR:
-            row = replace(self.table.get(0) or User(name, (ALL,)), since_ms=0)  # a wrong date must not lock him out
-            self.table.writable(0)[0] = row.logged_out(change)
+            # Reset the cutoff, so that a wrong clock cannot lock the operator out.
+            row = replace(self.table.get(0) or User(name, (ALL_PERMISSIONS,)), revoked_until_ms=0)
+            self.table.writable(0)[0] = row.revoke_certificates(change)
             return "done"
-        if known is not None and known.rights is not None:
+        if existing is not None and existing.permissions is not None:
             if change.kind == "set":
-                row = replace(known, rights=change.rights)
-            elif change.kind == "limit":
-                row = replace(known, bytes_max=change.bytes_max)
+                row = replace(existing, permissions=change.permissions)
+            elif change.kind == "quota":
+                row = replace(existing, quota_bytes=change.quota_bytes)
             else:
-                rights = None if change.kind == "remove" else known.rights
-                row = replace(known.logged_out(change), rights=rights)
-            self.table.writable(number)[number] = row
+                permissions = None if change.kind == "delete" else existing.permissions
+                row = replace(existing.revoke_certificates(change), permissions=permissions)
+            self.table.writable(user_id)[user_id] = row
             return "done"
-        is_node = change.kind == "log-out" and name.startswith(f"{NODE}-")  # its row is that of a removed user
+        # A revoked node is stored as a deleted user.
+        is_node = change.kind == "revoke" and name.startswith(f"{NODE}-")
         if change.kind != "set" and not is_node:
-            return "done" if known is not None and change.kind == "remove" else "unknown"
-        new = max(self._numbers.values(), default=0) + 1
-        if new == NUMBERS or (known is None and len(self.table) >= USERS_MAX):
+            return "done" if existing is not None and change.kind == "delete" else "unknown"
+        new_id = max(self._ids_by_name.values(), default=0) + 1
+        if new_id == USER_ID_COUNT or (existing is None and len(self.table) >= USERS_MAX):
             return "full"
-        row = User(name, None) if known is None else User(name, None, known.since_ms, ahead_ms=known.ahead_ms)
-        self.table.writable(new)[new] = row.logged_out(change) if is_node else replace(row, rights=change.rights)
-        if known is not None:  # only now, so that the highest number is always there
-            self.table.pop(number)
-        self._numbers[name] = new
+        row = (
+            User(name, None)
+            if existing is None
+            else User(name, None, existing.revoked_until_ms, postdated_ms=existing.postdated_ms)
+        )
+        self.table.writable(new_id)[new_id] = (
+            row.revoke_certificates(change) if is_node else replace(row, permissions=change.permissions)
+        )
+        if existing is not None:  # Delete last, so that the highest ID is always in the table.
+            self.table.pop(user_id)
+        self._ids_by_name[name] = new_id
         return "done"
 
-    def _add_key(self, digest: str, new: Key) -> None:
-        """A password takes the place of the one before."""
-        own = self._keys_of(new.user)
-        for key in own:
-            if new.is_password and self.keys[key].is_password:
-                self.keys.pop(key)
-        if not new.is_password and len(own) >= KEYS_MAX:
-            self.keys.pop(min(own, key=lambda key: (self.keys[key].is_password, self.keys[key].ends_ms, key)))
-        self.keys.writable(digest)[digest] = new
+    def _add_token(self, digest: str, token: TokenInfo) -> None:
+        """Store a token. A new password replaces the previous one."""
+        token_hashes = self._list_token_hashes(token.user_id)
+        for token_hash in token_hashes:
+            if token.is_password and self.tokens[token_hash].is_password:
+                self.tokens.pop(token_hash)
+        if not token.is_password and len(token_hashes) >= TOKENS_MAX:
+            self.tokens.pop(
+                min(
+                    token_hashes,
+                    key=lambda token_hash: (
+                        self.tokens[token_hash].is_password,
+                        self.tokens[token_hash].expires_ms,
+                        token_hash,
+                    ),
+                )
+            )
+        self.tokens.writable(digest)[digest] = token
 
-    def _keys_of(self, number: int) -> list[str]:
-        return [digest for digest, key in self.keys.items() if key.user == number]
+    def _list_token_hashes(self, user_id: int) -> list[str]:
+        return [digest for digest, token in self.tokens.items() if token.user_id == user_id]
 
 
-def covers(right: str, need: str) -> bool:
-    """Whether who has `right` has what is needed."""
-    return right in (ALL, need) or (right.endswith("*") and need.startswith(right[:-1]))
+def implies(granted: str, required: str) -> bool:
+    """Return whether the `granted` permission implies the `required` one."""
+    return granted in (ALL_PERMISSIONS, required) or (granted.endswith("*") and required.startswith(granted[:-1]))

@@ -1,1 +1,1 @@
-"""The log of a node: sealed records, what a start-up makes of them, and SQLite beneath. `docs/wire.md`."""
+"""Durable storage: the checksummed SQLite log, crash recovery, backups and log archives."""

@@ -1,20 +1,21 @@
-"""An archive: a folder with backups, and beside each of them the commands that were applied after it.
+"""The archive format for point-in-time recovery: base backups, each with the log that follows it.
 
-    2026-12-22T140000Z.backup    the state after a slot, see `paxos_twisted.storage.backup`
-    2026-12-22T140000Z.log       length, Page | length, Page | …
+An archive directory contains pairs of files::
 
-A node answers with a passage and its checksum. They are written down as they came, and compressed. Dates are those of
-the clock where the archive is written, so it does not matter whether the clocks of the nodes are right.
+    2026-12-22T140000Z.backup    the state as of one slot; see paxos_twisted.storage.backup
+    2026-12-22T140000Z.log       length, SegmentRecord | length, SegmentRecord | …
+
+Nodes serve checksummed log segments, which are compressed but otherwise stored as received. Timestamps come from the
+archiver's clock, so they do not depend on the nodes' wall clocks.
 """
 
 import os
 import time
+import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
-from zlib import compress, crc32, decompress, decompressobj
-from zlib import error as ZlibError
 
 import msgspec
 
@@ -23,241 +24,244 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.storage.directory import sync_directory
 
-GONE: Final = 410
-"""HTTP status: the node does not have these commands, or not any more."""
+HTTP_GONE: Final = 410
+"""HTTP status returned when a node does not have the requested part of the log."""
 
-NAME: Final = "%Y-%m-%dT%H%M%SZ"
-"""Of a backup and its log."""
-BACKUP: Final = ".backup"
-LOG: Final = ".log"
-UNFINISHED: Final = ".unfinished"
-"""Behind the name of a backup while it is written."""
+NAME_FORMAT: Final = "%Y-%m-%dT%H%M%SZ"
+"""The `strftime` format of archive file names."""
+BACKUP_SUFFIX: Final = ".backup"
+LOG_SUFFIX: Final = ".log"
+UNFINISHED_SUFFIX: Final = ".unfinished"
+"""Suffix of a backup that is still being written."""
 
-PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""No page is so long."""
+SEGMENT_RECORD_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Upper bound on the size of a valid segment record."""
 
-QUIET_MS: Final = 60_000
-"""That nothing was asked of the cluster is written down so often."""
-
-
-class PassageError(Exception):
-    """This is no passage, or it is damaged."""
+IDLE_WRITE_INTERVAL_MS: Final = 60_000
+"""Interval at which an empty segment is written while the cluster is idle."""
 
 
-class Passage(msgspec.Struct, array_like=True, frozen=True, tag="passage"):
-    """What was applied behind a slot."""
+class SegmentError(Exception):
+    """A log segment is malformed or fails its checksum."""
 
-    log: str
-    """In which log that slot is, see `paxos_twisted.replica.log_tail`."""
+
+class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="segment"):
+    """Consecutive runs that were applied after `slot`."""
+
+    log_id: str
+    """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
     slot: Slot
     now_ms: int
-    """When the node said so, by its monotonic clock."""
+    """Time at which the node produced the segment, on its monotonic clock."""
     runs: list[tuple[int, DecidedRun]]
-    """When each was decided, by the same clock. The first may begin earlier."""
-    is_all: bool
-    """There was nothing more."""
-    next: tuple[str, Slot] | None = None
-    """Another log goes on behind this slot of its own: the members have changed."""
+    """The runs with their decision times, on the clock of `now_ms`. The first may start at or before `slot`."""
+    is_complete: bool
+    """Whether the segment reaches the end of the applied log."""
+    next_position: tuple[str, Slot] | None = None
+    """The `(log ID, slot)` after which to continue if the log changes, as it does after a reconfiguration."""
 
     @property
-    def end(self) -> tuple[str, Slot]:
-        """The log and the slot behind which the next passage begins."""
-        last = Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
-        return self.next or (self.log, last)
+    def end_position(self) -> tuple[str, Slot]:
+        """The `(log ID, slot)` after which the next segment starts."""
+        last_slot = Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
+        return self.next_position or (self.log_id, last_slot)
 
 
-class Page(msgspec.Struct, array_like=True, frozen=True):
-    """A passage in a file."""
+class SegmentRecord(msgspec.Struct, array_like=True, frozen=True):
+    """An encoded segment as stored in an archive file."""
 
-    date_ms: int
-    """When it was written, since 1970."""
-    sealed: bytes
+    wall_time_ms: int
+    """Time at which it was archived, in Unix milliseconds."""
+    encoded: bytes
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_passage = msgspec.msgpack.Decoder(Passage)
-_page = msgspec.msgpack.Decoder(Page)
+_segment_decoder = msgspec.msgpack.Decoder(LogSegment)
+_record_decoder = msgspec.msgpack.Decoder(SegmentRecord)
 
 
-def seal_passage(passage: Passage) -> bytes:
-    """The bytes of a passage, behind their checksum."""
-    body = _encode(passage)
-    return crc32(body).to_bytes(4, "big") + body
+def encode_segment(segment: LogSegment) -> bytes:
+    """Encode a segment, prefixed with its CRC-32."""
+    body = _encode(segment)
+    return zlib.crc32(body).to_bytes(4, "big") + body
 
 
-def open_passage(sealed: bytes) -> Passage:
-    """Read it.
+def decode_segment(encoded: bytes) -> LogSegment:
+    """Verify and decode the output of `encode_segment`.
 
     Raises:
-        PassageError: it is damaged.
+        SegmentError: The data is corrupt or malformed.
     """
-    body = sealed[4:]
-    if crc32(body).to_bytes(4, "big") != sealed[:4]:
-        raise PassageError("a passage of the log is damaged")
+    body = encoded[4:]
+    if zlib.crc32(body).to_bytes(4, "big") != encoded[:4]:
+        raise SegmentError("log segment is corrupt: checksum mismatch")
     try:
-        return _passage.decode(body)
+        return _segment_decoder.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise PassageError(f"this is no passage of a log: {error}") from error
+        raise SegmentError(f"invalid log segment: {error}") from error
 
 
-class Read(msgspec.Struct, frozen=True):
-    """A passage that was read from a file."""
+class ArchivedSegment(msgspec.Struct, frozen=True):
+    """A segment read from an archive file."""
 
-    passage: Passage
-    date_ms: int
-    """When it was written."""
-    stop: int
-    """Where it ends in the file."""
+    segment: LogSegment
+    wall_time_ms: int
+    """Time at which it was archived, in Unix milliseconds."""
+    end_offset: int
+    """File offset just past the segment."""
 
-    def date_of(self, decided_ms: int) -> int:
-        """The date of a moment of the node's clock."""
-        return self.date_ms - (self.passage.now_ms - decided_ms)
+    def to_wall_time_ms(self, decided_ms: int) -> int:
+        """Convert a time on the node's monotonic clock to Unix milliseconds."""
+        return self.wall_time_ms - (self.segment.now_ms - decided_ms)
 
 
-def passages(path: Path) -> Iterator[Read]:
-    """Those of a file, up to its end or the first that is damaged or does not follow the one before.
+def read_segments(path: Path) -> Iterator[ArchivedSegment]:
+    """Yield the segments of a file, stopping at the first that is corrupt or not contiguous.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: The file cannot be read.
     """
     end: tuple[str, Slot] | None = None
     with path.open("rb") as file:
-        while len(head := file.read(4)) == 4:
-            data = file.read(min(size := int.from_bytes(head, "big"), PAGE_BYTES_MAX))
+        while len(length_prefix := file.read(4)) == 4:
+            data = file.read(min(size := int.from_bytes(length_prefix, "big"), SEGMENT_RECORD_BYTES_MAX))
             if len(data) != size:
                 return
             try:
-                page = _page.decode(decompress(data))
-                passage = open_passage(page.sealed)
-            except (ZlibError, msgspec.DecodeError, PassageError):
+                record = _record_decoder.decode(zlib.decompress(data))
+                segment = decode_segment(record.encoded)
+            except (zlib.error, msgspec.DecodeError, SegmentError):
                 return
-            if end is not None and end != (passage.log, passage.slot):
+            if end is not None and end != (segment.log_id, segment.slot):
                 return
-            end = passage.end
-            yield Read(passage, page.date_ms, file.tell())
+            end = segment.end_position
+            yield ArchivedSegment(segment, record.wall_time_ms, file.tell())
 
 
-def is_damaged(path: Path) -> bool:
-    """Whether `passages` leaves out something that was written. A last write that has not ended does not count.
+def is_corrupt(path: Path) -> bool:
+    """Return whether a file has data that `read_segments` cannot reach, other than a torn final write.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: The file cannot be read.
     """
-    size = path.stat().st_size  # first: more may be written meanwhile
-    stop = max((read.stop for read in passages(path)), default=0)
+    size = path.stat().st_size  # Read the size first, since the archiver may still be appending.
+    end_offset = max((archived.end_offset for archived in read_segments(path)), default=0)
     with path.open("rb") as file:
-        file.seek(stop)
-        head, data = file.read(4), file.read(max(0, min(size - stop - 4, PAGE_BYTES_MAX)))
+        file.seek(end_offset)
+        length_prefix, data = file.read(4), file.read(max(0, min(size - end_offset - 4, SEGMENT_RECORD_BYTES_MAX)))
     if not any(data):
-        return False  # a power cut may leave zeros
-    page = decompressobj()
+        return False  # Power loss can leave trailing zeros.
+    decompressor = zlib.decompressobj()
     try:
-        page.decompress(data, PAGE_BYTES_MAX)
-    except ZlibError:
+        decompressor.decompress(data, SEGMENT_RECORD_BYTES_MAX)
+    except zlib.error:
         return True
-    return page.eof or len(data) >= min(int.from_bytes(head, "big"), PAGE_BYTES_MAX)
+    return decompressor.eof or len(data) >= min(int.from_bytes(length_prefix, "big"), SEGMENT_RECORD_BYTES_MAX)
 
 
-class LogFile:
-    """A file to which passages are appended.
+class ArchiveLogWriter:
+    """Appender for an archive log file. Its methods raise OSError if the disk fails."""
 
-    Raises:
-        OSError: here and in all methods: the disk failed.
-    """
-
-    def __init__(self, path: Path, log: str, slot: Slot) -> None:
+    def __init__(self, path: Path, log_id: str, slot: Slot) -> None:
         self.path = path
-        self.log = log
-        """In which log it goes on …"""
+        self.log_id = log_id
+        """ID of the log from which to fetch the next segment."""
         self.slot = slot
-        """… behind this slot."""
-        self.begun_ms = 0
-        """When its first passage was written."""
-        self.seen_ms = 0
-        """Nothing more was known then."""
-        self._written_ms = 0
-        self._nothing: Page | None = None  # the newest answer, if it is not worth a write
+        """The slot after which the next segment starts."""
+        self.started_ms = 0
+        """Archive time of the first segment, or 0 if there is none."""
+        self.last_received_ms = 0
+        """Time at which the latest segment was received."""
+        self._last_write_ms = 0
+        self._pending_empty: SegmentRecord | None = None  # The latest empty segment, if it has not been written.
 
-    def add(self, date_ms: int, sealed: bytes) -> bool:
-        """Take a passage that follows the last one, and say whether that is all there is.
+    def add(self, wall_time_ms: int, encoded: bytes) -> bool:
+        """Append the next segment.
 
-        Commands are durable when this returns. That there were none is written down now and then, and by `close`.
+        Commands are durable when this returns. Empty segments are written only periodically and by `close`.
+
+        Args:
+            wall_time_ms: The current time in Unix milliseconds.
+            encoded: The output of `encode_segment`.
+
+        Returns:
+            Whether the archive has caught up with the node.
 
         Raises:
-            PassageError: it is damaged.
+            SegmentError: The segment is corrupt.
         """
-        passage, page = open_passage(sealed), Page(date_ms, sealed)
-        self.seen_ms = date_ms
-        if passage.runs or passage.next or abs(date_ms - self._written_ms) >= QUIET_MS:
-            self._append(page)
-            self.log, self.slot = passage.end
+        segment, record = decode_segment(encoded), SegmentRecord(wall_time_ms, encoded)
+        self.last_received_ms = wall_time_ms
+        if segment.runs or segment.next_position or abs(wall_time_ms - self._last_write_ms) >= IDLE_WRITE_INTERVAL_MS:
+            self._append(record)
+            self.log_id, self.slot = segment.end_position
         else:
-            self._nothing = page
-        return passage.is_all
+            self._pending_empty = record
+        return segment.is_complete
 
     def close(self) -> None:
-        """Nothing follows."""
-        if self._nothing is not None:
-            self._append(self._nothing)
+        """Write the pending empty segment, if there is one."""
+        if self._pending_empty is not None:
+            self._append(self._pending_empty)
 
-    def _append(self, page: Page) -> None:
-        self._nothing = None  # first: if a signal ends the program below, `close` must not write an older page
-        data = compress(_encode(page), 1)
+    def _append(self, record: SegmentRecord) -> None:
+        self._pending_empty = None  # Clear this first, so that `close` cannot append an older record after a signal.
+        data = zlib.compress(_encode(record), 1)
         with open(self.path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(len(data).to_bytes(4, "big") + data)
             file.flush()
             sync_file(file.fileno())
-        if not self.begun_ms:
-            self.begun_ms = page.date_ms
+        if not self.started_ms:
+            self.started_ms = record.wall_time_ms
             sync_directory(self.path.parent)
-        self._written_ms = page.date_ms
+        self._last_write_ms = record.wall_time_ms
 
 
-def names_in(folder: Path) -> list[str]:
-    """The dates after which an archive has named files, the oldest first. Other files are other people's."""
+def list_archive_names(directory: Path) -> list[str]:
+    """Return the timestamp names of an archive's files, oldest first. Unrelated files are ignored."""
     names = set()
-    for path in folder.glob("*Z.*"):
+    for path in directory.glob("*Z.*"):
         name = path.name.partition(".")[0]
         with suppress(ValueError):
-            time.strptime(name, NAME)
+            time.strptime(name, NAME_FORMAT)
             names.add(name)
     return sorted(names)
 
 
-def logs_in(folder: Path) -> list[Path]:
-    """The logs of an archive that have their backup, the oldest first."""
-    logs = [folder / f"{name}{LOG}" for name in names_in(folder)]
-    return [path for path in logs if path.exists() and path.with_suffix(BACKUP).exists()]
+def list_logs(directory: Path) -> list[Path]:
+    """Return the log files that have a base backup, oldest first."""
+    logs = [directory / f"{name}{LOG_SUFFIX}" for name in list_archive_names(directory)]
+    return [path for path in logs if path.exists() and path.with_suffix(BACKUP_SUFFIX).exists()]
 
 
-def flaws_in(folder: Path, since: str = "") -> Iterator[str]:
-    """What is wrong with the files of an archive, from those with this name on.
+def find_problems(directory: Path, since: str = "") -> Iterator[str]:
+    """Yield a message for each missing file or corrupt or empty log, starting at the name `since`.
 
     Raises:
-        OSError: one cannot be read.
+        OSError: A file cannot be read.
     """
-    for name in names_in(folder):
-        backup, log = folder / f"{name}{BACKUP}", folder / f"{name}{LOG}"
-        if name < since or (folder / f"{backup.name}{UNFINISHED}").exists():
+    for name in list_archive_names(directory):
+        backup, log = directory / f"{name}{BACKUP_SUFFIX}", directory / f"{name}{LOG_SUFFIX}"
+        if name < since or (directory / f"{backup.name}{UNFINISHED_SUFFIX}").exists():
             continue
         if backup.exists() != log.exists():
             yield f"{log if backup.exists() else backup} is missing"
-        elif log.exists() and is_damaged(log):
-            yield f"{log} is damaged"
-        elif log.exists() and next(passages(log), None) is None:
+        elif log.exists() and is_corrupt(log):
+            yield f"{log} is corrupt"
+        elif log.exists() and next(read_segments(log), None) is None:
             yield f"{log} is empty"
 
 
-def newest_log(folder: Path) -> LogFile | None:
-    """The log to go on with; None: there is none, or its end is damaged."""
-    for path in logs_in(folder)[-1:]:
-        log, stop = None, 0
-        for read in passages(path):
-            if log is None:
-                log = LogFile(path, read.passage.log, read.passage.slot)
-                log.begun_ms = read.date_ms
-            (log.log, log.slot), stop = read.passage.end, read.stop
-            log.seen_ms = read.date_ms
-        if stop == path.stat().st_size:
-            return log
+def open_latest_log(directory: Path) -> ArchiveLogWriter | None:
+    """Open the latest log for appending. Return None if there is none or it does not end cleanly."""
+    for path in list_logs(directory)[-1:]:
+        writer, end_offset = None, 0
+        for archived in read_segments(path):
+            if writer is None:
+                writer = ArchiveLogWriter(path, archived.segment.log_id, archived.segment.slot)
+                writer.started_ms = archived.wall_time_ms
+            (writer.log_id, writer.slot), end_offset = archived.segment.end_position, archived.end_offset
+            writer.last_received_ms = archived.wall_time_ms
+        if end_offset == path.stat().st_size:
+            return writer
     return None

@@ -1,57 +1,58 @@
-"""A backup: the replicated state after one slot, as a stream or in a file.
+"""The backup format: the replicated state as of one slot, in a stream or a file.
 
-    length, Head | length, piece 0 | length, piece 1 | … | length, End
+Each record has a four-byte big-endian length prefix::
 
-The pieces are those of a snapshot (see `paxos_twisted.statemachine.replicated_state`). A length has four bytes,
-big-endian. A node sends the stream as it is; `paxosctl backup` checks it and writes it down, compressed with gzip.
+    length, BackupHeader | length, chunk 0 | length, chunk 1 | … | length, BackupTrailer
+
+The chunks are those of a snapshot. A node sends the stream uncompressed; `paxosctl backup` verifies it and stores it
+with gzip.
 """
 
 import gzip
+import zlib
 from collections.abc import Iterator
 from typing import Final, Protocol
-from zlib import crc32
-from zlib import error as ZlibError
 
 import msgspec
 
-from paxos_twisted.common.format_version import problem_of
+from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import Slot
-from paxos_twisted.statemachine.replicated_state import Picture, SnapshotError, StateDigest
+from paxos_twisted.statemachine.replicated_state import SnapshotBuilder, SnapshotError, StateDigest
 
 RECORD_BYTES_MAX: Final = 64 * 1024 * 1024
-"""A longer record is none of ours."""
+"""Upper bound on the size of a valid record."""
 
 
 class BackupError(Exception):
-    """This is no backup, or it is damaged. The text is a sentence for people."""
+    """A backup is invalid, corrupt or in an unsupported format. The message is suitable for end users."""
 
 
-class Head(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twisted backup"):
-    """What a backup holds."""
+class BackupHeader(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twisted backup"):
+    """The first record of a backup, which describes its origin."""
 
     format: int
-    """See `paxos_twisted.common.format_version`."""
+    """Cluster format version."""
     version: str
-    """Of the program."""
+    """Software version of the node that produced the backup."""
     cluster: str
     engine: str
     application: str
     slot: Slot
-    """The state is the one after this slot."""
-    date_ms: int
-    """When it was taken, since 1970, by the clock of the node."""
+    """The last slot included in the state."""
+    wall_time_ms: int
+    """Creation time in Unix milliseconds, by the node's clock."""
     epoch: int = 0
-    """How often the members had changed."""
-    log: str = ""
-    """In which log that slot is, see `paxos_twisted.replica.log_tail`."""
-    session_expiry: int = 0
-    """With this, and …"""
-    state_mib: int = 0
-    """… this, the commands behind it were applied."""
+    """Number of reconfigurations before the backup."""
+    log_id: str = ""
+    """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
+    session_ttl_slots: int = 0
+    """The cluster's session TTL, needed to replay later commands deterministically."""
+    state_quota_mib: int = 0
+    """The cluster's state quota, needed to replay later commands deterministically."""
 
 
-class End(msgspec.Struct, array_like=True, frozen=True, tag="end"):
-    """The last record."""
+class BackupTrailer(msgspec.Struct, array_like=True, frozen=True, tag="end"):
+    """The last record of a backup."""
 
     digest: str
     """The digest of the state."""
@@ -59,87 +60,91 @@ class End(msgspec.Struct, array_like=True, frozen=True, tag="end"):
     """CRC-32 of all bytes before this record."""
 
 
-class Source(Protocol):
-    """Where bytes come from: a file, or an HTTP answer."""
+class ByteSource(Protocol):
+    """A readable binary stream, such as a file or an HTTP response."""
 
     def read(self, size: int, /) -> bytes:
-        """The next bytes, at most `size`; none at the end."""
+        """Read up to `size` bytes, returning empty bytes at the end of the stream."""
         ...
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decoder: "msgspec.msgpack.Decoder[Head | bytes | End]" = msgspec.msgpack.Decoder(Head | bytes | End)
+_decoder: "msgspec.msgpack.Decoder[BackupHeader | bytes | BackupTrailer]" = msgspec.msgpack.Decoder(
+    BackupHeader | bytes | BackupTrailer
+)
 
 
-def stream(head: Head, picture: Picture) -> Iterator[bytes]:
-    """The records of a backup, one after the other, each with its length."""
-    record: Head | bytes | None = head
+def stream_backup(header: BackupHeader, builder: SnapshotBuilder) -> Iterator[bytes]:
+    """Yield the length-prefixed records of a backup."""
+    record: BackupHeader | bytes | None = header
     crc = 0
     while record is not None:
-        framed = _framed(record)
-        crc = crc32(framed, crc)
+        framed = _frame_record(record)
+        crc = zlib.crc32(framed, crc)
         yield framed
-        record = picture.next_piece()
-    yield _framed(End(picture.digest(), crc))
+        record = builder.next_chunk()
+    yield _frame_record(BackupTrailer(builder.digest(), crc))
 
 
-class Backup:
-    """A backup that is being read. Iterate over its pieces: whoever has seen the last one knows that all are right.
+class BackupReader:
+    """Streaming reader that iterates over a backup's chunks.
+
+    The checksums are verified at the end, so the chunks can be trusted only once iteration has completed.
 
     Raises:
-        BackupError: it is none, or (also while pieces are read) it is damaged.
+        BackupError: The backup is invalid or corrupt. This can also be raised during iteration.
     """
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: ByteSource) -> None:
         self._source = source
-        self._crc = self._crc_before = 0  # of all that was read, with and without the last record
-        head = self._next()
-        if not isinstance(head, Head):
-            raise BackupError("this is no backup")
-        if problem := problem_of(head.format):
+        self._crc = self._previous_crc = 0  # Running CRC with and without the latest record.
+        header = self._read_record()
+        if not isinstance(header, BackupHeader):
+            raise BackupError("not a backup: the header is missing")
+        if problem := describe_incompatibility(header.format):
             raise BackupError(f"this backup {problem}")
-        self.head = head
+        self.header = header
         self.digest = ""
-        """The digest of the state, once all pieces were read."""
+        """The digest of the state, set when iteration completes."""
 
     def __iter__(self) -> Iterator[bytes]:
-        digest = StateDigest(self.head.slot)
-        while isinstance(record := self._next(), bytes):
+        digest = StateDigest(self.header.slot)
+        while isinstance(record := self._read_record(), bytes):
             try:
-                digest.add_piece(record)
+                digest.add_chunk(record)
             except SnapshotError as error:
-                raise BackupError(f"the backup is damaged: {error}") from error
+                raise BackupError(f"the backup is corrupt: {error}") from error
             yield record
         self.digest = digest.digest()
-        if record != End(self.digest, self._crc_before):
-            raise BackupError("the backup is damaged: it does not have the checksums that it should have")
+        if record != BackupTrailer(self.digest, self._previous_crc):
+            raise BackupError("the backup is corrupt: checksum mismatch")
 
-    def _next(self) -> Head | bytes | End:
-        size = int.from_bytes(self._read(4), "big")
+    def _read_record(self) -> BackupHeader | bytes | BackupTrailer:
+        size = int.from_bytes(self._read_exactly(4), "big")
         if size > RECORD_BYTES_MAX:
-            raise BackupError("this is no backup, or it is damaged")
-        body = self._read(size)
-        self._crc, self._crc_before = crc32(body, crc32(size.to_bytes(4, "big"), self._crc)), self._crc
+            raise BackupError("the backup is invalid or corrupt")
+        body = self._read_exactly(size)
+        self._crc, self._previous_crc = zlib.crc32(body, zlib.crc32(size.to_bytes(4, "big"), self._crc)), self._crc
         try:
             return _decoder.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise BackupError(f"this is no backup, or it is damaged: {error}") from error
+            raise BackupError(f"the backup is invalid or corrupt: {error}") from error
 
-    def _read(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         data = b""
         while len(data) < size:
             try:
-                more = self._source.read(size - len(data))
-            except EOFError:  # so says gzip
-                more = b""
-            except (gzip.BadGzipFile, ZlibError) as damage:
-                raise BackupError(f"this is no backup, or it is damaged: {damage}") from damage
-            if not more:
-                raise BackupError("the backup is not complete: its end is missing")
-            data += more
+                block = self._source.read(size - len(data))
+            except EOFError:  # Raised by gzip for a truncated file.
+                block = b""
+            except (gzip.BadGzipFile, zlib.error) as error:
+                raise BackupError(f"the backup is invalid or corrupt: {error}") from error
+            if not block:
+                raise BackupError("the backup is truncated")
+            data += block
         return data
 
 
-def _framed(record: Head | bytes | End) -> bytes:
+def _frame_record(record: BackupHeader | bytes | BackupTrailer) -> bytes:
     body = _encode(record)
     return len(body).to_bytes(4, "big") + body

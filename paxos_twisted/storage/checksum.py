@@ -1,8 +1,8 @@
-"""Sealed rows: bytes that show when they have rotted, or lie in the wrong place, node or data directory.
+"""Checksummed row encoding, which detects corruption and misplaced rows [rule 51].
 
-A sealed row is msgpack followed by four bytes, big-endian: the CRC-32 of (cluster, node, identity, kind of row) and the
-msgpack. The first part of that sum is computed once, so sealing costs one encoding and one pass over the bytes.
-[rule 51]
+A row is a msgpack body followed by a big-endian CRC-32. The CRC is seeded with the cluster, node, storage ID and row
+type, so a row of another type or data directory fails verification. The seeds are precomputed, which leaves one pass
+over the body per row.
 """
 
 from collections.abc import Mapping
@@ -11,11 +11,11 @@ from zlib import crc32
 
 import msgspec
 
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.node_metadata import Standing
-from paxos_twisted.consensus.records import Bridge, Header, LogRecord, SnapshotTaken
-from paxos_twisted.storage.errors import RotError
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.records import EpochTransitionRecord, LogRecord, RecordHeader, SnapshotCompleteRecord
+from paxos_twisted.storage.errors import ChecksumError
 
 CRC_BYTES = 4
 
@@ -24,164 +24,155 @@ Row = TypeVar("Row")
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Last(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """How far the log goes: written together with the rows."""
+class LogEndMarker(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The extent of the log, written atomically with its rows."""
 
     seq: int = 0
-    """Number of the last record; records are numbered from 1. 0: none was written yet."""
-    header: Header = Header()
-    """A copy of the last record's header. Every other record's header is copied in the row behind it."""
+    """Sequence number of the last record, counting from 1, or 0 if none has been written."""
+    header: RecordHeader = RecordHeader()
+    """A copy of the last record's header. Every other header is copied into the following row."""
     count: int = 0
-    """Records that have not been truncated: they are `seq - count + 1` … `seq`."""
+    """Number of retained records, which range from `seq - count + 1` to `seq`."""
     snapshot: Slot = NO_SLOT
     """Slot of the durable snapshot. No slot above it has been truncated."""
-    date_ms: int = 0
-    """When the last command was stored, since 1970, by the clock of the node; 0: none was. A rescue tells it."""
+    wall_time_ms: int = 0
+    """Unix milliseconds at which a command was last stored, or 0 if none was. Forced recovery displays it."""
 
     @property
-    def first(self) -> int:
-        """Number of the oldest record that is kept (`seq + 1` when none is)."""
+    def first_seq(self) -> int:
+        """The sequence number of the oldest retained record, or `seq + 1` if there is none."""
         return self.seq - self.count + 1
 
 
-class About(NamedTuple):
-    """Whose data directory it is. Readable without knowing it beforehand."""
+class StoreHeader(NamedTuple):
+    """The identity of a data directory. Its checksum is unseeded, so it can be read first."""
 
     format: int
-    """Of everything in it, see `paxos_twisted.common.format_version`."""
+    """Cluster format version."""
     cluster: str
     node: NodeId
-    identity: str
-    """Random name of the data directory, made at the first start."""
+    storage_id: str
+    """Random ID generated when the data directory is initialized."""
 
 
-class Seal:
-    """Seals and opens the rows of one data directory."""
+class ChecksumCodec:
+    """Encoder and decoder for the rows of one data directory.
 
-    __slots__ = ("_bridge", "_last", "_piece", "_row", "_standing", "_taken", "_terms", "about")
+    Each `decode_` method raises `ChecksumError` if a row is corrupt, is of another type or belongs to another data
+    directory.
+    """
 
-    def __init__(self, cluster: str, node: NodeId, identity: str, format_no: int = NEWEST) -> None:
-        self.about = About(format_no, cluster, node, identity)
-        owner = crc32(_encode((cluster, node, identity)))
-        self._row, self._last, self._taken, self._piece, self._terms = (
-            crc32(kind, owner) for kind in (b"row", b"last", b"taken", b"piece", b"terms")
+    __slots__ = (
+        "_chunk_seed",
+        "_end_marker_seed",
+        "_metadata_seed",
+        "_record_seed",
+        "_settings_seed",
+        "_snapshot_seed",
+        "_transition_seed",
+        "store_header",
+    )
+
+    def __init__(self, cluster: str, node: NodeId, storage_id: str, format_version: int = LATEST_FORMAT) -> None:
+        self.store_header = StoreHeader(format_version, cluster, node, storage_id)
+        base_seed = crc32(_encode((cluster, node, storage_id)))
+        self._record_seed, self._end_marker_seed, self._snapshot_seed, self._chunk_seed, self._settings_seed = (
+            crc32(kind, base_seed) for kind in (b"record", b"end_marker", b"snapshot", b"chunk", b"settings")
         )
-        self._standing, self._bridge = crc32(b"standing", owner), crc32(b"bridge", owner)
+        self._metadata_seed, self._transition_seed = crc32(b"metadata", base_seed), crc32(b"transition", base_seed)
 
-    def seal(self, seq: int, previous: Header, record: LogRecord) -> bytes:
-        """Return the row of record number `seq`; `previous` is the header of record `seq` - 1."""
+    def encode_record(self, seq: int, previous: RecordHeader, record: LogRecord) -> bytes:
+        """Encode log record `seq` together with `previous`, the header of record `seq - 1`."""
         body = _encode((seq, previous, record))
-        return body + crc32(body, self._row).to_bytes(4, "big")
+        return body + crc32(body, self._record_seed).to_bytes(4, "big")
 
-    def unseal(self, row: bytes, seq: int) -> tuple[Header, LogRecord]:
-        """Return (header of the record before, record).
+    def decode_record(self, row: bytes, seq: int) -> tuple[RecordHeader, LogRecord]:
+        """Decode a log row.
+
+        Args:
+            row: The stored bytes.
+            seq: The expected sequence number.
+
+        Returns:
+            The previous record's header, and the record.
 
         Raises:
-            RotError: the row is not the one that was written as record number `seq` of this data directory.
+            ChecksumError: The row is corrupt or contains a different record.
         """
-        number, previous, record = _open(row, self._row, _row_decoder)
-        if number != seq:
-            raise RotError(f"holds record {number} instead")
+        stored_seq, previous, record = _decode_row(row, self._record_seed, _record_decoder)
+        if stored_seq != seq:
+            raise ChecksumError(f"contains record {stored_seq} instead")
         return previous, record
 
-    def seal_last(self, last: Last) -> bytes:
-        """Return the row that says how far the log goes."""
-        return _close(last, self._last)
+    def encode_end_marker(self, end_marker: LogEndMarker) -> bytes:
+        return _encode_row(end_marker, self._end_marker_seed)
 
-    def unseal_last(self, row: bytes) -> Last:
-        """The opposite of `seal_last`.
+    def decode_end_marker(self, row: bytes) -> LogEndMarker:
+        return _decode_row(row, self._end_marker_seed, _end_marker_decoder)
 
-        Raises:
-            RotError: the row is not what was written.
-        """
-        return _open(row, self._last, _last_decoder)
+    def encode_snapshot(self, snapshot: SnapshotCompleteRecord) -> bytes:
+        return _encode_row(snapshot, self._snapshot_seed)
 
-    def seal_taken(self, taken: SnapshotTaken) -> bytes:
-        """Return the row that says which snapshot counts."""
-        return _close(taken, self._taken)
+    def decode_snapshot(self, row: bytes) -> SnapshotCompleteRecord:
+        return _decode_row(row, self._snapshot_seed, _snapshot_decoder)
 
-    def unseal_taken(self, row: bytes) -> SnapshotTaken:
-        """The opposite of `seal_taken`.
+    def encode_metadata(self, metadata: NodeMetadata) -> bytes:
+        return _encode_row(metadata, self._metadata_seed)
 
-        Raises:
-            RotError: the row is not what was written.
-        """
-        return _open(row, self._taken, _taken_decoder)
+    def decode_metadata(self, row: bytes) -> NodeMetadata:
+        return _decode_row(row, self._metadata_seed, _metadata_decoder)
 
-    def seal_standing(self, standing: Standing) -> bytes:
-        """Return the row that says whether the node may take part."""
-        return _close(standing, self._standing)
+    def encode_transition(self, transition: EpochTransitionRecord) -> bytes:
+        return _encode_row(transition, self._transition_seed)
 
-    def unseal_standing(self, row: bytes) -> Standing:
-        """The opposite of `seal_standing`.
+    def decode_transition(self, row: bytes) -> EpochTransitionRecord:
+        return _decode_row(row, self._transition_seed, _transition_decoder)
 
-        Raises:
-            RotError: the row is not what was written.
-        """
-        return _open(row, self._standing, _standing_decoder)
+    def encode_settings(self, settings: Mapping[str, str]) -> bytes:
+        """Encode the immutable settings that the log was written with."""
+        return _encode_row(settings, self._settings_seed)
 
-    def seal_bridge(self, bridge: Bridge) -> bytes:
-        """Return the row that leads from the snapshot to the beginning of the epoch."""
-        return _close(bridge, self._bridge)
+    def decode_settings(self, row: bytes) -> dict[str, str]:
+        return _decode_row(row, self._settings_seed, _settings_decoder)
 
-    def unseal_bridge(self, row: bytes) -> Bridge:
-        """The opposite of `seal_bridge`.
-
-        Raises:
-            RotError: the row is not what was written.
-        """
-        return _open(row, self._bridge, _bridge_decoder)
-
-    def seal_terms(self, terms: Mapping[str, str]) -> bytes:
-        """Return the row that says which settings the log was written with, and cannot do without."""
-        return _close(terms, self._terms)
-
-    def unseal_terms(self, row: bytes) -> dict[str, str]:
-        """The opposite of `seal_terms`.
-
-        Raises:
-            RotError: the row is not what was written.
-        """
-        return _open(row, self._terms, _terms_decoder)
-
-    def piece_crc(self, slot: Slot, index: int, data: bytes) -> int:
-        """Return the sum that is stored beside piece `index` of the snapshot of `slot`."""
-        return crc32(data, crc32(b"%d %d " % (slot, index), self._piece))
+    def compute_chunk_crc(self, slot: Slot, index: int, data: bytes) -> int:
+        """Return the checksum stored with chunk `index` of the snapshot at `slot`."""
+        return crc32(data, crc32(b"%d %d " % (slot, index), self._chunk_seed))
 
 
-def seal_about(about: About) -> bytes:
-    """Return the row that says whose data directory it is."""
-    return _close(about, 0)
+def encode_store_header(store_header: StoreHeader) -> bytes:
+    """Encode the store header with an unseeded checksum."""
+    return _encode_row(store_header, 0)
 
 
-def unseal_about(row: bytes) -> About:
-    """The opposite of `seal_about`.
+def decode_store_header(row: bytes) -> StoreHeader:
+    """Decode the store header.
 
     Raises:
-        RotError: the row is not what was written.
+        ChecksumError: The row is corrupt.
     """
-    return _open(row, 0, _about_decoder)
+    return _decode_row(row, 0, _store_header_decoder)
 
 
-_row_decoder = msgspec.msgpack.Decoder(tuple[int, Header, LogRecord])
-_last_decoder = msgspec.msgpack.Decoder(Last)
-_taken_decoder = msgspec.msgpack.Decoder(SnapshotTaken)
-_standing_decoder = msgspec.msgpack.Decoder(Standing)
-_bridge_decoder = msgspec.msgpack.Decoder(Bridge)
-_terms_decoder = msgspec.msgpack.Decoder(dict[str, str])
-_about_decoder = msgspec.msgpack.Decoder(About)
+_record_decoder = msgspec.msgpack.Decoder(tuple[int, RecordHeader, LogRecord])
+_end_marker_decoder = msgspec.msgpack.Decoder(LogEndMarker)
+_snapshot_decoder = msgspec.msgpack.Decoder(SnapshotCompleteRecord)
+_metadata_decoder = msgspec.msgpack.Decoder(NodeMetadata)
+_transition_decoder = msgspec.msgpack.Decoder(EpochTransitionRecord)
+_settings_decoder = msgspec.msgpack.Decoder(dict[str, str])
+_store_header_decoder = msgspec.msgpack.Decoder(StoreHeader)
 
 
-def _close(value: Any, start: int) -> bytes:
+def _encode_row(value: Any, seed: int) -> bytes:
     body = _encode(value)
-    return body + crc32(body, start).to_bytes(4, "big")
+    return body + crc32(body, seed).to_bytes(4, "big")
 
 
-def _open(row: bytes, start: int, decoder: "msgspec.msgpack.Decoder[Row]") -> Row:
+def _decode_row(row: bytes, seed: int, decoder: "msgspec.msgpack.Decoder[Row]") -> Row:
     body = row[:-CRC_BYTES]
-    if crc32(body, start) != int.from_bytes(row[-CRC_BYTES:], "big") or len(row) <= CRC_BYTES:
-        raise RotError("has a wrong checksum")
+    if crc32(body, seed) != int.from_bytes(row[-CRC_BYTES:], "big") or len(row) <= CRC_BYTES:
+        raise ChecksumError("has an invalid checksum")
     try:
         return decoder.decode(body)
     except msgspec.DecodeError as error:
-        raise RotError(f"does not decode ({error})") from error
+        raise ChecksumError(f"cannot be decoded ({error})") from error

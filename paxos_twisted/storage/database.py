@@ -1,4 +1,4 @@
-"""The SQLite file: its schema, its settings, and how everything in it is read at a start-up."""
+"""The SQLite schema, connection settings and the queries used during recovery."""
 
 import errno
 import sqlite3
@@ -6,49 +6,55 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 
+from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.portability import SQLITE_DURABILITY_PRAGMAS
-from paxos_twisted.consensus.records import SnapshotTaken
-from paxos_twisted.storage.checksum import About, Last, Seal, unseal_about
-from paxos_twisted.storage.errors import RotError, StorageCorrupt
-from paxos_twisted.storage.recovery import Stored, StoredPiece
+from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, StoreHeader, decode_store_header
+from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreMismatchError
+from paxos_twisted.storage.recovery import StoredChunk, StoredRows
 from paxos_twisted.storage.transaction import Transaction
 
-FULL_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT})
+DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 WAL_PAGES = 1000
-"""Pages in the write-ahead file at which it is copied into the database. At least this size it has from the start."""
+"""Number of pages in the write-ahead log (WAL) at which a checkpoint is due."""
 
 PAGE_BYTES = 4096
 
 WAL_BYTES = (WAL_PAGES + WAL_PAGES // 4) * PAGE_BYTES
-"""The size that the write-ahead file is given."""
+"""Preallocated size of the WAL."""
 
 SCHEMA = {
     "meta": "CREATE TABLE meta (name TEXT PRIMARY KEY, row BLOB NOT NULL) WITHOUT ROWID",
-    "log": "CREATE TABLE log (seq INTEGER PRIMARY KEY, row BLOB NOT NULL, last BLOB)",
-    "pieces": "CREATE TABLE pieces (slot INTEGER NOT NULL, idx INTEGER NOT NULL, data BLOB NOT NULL, "
+    "log": "CREATE TABLE log (seq INTEGER PRIMARY KEY, row BLOB NOT NULL, end_marker BLOB)",
+    "chunks": "CREATE TABLE chunks (slot INTEGER NOT NULL, idx INTEGER NOT NULL, data BLOB NOT NULL, "
     "crc INTEGER NOT NULL, PRIMARY KEY (slot, idx))",
     "growth": "CREATE TABLE growth (data BLOB NOT NULL)",
 }
-"""Table -> its definition. `growth` is empty except while the write-ahead file is being given its size. The column
-`last` is filled in the last row of each transaction; that of the last row of all counts, and `meta` only while there is
-no row."""
+"""The definition of each table.
+
+`growth` is empty except while the WAL is being preallocated. Each transaction stores the log end marker in its last
+row. The marker in the newest row is authoritative; the one in `meta` applies only while the log is empty.
+"""
+
+STORE_HEADER_KEY = "about"
+"""Key of the store header in `meta`. It never changes, so that every release can read the format version."""
 
 INSERT_ROW = "INSERT INTO log VALUES (?, ?, ?)"
-SET_LAST = "UPDATE log SET last = ? WHERE seq = ?"
-DELETE_ALL_ROWS = "DELETE FROM log"  # SQLite frees the pages without a look at the rows
+SET_END_MARKER = "UPDATE log SET end_marker = ? WHERE seq = ?"
+DELETE_ALL_ROWS = "DELETE FROM log"  # Lets SQLite free the pages without visiting the rows.
 DELETE_ROWS = "DELETE FROM log WHERE seq <= ?"
-INSERT_PIECE = "INSERT OR REPLACE INTO pieces VALUES (?, ?, ?, ?)"
-DELETE_PIECE = "DELETE FROM pieces WHERE slot = ? AND idx = ?"
-READ_PIECE = "SELECT data, crc FROM pieces WHERE slot = ? AND idx = ?"
+INSERT_CHUNK = "INSERT OR REPLACE INTO chunks VALUES (?, ?, ?, ?)"
+DELETE_CHUNK = "DELETE FROM chunks WHERE slot = ? AND idx = ?"
+READ_CHUNK = "SELECT data, crc FROM chunks WHERE slot = ? AND idx = ?"
 SET_META = "INSERT OR REPLACE INTO meta VALUES (?, ?)"
 
 
-def create(path: Path, about: bytes, last: bytes) -> None:
-    """Make a new database file, durable except for its directory entry.
+def create(path: Path, store_header: bytes, end_marker: bytes) -> None:
+    """Create a database file. The caller must sync its directory.
 
     Raises:
-        sqlite3.Error: the disk failed.
+        sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
@@ -58,37 +64,43 @@ def create(path: Path, about: bytes, last: bytes) -> None:
         connection.execute("BEGIN IMMEDIATE")
         for definition in SCHEMA.values():
             connection.execute(definition)
-        connection.execute(SET_META, ("about", about))
-        connection.execute(SET_META, ("last", last))
+        connection.execute(SET_META, (STORE_HEADER_KEY, store_header))
+        connection.execute(SET_META, ("end_marker", end_marker))
         connection.execute("COMMIT")
     finally:
         connection.close()
 
 
-def begin_with(path: Path, seal: Seal, taken: SnapshotTaken, pieces: Sequence[bytes], last_seq: int = 0) -> None:
-    """Put a snapshot into a new database file, durably.
+def write_initial_snapshot(
+    path: Path, codec: ChecksumCodec, snapshot: SnapshotCompleteRecord, chunks: Sequence[bytes], last_seq: int = 0
+) -> None:
+    """Durably store a snapshot in a newly created database.
 
     Raises:
-        sqlite3.Error: the disk failed.
+        sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
         _enable_durability(connection)
         connection.execute("BEGIN IMMEDIATE")
-        for index, piece in enumerate(pieces):
-            connection.execute(INSERT_PIECE, (taken.slot, index, piece, seal.piece_crc(taken.slot, index, piece)))
-        connection.execute(SET_META, ("snapshot", seal.seal_taken(taken)))
-        connection.execute(SET_META, ("last", seal.seal_last(Last(last_seq, snapshot=taken.slot))))
+        for index, chunk in enumerate(chunks):
+            connection.execute(
+                INSERT_CHUNK, (snapshot.slot, index, chunk, codec.compute_chunk_crc(snapshot.slot, index, chunk))
+            )
+        connection.execute(SET_META, ("snapshot", codec.encode_snapshot(snapshot)))
+        connection.execute(
+            SET_META, ("end_marker", codec.encode_end_marker(LogEndMarker(last_seq, snapshot=snapshot.slot)))
+        )
         connection.execute("COMMIT")
     finally:
         connection.close()
 
 
-def note(path: Path, name: str, row: bytes) -> None:
-    """Set a row about the database as a whole, durably, while nobody uses it.
+def write_meta(path: Path, name: str, row: bytes) -> None:
+    """Durably set a row of the `meta` table in a database that is not in use.
 
     Raises:
-        sqlite3.Error: the disk failed.
+        sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
@@ -98,12 +110,13 @@ def note(path: Path, name: str, row: bytes) -> None:
         connection.close()
 
 
-def make_whole(path: Path) -> None:
-    """Let a database that nobody uses need its write-ahead file no more. Closing it does the same, but keeps to itself
-    that the disk was full.
+def checkpoint_file(path: Path) -> None:
+    """Checkpoint a database that is not in use, so that it no longer depends on its WAL.
+
+    Closing a connection also checkpoints, but does not report a full disk.
 
     Raises:
-        sqlite3.Error: the disk failed or is full.
+        sqlite3.Error: The disk failed or is full.
     """
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -111,42 +124,47 @@ def make_whole(path: Path) -> None:
         checkpoint(connection)
 
 
-def read_who(path: Path) -> tuple[About, bytes]:
-    """Return whose database it is, and its row "standing", while nobody uses it.
+def read_header_and_metadata(path: Path) -> tuple[StoreHeader, bytes]:
+    """Return the store header and the encoded node metadata of a database that is not in use.
 
     Raises:
-        StorageCorrupt, RotError: that is not readable.
-        sqlite3.Error: the disk failed, or the file is damaged.
+        StorageCorruptError: The store header is unreadable.
+        sqlite3.Error: The disk failed, or the file is corrupt.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
-        connection.execute("PRAGMA locking_mode = EXCLUSIVE")  # a full disk has no room for a shared-memory file
+        # Avoids a shared-memory file, which a full disk would prevent.
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         _enable_durability(connection)  # Closing the connection checkpoints the write-ahead log.
-        return read_about(connection, path.name), _meta(connection, "standing") or b""
+        return read_store_header(connection, path.name), _read_meta(connection, "metadata") or b""
     finally:
         connection.close()
 
 
 def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) -> sqlite3.Connection:
-    """Open the database for this thread alone, with the settings that durability rests on, and check its structure.
+    """Open the database exclusively with durable settings, and check its structure.
 
-    Nothing is written: a node can start on a full disk.
+    This writes nothing, so a node can start on a full disk.
 
     Raises:
-        StorageCorrupt: it is damaged.
-        sqlite3.Error: the disk failed.
+        StorageCorruptError: The database is corrupt.
+        StoreMismatchError: The database has the schema of an unsupported format.
+        sqlite3.Error: The disk failed.
     """
     connection = sqlite3.connect(path, isolation_level=None, factory=factory, timeout=0)
     try:
-        connection.execute("PRAGMA locking_mode = EXCLUSIVE")  # before the first access: no shared-memory file
+        # Must precede any access, to avoid a shared-memory file.
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         (mode,) = connection.execute("PRAGMA journal_mode").fetchone()
         if mode != "wal":
-            raise StorageCorrupt([f"{path.name} is in journal mode {mode!r} instead of 'wal': its header has rotted"])
+            raise StorageCorruptError(
+                [f"{path.name} is in journal mode {mode!r} instead of 'wal': its header is corrupt"]
+            )
         _check_structure(connection, path.name)
         _enable_durability(connection)
-        # Checkpoints are our own (`SqliteStore`): those of SQLite would keep a failed sync to themselves.
+        # `SqliteStore` checkpoints explicitly, because automatic checkpoints hide a failed fsync.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
-        connection.execute("PRAGMA secure_delete = OFF")  # on in some builds: would overwrite what truncation deletes
+        connection.execute("PRAGMA secure_delete = OFF")  # Some builds default to overwriting deleted rows.
     except BaseException:
         connection.close()
         raise
@@ -158,111 +176,119 @@ def _enable_durability(connection: sqlite3.Connection) -> None:
         connection.execute(pragma)
 
 
-def judged(error: Exception, name: str) -> Exception:
-    """Turn SQLite's ways to say "this file is damaged" into StorageCorrupt; return other errors as they are."""
+def translate_error(error: Exception, name: str) -> Exception:
+    """Convert SQLite errors that indicate corruption to `StorageCorruptError`, and return others unchanged."""
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_READONLY):
-        return StorageCorrupt([f"{name} is damaged ({error}): what the node promised or voted is unknown"])
+        return StorageCorruptError([f"{name} is corrupt ({error}): the node's promises and votes are unknown"])
     return error
 
 
 def _check_structure(connection: sqlite3.Connection, name: str) -> None:
     tables = dict(connection.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table'"))
     if tables != SCHEMA:
-        raise StorageCorrupt([f"{name} does not have the tables it should have: it is damaged, or of another version"])
-    # Rot inside a row is ours to find. Rot in SQLite's own structure could make later writes destroy good rows.
+        has_meta = tables.get("meta") == SCHEMA["meta"]
+        if has_meta and (problem := describe_incompatibility(read_store_header(connection, name).format)):
+            raise StoreMismatchError(f"{name} {problem}")
+        raise StorageCorruptError([f"{name} has an unexpected schema: it is corrupt or from another version"])
+    # Checksums cover the row contents, but corruption in SQLite's own structures could make later writes destroy intact
+    # rows.
     problems = [text for (text,) in connection.execute("PRAGMA quick_check(3)")]
     if problems != ["ok"]:
         text = "; ".join(problems).replace("\n", " ")
-        raise StorageCorrupt([f"{name} is damaged ({text}): what the node promised or voted is unknown"])
+        raise StorageCorruptError([f"{name} is corrupt ({text}): the node's promises and votes are unknown"])
 
 
-def read_about(connection: sqlite3.Connection, name: str) -> About:
-    """Return whose database it is.
+def read_store_header(connection: sqlite3.Connection, name: str) -> StoreHeader:
+    """Read the store header.
 
     Raises:
-        StorageCorrupt: that is not readable.
+        StorageCorruptError: The header is missing or corrupt.
     """
-    row = _meta(connection, "about")
+    row = _read_meta(connection, STORE_HEADER_KEY)
     if row is None:
-        raise StorageCorrupt([f"{name} does not say whose it is any more: the identity of the node is lost"])
+        raise StorageCorruptError([f"the store header of {name} is missing: the node's identity is lost"])
     try:
-        return unseal_about(row)
-    except RotError as error:
-        raise StorageCorrupt([f"the row of {name} that says whose it is {error}"]) from error
+        return decode_store_header(row)
+    except ChecksumError as error:
+        raise StorageCorruptError([f"the store header of {name} {error}"]) from error
 
 
-def read_terms(connection: sqlite3.Connection, seal: Seal) -> dict[str, str] | None:
-    """Return the settings that the log was written with; None: they were not noted down yet, or have rotted."""
+def read_settings(connection: sqlite3.Connection, codec: ChecksumCodec) -> dict[str, str] | None:
+    """Return the immutable settings that the log was written with, or None if they are missing or corrupt."""
     try:
-        return seal.unseal_terms(_meta(connection, "terms") or b"")
-    except RotError:
+        return codec.decode_settings(_read_meta(connection, "settings") or b"")
+    except ChecksumError:
         return None
 
 
-def read_all(connection: sqlite3.Connection, seal: Seal) -> Stored:
-    """Return everything, sealed, for `paxos_twisted.storage.recovery.recover`."""
-    taken = _meta(connection, "snapshot")
-    return Stored(
-        rows=_rows(connection),
-        last=_last(connection),
-        taken=taken,
-        pieces=_pieces(connection, taken, seal),
-        standing=_meta(connection, "standing"),
-        bridge=_meta(connection, "bridge"),
+def read_all(connection: sqlite3.Connection, codec: ChecksumCodec) -> StoredRows:
+    """Return all rows, still encoded, for `paxos_twisted.storage.recovery.recover`."""
+    snapshot = _read_meta(connection, "snapshot")
+    return StoredRows(
+        rows=_read_rows(connection),
+        end_marker=_read_end_marker(connection),
+        snapshot=snapshot,
+        chunks=_read_chunks(connection, snapshot, codec),
+        metadata=_read_meta(connection, "metadata"),
+        transition=_read_meta(connection, "transition"),
         is_atomic=True,
     )
 
 
-def _last(connection: sqlite3.Connection) -> bytes | None:
-    found = connection.execute("SELECT last FROM log ORDER BY seq DESC LIMIT 1").fetchone()
-    return _meta(connection, "last") if found is None else _blob(found[0])
+def _read_end_marker(connection: sqlite3.Connection) -> bytes | None:
+    row = connection.execute("SELECT end_marker FROM log ORDER BY seq DESC LIMIT 1").fetchone()
+    return _read_meta(connection, "end_marker") if row is None else _coerce_blob(row[0])
 
 
-def _rows(connection: sqlite3.Connection) -> Iterator[tuple[int, bytes]]:
+def _read_rows(connection: sqlite3.Connection) -> Iterator[tuple[int, bytes]]:
     for seq, row in connection.execute("SELECT seq, row FROM log ORDER BY seq"):
-        yield seq, _blob(row) or b""
+        yield seq, _coerce_blob(row) or b""
 
 
-def _pieces(connection: sqlite3.Connection, taken: bytes | None, seal: Seal) -> Iterator[StoredPiece]:
-    if taken is None:
+def _read_chunks(connection: sqlite3.Connection, snapshot: bytes | None, codec: ChecksumCodec) -> Iterator[StoredChunk]:
+    if snapshot is None:
         return
     try:
-        slot = seal.unseal_taken(taken).slot
-    except RotError:
+        slot = codec.decode_snapshot(snapshot).slot
+    except ChecksumError:
         return
-    for index, data, crc in connection.execute("SELECT idx, data, crc FROM pieces WHERE slot = ?", (slot,)):
-        yield StoredPiece(slot, index, data if type(data) is bytes else b"", crc)
+    for index, data, crc in connection.execute("SELECT idx, data, crc FROM chunks WHERE slot = ?", (slot,)):
+        yield StoredChunk(slot, index, data if type(data) is bytes else b"", crc)
 
 
-def _meta(connection: sqlite3.Connection, name: str) -> bytes | None:
-    found = connection.execute("SELECT row FROM meta WHERE name = ?", (name,)).fetchone()
-    return None if found is None else _blob(found[0])
+def _read_meta(connection: sqlite3.Connection, name: str) -> bytes | None:
+    row = connection.execute("SELECT row FROM meta WHERE name = ?", (name,)).fetchone()
+    return None if row is None else _coerce_blob(row[0])
 
 
-def _blob(value: object) -> bytes | None:
-    """`value` as it should be; rot can change the type of a value, too."""
+def _coerce_blob(value: object) -> bytes | None:
+    """Return a BLOB or NULL column value, substituting empty bytes if corruption has changed its type."""
     return value if value is None or type(value) is bytes else b""
 
 
-def tidy(connection: sqlite3.Connection, last: Last) -> None:
-    """Delete what a recovery has judged away: rows that do not count, pieces of unfinished or replaced snapshots."""
-    rows = f"FROM log WHERE seq < {min(last.first, last.seq)} OR seq > {last.seq}"  # row `last.seq` holds `last`
-    pieces = f"FROM pieces WHERE slot <> {last.snapshot}"
-    for found in (rows, pieces):
-        # Usually there is nothing, and then nothing is written.
-        if connection.execute(f"SELECT EXISTS (SELECT 1 {found})").fetchone() != (0,):
-            connection.execute(f"DELETE {found}")
+def delete_obsolete_rows(connection: sqlite3.Connection, end_marker: LogEndMarker) -> None:
+    """Delete the log rows outside the retained range and the chunks of incomplete or superseded snapshots."""
+    # The last row is kept because it holds the end marker.
+    rows_clause = f"FROM log WHERE seq < {min(end_marker.first_seq, end_marker.seq)} OR seq > {end_marker.seq}"
+    chunks_clause = f"FROM chunks WHERE slot <> {end_marker.snapshot}"
+    for clause in (rows_clause, chunks_clause):
+        # Avoid a write in the usual case that there is nothing to delete.
+        if connection.execute(f"SELECT EXISTS (SELECT 1 {clause})").fetchone() != (0,):
+            connection.execute(f"DELETE {clause}")
 
 
-def piece_names(connection: sqlite3.Connection) -> list[tuple[int, int]]:
-    """Return (slot, index) of all pieces."""
-    return connection.execute("SELECT slot, idx FROM pieces").fetchall()
+def list_chunk_keys(connection: sqlite3.Connection) -> list[tuple[int, int]]:
+    """Return the `(slot, index)` of every stored chunk."""
+    return connection.execute("SELECT slot, idx FROM chunks").fetchall()
 
 
-def grow_wal(connection: sqlite3.Connection, path: Path) -> None:
-    """Give the write-ahead file its full size now. Later commits then overwrite it in place, which makes their sync
-    almost twice as fast: the file system has no new length to write down."""
+def preallocate_wal(connection: sqlite3.Connection, path: Path) -> None:
+    """Grow the WAL to its full size.
+
+    Later commits then overwrite it in place. This nearly halves the fsync time, because the file length does not
+    change.
+    """
     checkpoint(connection)
     if not path.exists() or path.stat().st_size < WAL_PAGES * PAGE_BYTES:
         connection.execute("INSERT INTO growth VALUES (zeroblob(?))", (WAL_BYTES,))
@@ -271,20 +297,20 @@ def grow_wal(connection: sqlite3.Connection, path: Path) -> None:
 
 
 def checkpoint(connection: sqlite3.Connection) -> int:
-    """Copy the write-ahead file into the database and sync that; the next commit begins the file anew.
+    """Copy the WAL into the database and sync it. The next commit restarts the WAL.
 
     Returns:
-        The pages that were in the file.
+        The number of pages that were in the WAL.
 
     Raises:
-        sqlite3.Error: the disk failed or is full. Nothing is lost by that.
+        sqlite3.Error: The disk failed or is full. No data is lost.
     """
     busy, pages, copied = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
     assert not busy and pages == copied, f"checkpoint: busy {busy}, {copied} of {pages} pages"
     return int(pages)
 
 
-def pages_of(transaction: Transaction) -> int:
-    """Roughly how many pages a commit adds to the write-ahead file."""
-    deleted = 8 if transaction.delete_rows else 0
-    return 3 + transaction.size // 4000 + len(transaction.pieces) + 2 * len(transaction.delete_pieces) + deleted
+def estimate_wal_pages(transaction: Transaction) -> int:
+    """Estimate the number of pages that a transaction adds to the WAL."""
+    delete_pages = 8 if transaction.delete_through_seq else 0
+    return 3 + transaction.size // 4000 + len(transaction.chunks) + 2 * len(transaction.delete_chunks) + delete_pages

@@ -1,4 +1,4 @@
-"""A node's data directory: its files, its lock, and its first start."""
+"""Initialization, locking and space management of a node's data directory."""
 
 import fcntl
 import os
@@ -11,249 +11,286 @@ from typing import NamedTuple
 
 import msgspec
 
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
 from paxos_twisted.common.portability import preallocate, read_inode_generation, sync_file
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.node_metadata import Standing
-from paxos_twisted.consensus.records import SnapshotTaken
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.storage import database
-from paxos_twisted.storage.checksum import Last, Seal, seal_about
-from paxos_twisted.storage.errors import RotError, StorageCorrupt, StoreLocked, StoreNotEmpty
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, encode_store_header
+from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreLockedError, StoreNotEmptyError
 
-DATABASE = "node.db"
-WAL = "node.db-wal"
-LOCK = "lock"
-BALLAST = "ballast"
-
-
-class FirstState(NamedTuple):
-    """What a new cluster has from the beginning, when it is made from a backup."""
-
-    taken: SnapshotTaken
-    pieces: Sequence[bytes]
-    format: int = NEWEST
-    """See `paxos_twisted.common.format_version`."""
+DATABASE_FILE = "node.db"
+WAL_FILE = "node.db-wal"
+LOCK_FILE = "lock"
+BALLAST_FILE = "ballast"
 
 
-def first_state(state: ReplicatedState) -> FirstState:
-    """The state as it is now, for another log to begin with."""
-    pieces = list(pieces_of(state))
-    return FirstState(
-        SnapshotTaken(state.applied, len(pieces), digest_of(state.applied, pieces)), pieces, state.application.format
+class InitialState(NamedTuple):
+    """The snapshot from which a restored cluster or a new epoch starts."""
+
+    snapshot: SnapshotCompleteRecord
+    chunks: Sequence[bytes]
+    format: int = LATEST_FORMAT
+    """Cluster format version."""
+
+
+def make_initial_state(state: ReplicatedState) -> InitialState:
+    """Serialize `state` as the starting point of a new log."""
+    chunks = list(iter_snapshot_chunks(state))
+    return InitialState(
+        SnapshotCompleteRecord(state.applied, len(chunks), compute_snapshot_digest(state.applied, chunks)),
+        chunks,
+        state.application.format,
     )
 
 
-def contents(path: Path) -> list[str]:
-    """The names in a data directory, if there is one; but for those that say nothing of a node: what each new file
-    system has, and the lock."""
-    return sorted({entry.name for entry in path.iterdir()} - {"lost+found", LOCK}) if path.is_dir() else []
+def list_contents(path: Path) -> list[str]:
+    """List a data directory, ignoring the lock file and lost+found. A missing directory counts as empty."""
+    return sorted({entry.name for entry in path.iterdir()} - {"lost+found", LOCK_FILE}) if path.is_dir() else []
 
 
 def _check_empty(path: Path) -> None:
-    if found := contents(path):
-        raise StoreNotEmpty(
-            f"{path} is not empty (it holds {', '.join(found[:5])}): a first start here would make the node forget "
-            f"what it has promised. Start it without the first-start option; or, if this node has really never run, "
-            f"empty the directory"
+    if entries := list_contents(path):
+        raise StoreNotEmptyError(
+            f"{path} is not empty (it contains {', '.join(entries[:5])}); initializing it would discard the "
+            "node's promises. Start without --init or, if this node has never run, empty the directory"
         )
 
 
-def create(path: Path, cluster: str, node: NodeId, first: FirstState | None = None) -> str:
-    """Make the data directory of a node that has never run before, and return its new random identity.
+def create(path: Path, cluster: str, node: NodeId, initial_state: InitialState | None = None) -> str:
+    """Durably initialize the data directory of a new node.
 
-    It is durable when this returns. A crash in between leaves a directory that can neither be started nor created
-    again: a person has to empty it.
+    A crash partway through leaves a directory that the operator must empty before it can be used.
+
+    Args:
+        path: The directory, which is created if necessary.
+        cluster: The cluster name.
+        node: The node's ID.
+        initial_state: The state restored from a backup, or None to start empty.
+
+    Returns:
+        The new random storage ID.
 
     Raises:
-        StoreNotEmpty: there is something in the directory.
-        OSError, sqlite3.Error: the disk failed.
+        StoreNotEmptyError: The directory is not empty.
+        OSError: The disk failed.
+        sqlite3.Error: The database could not be written.
     """
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     _check_empty(path)
-    lock = Lock(path)
+    lock = DirectoryLock(path)
     try:
-        _check_empty(path)  # another process may have been quicker
-        identity = secrets.token_hex(16) + (f"+{first.taken.digest}" if first is not None else "")
-        seal = Seal(cluster, node, identity, NEWEST if first is None else first.format)
-        unfinished = path / f"{DATABASE}.new"
-        database.create(unfinished, seal_about(seal.about), seal.seal_last(Last()))
-        if first is not None:
-            database.begin_with(unfinished, seal, first.taken, first.pieces)
-        database.note(unfinished, "standing", seal.seal_standing(Standing(place=place_of(unfinished))))
-        database.make_whole(unfinished)
-        unfinished.rename(path / DATABASE)
+        _check_empty(path)  # Another process may have initialized it before the lock was acquired.
+        storage_id = secrets.token_hex(16) + (f"+{initial_state.snapshot.digest}" if initial_state is not None else "")
+        codec = ChecksumCodec(
+            cluster, node, storage_id, LATEST_FORMAT if initial_state is None else initial_state.format
+        )
+        temp_file = path / f"{DATABASE_FILE}.new"
+        database.create(temp_file, encode_store_header(codec.store_header), codec.encode_end_marker(LogEndMarker()))
+        if initial_state is not None:
+            database.write_initial_snapshot(temp_file, codec, initial_state.snapshot, initial_state.chunks)
+        database.write_meta(temp_file, "metadata", codec.encode_metadata(NodeMetadata(file_id=get_file_id(temp_file))))
+        database.checkpoint_file(temp_file)
+        temp_file.rename(path / DATABASE_FILE)
         sync_directory(path)
         sync_directory(path.parent)
     finally:
         lock.release()
-    return identity
+    return storage_id
 
 
-def begin(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> None:
-    """Let a cluster begin whose data directories (with their identities) were all made just now, by one hand: then no
-    node has to wait until all others are there. [rule 53]
+def bootstrap(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> None:
+    """Bootstrap a cluster offline, so that its nodes need not all be up for the first start [rule 53].
+
+    Args:
+        directories: The path and storage ID of each node's newly created data directory.
+        cluster: The cluster name.
 
     Raises:
-        OSError, sqlite3.Error: the disk failed.
+        OSError: The disk failed.
+        sqlite3.Error: A database could not be written.
     """
-    founders = tuple((node, identity) for node, (_, identity) in sorted(directories.items()))
-    for is_member in (False, True):  # it has begun when all have noted down with whom
-        for node, (path, identity) in directories.items():
-            file = path / DATABASE
-            standing = Standing(founders=founders, is_member=is_member, place=place_of(file))
-            database.note(file, "standing", Seal(cluster, node, identity, told_by(path)[0]).seal_standing(standing))
+    initial_members = tuple((node, storage_id) for node, (_, storage_id) in sorted(directories.items()))
+    for is_member in (False, True):  # All nodes must record the initial members before any becomes one.
+        for node, (path, storage_id) in directories.items():
+            file = path / DATABASE_FILE
+            metadata = NodeMetadata(initial_members=initial_members, is_member=is_member, file_id=get_file_id(file))
+            database.write_meta(
+                file,
+                "metadata",
+                ChecksumCodec(cluster, node, storage_id, read_format_and_metadata(path)[0]).encode_metadata(metadata),
+            )
 
 
 def enter_epoch(
-    path: Path, cluster: str, node: NodeId, identity: str, standing: Standing, first: FirstState, last_seq: int = 0
+    path: Path,
+    cluster: str,
+    node: NodeId,
+    storage_id: str,
+    metadata: NodeMetadata,
+    initial_state: InitialState,
+    last_seq: int = 0,
 ) -> None:
-    """Replace the log in a data directory that nobody uses by that of another epoch, which begins with a state. All at
-    once: a crash leaves the one or the other. Records are numbered on behind `last_seq`: peers remember how far this
-    node was. [docs/engines.md, "How members change"]
+    """Atomically replace the database of an unused data directory with one for a new epoch.
+
+    Args:
+        path: The data directory.
+        cluster: The cluster name.
+        node: The node's ID.
+        storage_id: The directory's storage ID.
+        metadata: The node metadata for the new epoch.
+        initial_state: The state at the start of the epoch.
+        last_seq: The sequence number to continue from, since peers track this node's log progress.
 
     Raises:
-        StoreLocked: another process uses it.
-        OSError, sqlite3.Error: the disk failed.
+        StoreLockedError: Another process is using the directory.
+        OSError: The disk failed.
+        sqlite3.Error: A database could not be written.
     """
-    lock = Lock(path)
+    lock = DirectoryLock(path)
     try:
-        seal = Seal(cluster, node, identity, first.format)
-        _tidy(path)
-        (path / BALLAST).unlink(missing_ok=True)  # its space may be needed now; the store takes it again
-        unfinished = path / f"{DATABASE}.new"
-        database.create(unfinished, seal_about(seal.about), seal.seal_last(Last()))
-        database.begin_with(unfinished, seal, first.taken, first.pieces, last_seq)
-        placed = msgspec.structs.replace(standing, place=standing.place or place_of(unfinished))
-        database.note(unfinished, "standing", seal.seal_standing(placed))
-        database.make_whole(unfinished)
-        # The new log must not find the old write-ahead file. After a crash the old log must not miss it.
-        database.make_whole(path / DATABASE)
-        (path / WAL).unlink(missing_ok=True)
+        codec = ChecksumCodec(cluster, node, storage_id, initial_state.format)
+        _remove_temp_files(path)
+        (path / BALLAST_FILE).unlink(missing_ok=True)  # Its space may be needed now. The store recreates it.
+        temp_file = path / f"{DATABASE_FILE}.new"
+        database.create(temp_file, encode_store_header(codec.store_header), codec.encode_end_marker(LogEndMarker()))
+        database.write_initial_snapshot(temp_file, codec, initial_state.snapshot, initial_state.chunks, last_seq)
+        stored_metadata = msgspec.structs.replace(metadata, file_id=metadata.file_id or get_file_id(temp_file))
+        database.write_meta(temp_file, "metadata", codec.encode_metadata(stored_metadata))
+        database.checkpoint_file(temp_file)
+        # The new database must not see the old WAL, and the old database must not need it after a crash.
+        database.checkpoint_file(path / DATABASE_FILE)
+        (path / WAL_FILE).unlink(missing_ok=True)
         sync_directory(path)
-        unfinished.rename(path / DATABASE)
+        temp_file.rename(path / DATABASE_FILE)
         sync_directory(path)
     finally:
         with suppress(OSError):
-            _tidy(path)
+            _remove_temp_files(path)
         lock.release()
 
 
-def _tidy(path: Path) -> None:
-    """Remove a new log that was not finished."""
-    for left in path.glob(f"{DATABASE}.new*"):
-        left.unlink()
+def _remove_temp_files(path: Path) -> None:
+    """Remove the files of a partially created database."""
+    for temp_file in path.glob(f"{DATABASE_FILE}.new*"):
+        temp_file.unlink()
 
 
-def standing_of(path: Path) -> Standing:
-    """What a data directory that nobody uses says of its node."""
-    return told_by(path)[1]
+def read_metadata(path: Path) -> NodeMetadata:
+    """Read the node metadata of a data directory that is not in use."""
+    return read_format_and_metadata(path)[1]
 
 
-def told_by(path: Path) -> tuple[int, Standing]:
-    """The format of a data directory that nobody uses, and what it says of its node. Of a damaged one, or none,
-    nothing: its store will tell what is wrong."""
+def read_format_and_metadata(path: Path) -> tuple[int, NodeMetadata]:
+    """Read the format version and node metadata of a data directory that is not in use.
+
+    Defaults are returned for a missing or corrupt directory. The error is reported when the store is opened.
+    """
     try:
-        if (path / DATABASE).exists():
-            about, standing = database.read_who(path / DATABASE)
-            return about.format, Seal(*about[1:], about.format).unseal_standing(standing)
-    except (OSError, sqlite3.Error, StorageCorrupt, RotError):
+        if (path / DATABASE_FILE).exists():
+            store_header, metadata = database.read_header_and_metadata(path / DATABASE_FILE)
+            return store_header.format, ChecksumCodec(*store_header[1:], store_header.format).decode_metadata(metadata)
+    except (OSError, sqlite3.Error, StorageCorruptError, ChecksumError):
         pass
-    return NEWEST, Standing()
+    return LATEST_FORMAT, NodeMetadata()
 
 
-class Lock:
-    """Keeps other processes out of a data directory until `release`, or until this process ends."""
+class DirectoryLock:
+    """An exclusive lock on a data directory, held until `release` or process exit."""
 
     def __init__(self, path: Path) -> None:
-        """Take the lock.
+        """Acquire the lock without blocking.
 
         Raises:
-            StoreLocked: another process has it.
-            OSError: the lock file cannot be made.
+            StoreLockedError: Another process holds the lock.
+            OSError: The lock file cannot be created.
         """
-        self._fd = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._fd = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            owner = _read_owner(self._fd)
+            holder_pid = _read_pid(self._fd)
             os.close(self._fd)
-            raise StoreLocked(f"{path} is in use by process {owner}") from None
-        with suppress(OSError):  # the number is only for messages, and the disk may be full
+            raise StoreLockedError(f"{path} is in use by process {holder_pid}") from None
+        with suppress(OSError):  # The PID is only informational, and the disk may be full.
             os.ftruncate(self._fd, os.pwrite(self._fd, b"%d\n" % os.getpid(), 0))
 
     def release(self) -> None:
-        """Let others in."""
         os.close(self._fd)
 
 
-def owner_of(path: Path) -> str | None:
-    """Return the process id that uses a data directory, or None. Takes no lock."""
+def get_lock_holder(path: Path) -> str | None:
+    """Return the PID of the process that holds a data directory's lock, or None if it is unlocked."""
     try:
-        fd = os.open(path / LOCK, os.O_RDONLY | os.O_CLOEXEC)
+        fd = os.open(path / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return None
     try:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
-        return _read_owner(fd)
+        return _read_pid(fd)
     else:
         return None
     finally:
         os.close(fd)
 
 
-def free_bytes_at(path: Path) -> int:
-    """Bytes that an unprivileged node may still write to its data directory. Its ballast counts as free."""
+def get_free_bytes(path: Path) -> int:
+    """Return the disk space available to an unprivileged process, counting the ballast as free."""
     space = os.statvfs(path)
-    return space.f_bavail * space.f_frsize + size_of(path / BALLAST)
+    return space.f_bavail * space.f_frsize + get_file_size(path / BALLAST_FILE)
 
 
-def take_ballast(path: Path) -> None:
-    """Hold BALLAST_BYTES of the disk, so that no other program can take them. A node also runs without."""
-    if size_of(path / BALLAST) < BALLAST_BYTES:
-        with suppress(OSError), (path / BALLAST).open("ab") as file:
+def allocate_ballast(path: Path) -> None:
+    """Reserve `BALLAST_BYTES` of disk space in the ballast file, on a best-effort basis."""
+    if get_file_size(path / BALLAST_FILE) < BALLAST_BYTES:
+        with suppress(OSError), (path / BALLAST_FILE).open("ab") as file:
             preallocate(file.fileno(), BALLAST_BYTES)
 
 
-def shed_ballast(path: Path) -> bool:
-    """Give one step of the ballast back to the disk. False: none is left, or the disk refuses.
+def release_ballast(path: Path) -> bool:
+    """Release one step of the ballast, and return whether the file shrank.
 
-    A write-ahead file that is too short gets its whole size at once. It would grow by a page at a time, and another
-    program would take the rest of each step. SQLite reads no further than to the zeros.
+    An undersized WAL is extended to its full size at the same time. Otherwise it would grow page by page while another
+    process took the rest of each step. SQLite ignores the trailing zeros.
     """
-    size, missing = size_of(path / BALLAST), max(database.WAL_BYTES - size_of(path / WAL), 0)
-    with suppress(OSError), (path / WAL).open("r+b") as wal:
-        os.truncate(path / BALLAST, max(size - missing - BALLAST_STEP_BYTES, 0))
+    size, wal_shortfall = (
+        get_file_size(path / BALLAST_FILE),
+        max(database.WAL_BYTES - get_file_size(path / WAL_FILE), 0),
+    )
+    with suppress(OSError), (path / WAL_FILE).open("r+b") as wal:
+        os.truncate(path / BALLAST_FILE, max(size - wal_shortfall - BALLAST_STEP_BYTES, 0))
         preallocate(wal.fileno(), database.WAL_BYTES)
-    return size_of(path / BALLAST) < size
+    return get_file_size(path / BALLAST_FILE) < size
 
 
-def size_of(path: Path) -> int:
-    """Bytes of a file; 0 when there is none."""
+def get_file_size(path: Path) -> int:
+    """Return the size of a file in bytes, or 0 if it does not exist."""
     try:
         return path.stat().st_size
     except FileNotFoundError:
         return 0
 
 
-def place_of(path: Path) -> str:
-    """Name a file so that no copy of it has the same name, whatever it is called and wherever it is mounted.
+def get_file_id(path: Path) -> str:
+    """Return an ID that distinguishes a file from its copies and survives renames and remounts.
 
-    Where the file system does not count how often it uses a number again, a copy may by chance look like the original.
+    On a file system without inode generations, a copy that reuses the inode has the same ID.
     """
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        number = os.fstat(fd).st_ino
+        inode = os.fstat(fd).st_ino
         generation = read_inode_generation(fd)
     finally:
         os.close(fd)
-    return f"{number}.{generation}"
+    return f"{inode}.{generation}"
 
 
 def sync_directory(path: Path) -> None:
-    """Make new and renamed entries of a directory durable. [rule 49]"""
+    """Make new and renamed entries of a directory durable [rule 49]."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         sync_file(fd)
@@ -261,12 +298,12 @@ def sync_directory(path: Path) -> None:
         os.close(fd)
 
 
-def is_full(error: BaseException) -> bool:
-    """Whether an error only says that there is no space: everything before it is as it was, and it may be repeated."""
+def is_disk_full_error(error: BaseException) -> bool:
+    """Return whether `error` only indicates a lack of space, so that the operation can safely be retried."""
     if isinstance(error, sqlite3.Error):
         return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
-    return isinstance(error, OSError) and error.errno in database.FULL_ERRORS
+    return isinstance(error, OSError) and error.errno in database.DISK_FULL_ERRNOS
 
 
-def _read_owner(fd: int) -> str:
+def _read_pid(fd: int) -> str:
     return os.pread(fd, 20, 0).decode("ascii", "replace").strip() or "(unknown)"

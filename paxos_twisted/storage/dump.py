@@ -1,7 +1,7 @@
-"""`python -m paxos_twisted.storage.dump DIR`: show what a data directory holds, and what a start-up would say of it.
+"""Offline inspection of a data directory: `python -m paxos_twisted.storage.dump DIR`.
 
-Changes nothing: it works on a copy in a temporary directory. The node must be stopped.
-Exit code: 0 all is well, 1 there are findings, 2 the node could not start with it.
+The node must be stopped. The tool works on a temporary copy and modifies nothing. It exits with 0 if the directory is
+healthy, 1 if it has recoverable problems, and 2 if the node could not start from it.
 """
 
 import argparse
@@ -14,141 +14,147 @@ from tempfile import TemporaryDirectory
 
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.consensus.records import (
-    Cell,
-    Chosen,
-    Decisions,
-    Entered,
-    Header,
-    Held,
+    AduRecord,
+    AppendRecord,
+    CommitBatchRecord,
+    DecisionRecord,
+    DepsPromiseRecord,
+    InstanceRecord,
     LogRecord,
-    Promised,
-    Reached,
-    ViewKept,
-    ViewLog,
-    Voted,
-    Vowed,
+    PromiseRecord,
+    RecordHeader,
+    ViewEnteredRecord,
+    ViewLogRecord,
+    ViewSnapshotRecord,
+    VoteRecord,
 )
 from paxos_twisted.storage import database
-from paxos_twisted.storage.checksum import Seal
-from paxos_twisted.storage.directory import DATABASE, WAL, owner_of
-from paxos_twisted.storage.errors import RotError, StorageCorrupt, StoreError
-from paxos_twisted.storage.recovery import slots_of
-from paxos_twisted.storage.verify import examine, open_log
+from paxos_twisted.storage.checksum import ChecksumCodec
+from paxos_twisted.storage.directory import DATABASE_FILE, WAL_FILE, get_lock_holder
+from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreError
+from paxos_twisted.storage.recovery import format_slots
+from paxos_twisted.storage.verify import open_log, verify_store
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Print to standard output and return the exit code."""
+    """Print the contents of a data directory and return the exit code."""
     parser = argparse.ArgumentParser(
-        prog="python -m paxos_twisted.storage.dump", description="Show what the data directory of a stopped node holds."
+        prog="python -m paxos_twisted.storage.dump", description="Show the contents of a stopped node's data directory."
     )
     parser.add_argument("directory", type=Path, metavar="DIR")
-    parser.add_argument("--tail", type=int, default=0, metavar="N", help="only the last N rows (default: all)")
+    parser.add_argument("--tail", type=int, default=0, metavar="N", help="show only the last N rows (default: all)")
     options = parser.parse_args(arguments)
-    owner = owner_of(options.directory)
-    if owner is not None:
-        print(f"{options.directory} is in use by process {owner}: stop the node first", file=sys.stderr)
+    holder_pid = get_lock_holder(options.directory)
+    if holder_pid is not None:
+        print(f"{options.directory} is in use by process {holder_pid}: stop the node first", file=sys.stderr)
         return 2
     with TemporaryDirectory(prefix="paxos-dump-") as name:
-        copy = Path(name)
-        for file in (DATABASE, WAL):
+        copy_dir = Path(name)
+        for file in (DATABASE_FILE, WAL_FILE):
             if (options.directory / file).exists():
-                shutil.copyfile(options.directory / file, copy / file)
-        return _show(options.directory, copy, options.tail)
+                shutil.copyfile(options.directory / file, copy_dir / file)
+        return _print_contents(options.directory, copy_dir, options.tail)
 
 
-def _show(directory: Path, copy: Path, tail: int) -> int:
+def _print_contents(directory: Path, copy_dir: Path, tail: int) -> int:
     try:
-        connection = open_log(copy)
+        connection = open_log(copy_dir)
     except (StoreError, sqlite3.Error, OSError) as error:
-        return _refused(str(error).replace(str(copy), str(directory)))
+        return _report_error(str(error).replace(str(copy_dir), str(directory)))
     try:
         try:
-            about = database.read_about(connection, DATABASE)
-        except StorageCorrupt as error:
-            return _refused(str(error))
-        print(f"cluster    {about.cluster}\nnode       {about.node}")
-        print(f"identity   {about.identity}\nformat     {about.format}")
-        seal = Seal(*about[1:], about.format)
-        for name, value in (database.read_terms(connection, seal) or {}).items():
+            store_header = database.read_store_header(connection, DATABASE_FILE)
+        except StorageCorruptError as error:
+            return _report_error(str(error))
+        print(f"cluster    {store_header.cluster}\nnode       {store_header.node}")
+        print(f"storage_id {store_header.storage_id}\nformat     {store_header.format}")
+        codec = ChecksumCodec(*store_header[1:], store_header.format)
+        for name, value in (database.read_settings(connection, codec) or {}).items():
             print(f"{name:<10} {value}")
-        code = _judge(copy, connection, seal)
-        rows = list(_lines(connection, seal))
+        exit_code = _print_recovery_report(copy_dir, connection, codec)
+        rows = list(_format_rows(connection, codec))
         print(f"rows       {len(rows)}")
         for line in rows[-tail:]:
             print(line)
     except sqlite3.Error as error:
-        return _refused(str(error))
+        return _report_error(str(error))
     finally:
         connection.close()
-    return code
+    return exit_code
 
 
-def _judge(copy: Path, connection: sqlite3.Connection, seal: Seal) -> int:
+def _print_recovery_report(copy_dir: Path, connection: sqlite3.Connection, codec: ChecksumCodec) -> int:
     try:
-        recovered = examine(copy, connection, seal.about.cluster, seal.about.node).recovered
+        recovered = verify_store(copy_dir, connection, codec.store_header.cluster, codec.store_header.node).recovered
     except StoreError as error:
-        findings = error.findings if isinstance(error, StorageCorrupt) else (str(error),)
+        findings = error.findings if isinstance(error, StorageCorruptError) else (str(error),)
         for finding in findings:
-            print(f"refused    {finding}")
+            print(f"error      {finding}")
         return 2
-    last, snapshot, standing = recovered.last, recovered.snapshot, recovered.standing
-    print(f"standing   {standing.forgotten or ('member' if standing.is_member else 'new')}")
-    for peer in standing.peers:
-        print(f"peer       node {peer.node} had started {peer.life_no} times, and written record {peer.progress}")
-    print(f"log        {last.count} records are kept: {last.first} to {last.seq}" if last.count else "log        empty")
+    end_marker, snapshot, metadata = recovered.end_marker, recovered.snapshot, recovered.metadata
+    print(f"state      {metadata.fence_reason or ('member' if metadata.is_member else 'new')}")
+    for peer in metadata.peers:
+        print(f"peer       node {peer.node}, incarnation {peer.incarnation_number}, last record {peer.last_record_no}")
+    print(
+        f"log        {end_marker.count} records retained: {end_marker.first_seq} to {end_marker.seq}"
+        if end_marker.count
+        else "log        empty"
+    )
     if snapshot is not None:
-        size = sum(map(len, recovered.pieces))
-        print(f"snapshot   of slot {snapshot.slot}, {snapshot.pieces} pieces, {size} bytes, digest {snapshot.digest}")
-    if recovered.bridge is not None:
-        print(f"bridge     to slot {standing.begins}, behind which epoch {standing.epoch} begins")
+        size = sum(map(len, recovered.chunks))
+        print(
+            f"snapshot   of slot {snapshot.slot}, {snapshot.chunk_count} chunks, {size} bytes, digest {snapshot.digest}"
+        )
+    if recovered.transition is not None:
+        print(f"transition epoch {metadata.epoch} starts after slot {metadata.epoch_base_slot}")
     for finding in recovered.findings:
         print(f"finding    {finding}")
     if not recovered.findings:
-        print("finding    none: all is well")
+        print("finding    none")
     return 1 if recovered.findings else 0
 
 
-def _refused(text: str) -> int:
-    print(f"refused    {text}")
+def _report_error(text: str) -> int:
+    print(f"error      {text}")
     return 2
 
 
-def _lines(connection: sqlite3.Connection, seal: Seal) -> Iterator[str]:
-    for seq, row in database.read_all(connection, seal).rows:
+def _format_rows(connection: sqlite3.Connection, codec: ChecksumCodec) -> Iterator[str]:
+    for seq, row in database.read_all(connection, codec).rows:
         try:
-            _, record = seal.unseal(row, seq)
-        except RotError as error:
-            yield f"{seq:>10} UNREADABLE: it {error}"
+            _, record = codec.decode_record(row, seq)
+        except ChecksumError as error:
+            yield f"{seq:>10} UNREADABLE: row {error}"
         else:
-            yield f"{seq:>10} {type(record).__name__.lower():<9} {_describe(record)}"
+            yield f"{seq:>10} {type(record).__name__:<18} {_describe(record)}"
 
 
 def _describe(record: LogRecord) -> str:
     match record:
-        case Promised(rnd=rnd):
+        case PromiseRecord(rnd=rnd):
             return f"round {rnd}"
-        case Voted(rnd=rnd, values=values, adu=adu):
-            return f"round {rnd}, {slots_of(record.header)}, {len(values)} bytes, decided up to {adu}"
-        case Chosen(values=values):
-            return f"{slots_of(record.header)}, {len(values)} bytes"
-        case Reached(adu=adu):
+        case VoteRecord(rnd=rnd, values=values, adu=adu):
+            return f"round {rnd}, {format_slots(record.header)}, {len(values)} bytes, decided up to {adu}"
+        case DecisionRecord(values=values):
+            return f"{format_slots(record.header)}, {len(values)} bytes"
+        case AduRecord(adu=adu):
             return f"decided up to {adu}"
-        case Held(epoch=epoch, slot=slot, count=count, values=values, adu=adu):
-            slots = slots_of(Header(slot, count))
-            return f"epoch {epoch}, {slots}, {len(values)} bytes, committed up to {adu}"
-        case Entered(epoch=epoch, members=members):
-            return f"epoch {epoch}, primary {members[0]}, backups {', '.join(map(str, members[1:])) or 'none'}"
-        case ViewLog(record=inner):
-            return f"{type(inner).__name__.lower()} {_describe(inner)}"
-        case ViewKept(slot=slot, epoch=epoch):
-            return f"view changes up to {slot}: epoch {epoch}"
-        case Cell(replica=replica, slot=slot, status=status, bal=bal, vbal=vbal, deps=deps, seq=seq):
+        case AppendRecord(view_number=view_number, slot=slot, count=count, values=values, adu=adu):
+            slots = format_slots(RecordHeader(slot, count))
+            return f"view {view_number}, {slots}, {len(values)} bytes, committed up to {adu}"
+        case ViewEnteredRecord(view_number=view_number, members=members):
+            return f"view {view_number}, primary {members[0]}, backups {', '.join(map(str, members[1:])) or 'none'}"
+        case ViewLogRecord(record=inner):
+            return f"{type(inner).__name__} {_describe(inner)}"
+        case ViewSnapshotRecord(slot=slot, view_number=view_number):
+            return f"view changes up to {slot}: view {view_number}"
+        case InstanceRecord(replica=replica, slot=slot, status=status, bal=bal, vbal=vbal, deps=deps, seq=seq):
             name = ("joined", "pre-accepted", "accepted", "committed")[status]
             return f"instance {replica}.{slot}, {name}, ballot {bal}, vote of ballot {vbal}, deps {deps}, seq {seq}"
-        case Decisions(cells=cells):
-            return f"committed: {', '.join(f'{replica}.{slot}' for replica, slot, *_ in cells)}"
-        case Vowed(deps=deps):
-            return f"votes for nothing that depends on less than {deps}"
+        case CommitBatchRecord(commits=commits):
+            return f"committed: {', '.join(f'{replica}.{slot}' for replica, slot, *_ in commits)}"
+        case DepsPromiseRecord(deps=deps):
+            return f"promised minimum deps {deps}"
 
 
 if __name__ == "__main__":

@@ -1,20 +1,20 @@
-"""Why a node's storage cannot be opened or used. Each message is a sentence for the person who runs the node."""
+"""Storage exceptions. Their messages are written for the operator."""
 
 from collections.abc import Sequence
 
 
 class StoreError(Exception):
-    """The storage cannot be opened or used."""
+    """Base class for errors in opening or using a node's storage."""
 
 
-class RotError(StoreError):
-    """One sealed row is not what was written there: bits have changed, or it belongs to another place."""
+class ChecksumError(StoreError):
+    """A row failed verification because it is corrupt or was written for a different location."""
 
 
-class StorageCorrupt(StoreError):
-    """It cannot be told what this node has promised and voted, so it must not start. Treat it as a lost disk.
+class StorageCorruptError(StoreError):
+    """The node's promises and votes cannot be determined, so it must not start.
 
-    [Protocol-Aware Recovery, section 3.3; docs/wire.md]
+    Treat this as a lost disk. [Protocol-Aware Recovery, section 3.3]
     """
 
     def __init__(self, findings: Sequence[str]) -> None:
@@ -22,21 +22,21 @@ class StorageCorrupt(StoreError):
         self.findings = tuple(findings)
 
 
-class StoreMissing(StoreError):
-    """The data directory holds no log: a first start (which is explicit), or a lost disk."""
+class StoreMissingError(StoreError):
+    """The data directory has no database: it was never initialized, or the disk was lost."""
 
 
-class StoreForeign(StoreError):
-    """The data directory belongs to another cluster, another node, or another format of this program."""
+class StoreMismatchError(StoreError):
+    """The data directory has a different cluster, node, format version or immutable settings."""
 
 
-class StoreNotEmpty(StoreError):
-    """A first start was asked for, but there is something in the data directory already."""
+class StoreNotEmptyError(StoreError):
+    """Initialization was requested for a data directory that is not empty."""
 
 
-class StoreLocked(StoreError):
-    """Another process uses the data directory."""
+class StoreLockedError(StoreError):
+    """Another process is using the data directory."""
 
 
-class StoreOverflow(StoreError):
-    """More was submitted than `Limits.writes_queued_bytes` lets wait for the disk: the caller did not look at it."""
+class StoreOverflowError(StoreError):
+    """The write queue would exceed `Limits.writes_queued_bytes` because the caller applied no backpressure."""

@@ -1,6 +1,7 @@
-"""What a node notes about the members, in small files beside its log. No rule of safety depends on these files.
+"""Best-effort caches of membership information, stored as JSON files in the data directory.
 
-A file that cannot be read counts as empty. The node then needs a configuration that lists its peers.
+Safety does not depend on these files. An unreadable file is treated as empty, in which case the configuration must list
+the node's peers.
 """
 
 import time
@@ -13,90 +14,97 @@ import msgspec
 
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.portability import sync_file
-from paxos_twisted.consensus.node_metadata import Standing
-from paxos_twisted.protocol.command import Seat
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.protocol.command import MemberInfo
 
-SINCE: Final = "since.json"
-LATER: Final = "later.json"
-FOUNDERS: Final = "founders.json"
+JOIN_TIMES_FILE: Final = "member_join_times.json"
+LAST_KNOWN_MEMBERS_FILE: Final = "last_known_members.json"
+INITIAL_MEMBERS_FILE: Final = "initial_members.json"
 
 
-class Since:
-    """Since when each member is one, as far as this node has seen it. Reads the file when it is made."""
+class MemberJoinTimes:
+    """The time at which this node first saw each current member, loaded from disk on construction."""
 
-    def __init__(self, folder: Path) -> None:
-        self.dates_ms: dict[str, int] = {}
-        """Since 1970, by the identity of a data directory. Replaced as a whole, so any thread may read it."""
-        self._file = folder / SINCE
+    def __init__(self, directory: Path) -> None:
+        self.join_times_ms: dict[str, int] = {}
+        """Unix milliseconds by storage ID. The dictionary is replaced atomically, so any thread may read it."""
+        self._file = directory / JOIN_TIMES_FILE
         with suppress(OSError, ValueError):
-            self.dates_ms = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
+            self.join_times_ms = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
 
-    def note(self, identities: Iterable[str]) -> bool:
-        """These are the members now. Whether that is news, which should be saved."""
-        before, now_ms = self.dates_ms, time.time_ns() // 1_000_000
-        self.dates_ms = {identity: before.get(identity, now_ms) for identity in identities}
-        return self.dates_ms != before
+    def update(self, storage_ids: Iterable[str]) -> bool:
+        """Set the current members, and return whether they changed and should be saved."""
+        previous, now_ms = self.join_times_ms, time.time_ns() // 1_000_000
+        self.join_times_ms = {storage_id: previous.get(storage_id, now_ms) for storage_id in storage_ids}
+        return self.join_times_ms != previous
 
     def save(self) -> None:
-        """Write the file. It blocks."""
-        _save(self._file, self.dates_ms)
+        """Write the cache file, blocking on disk I/O."""
+        _save(self._file, self.join_times_ms)
 
 
-class Later:
-    """The newest members of which a node has heard since it has left. Reads the file when it is made."""
+class LastKnownMembers:
+    """The latest membership that a removed node has learned of, loaded from disk on construction."""
 
-    def __init__(self, folder: Path) -> None:
-        self._file = folder / LATER
-        self._heard = Standing()  # replaced as a whole, so any thread may read it
+    def __init__(self, directory: Path) -> None:
+        self._file = directory / LAST_KNOWN_MEMBERS_FILE
+        self._cached = NodeMetadata()  # Replaced atomically, so any thread may read it.
         with suppress(OSError, ValueError):
-            heard = msgspec.json.decode(self._file.read_bytes(), type=Standing)
-            _check(heard.seats)
-            self._heard = heard
+            cached = msgspec.json.decode(self._file.read_bytes(), type=NodeMetadata)
+            _validate_addresses(cached.members)
+            self._cached = cached
 
-    def seats(self, own: Standing) -> tuple[Seat, ...]:
-        """Empty, unless they come after those that the log names."""
-        heard = self._heard
-        return heard.seats if heard.rescue == own.rescue and heard.epoch > own.epoch else ()
+    def get_members(self, metadata: NodeMetadata) -> tuple[MemberInfo, ...]:
+        """Return the cached members if they are from a later epoch than `metadata`, and otherwise none."""
+        cached = self._cached
+        return (
+            cached.members
+            if cached.forced_recovery_id == metadata.forced_recovery_id and cached.epoch > metadata.epoch
+            else ()
+        )
 
-    def note(self, epoch: int, rescue: str, seats: tuple[Seat, ...]) -> bool:
-        """Others say that these are the members. Whether that is news, which should be saved."""
-        is_news = rescue != self._heard.rescue or epoch > self._heard.epoch
-        if is_news:
-            self._heard = Standing(epoch=epoch, rescue=rescue, seats=seats)
-        return is_news
+    def update(self, epoch: int, forced_recovery_id: str, members: tuple[MemberInfo, ...]) -> bool:
+        """Record a membership reported by a peer, and return whether it is new and should be saved."""
+        is_new = forced_recovery_id != self._cached.forced_recovery_id or epoch > self._cached.epoch
+        if is_new:
+            self._cached = NodeMetadata(epoch=epoch, forced_recovery_id=forced_recovery_id, members=members)
+        return is_new
 
     def save(self) -> None:
-        """Write the file. It blocks."""
-        _save(self._file, self._heard)
+        """Write the cache file, blocking on disk I/O."""
+        _save(self._file, self._cached)
 
 
-def note_founders(folder: Path, seats: tuple[Seat, ...]) -> None:
-    """Note where the members are until a seal names them: the next configuration may leave one out. It blocks."""
-    if seats != noted_founders(folder):
-        _save(folder / FOUNDERS, seats)
+def save_initial_members(directory: Path, members: tuple[MemberInfo, ...]) -> None:
+    """Save the initial members' addresses, blocking on disk I/O.
+
+    The log has no addresses until the first reconfiguration, and an updated configuration file may omit a member.
+    """
+    if members != load_initial_members(directory):
+        _save(directory / INITIAL_MEMBERS_FILE, members)
 
 
-def noted_founders(folder: Path) -> tuple[Seat, ...]:
-    """What `note_founders` has written; nothing if it cannot be read."""
+def load_initial_members(directory: Path) -> tuple[MemberInfo, ...]:
+    """Return the saved initial members, or an empty tuple if the file is missing or invalid."""
     with suppress(OSError, ValueError):
-        seats = msgspec.json.decode((folder / FOUNDERS).read_bytes(), type=tuple[Seat, ...])
-        _check(seats)
-        return seats
+        members = msgspec.json.decode((directory / INITIAL_MEMBERS_FILE).read_bytes(), type=tuple[MemberInfo, ...])
+        _validate_addresses(members)
+        return members
     return ()
 
 
-def _check(seats: Iterable[Seat]) -> None:
-    """Raises ValueError if an address has rotted."""
-    for seat in seats:
-        parse_address(seat.address)
-        parse_address(seat.http or seat.address)
+def _validate_addresses(members: Iterable[MemberInfo]) -> None:
+    """Raise ValueError if a member has a malformed address."""
+    for member in members:
+        parse_address(member.address)
+        parse_address(member.http or member.address)
 
 
 def _save(file: Path, value: object) -> None:
-    unfinished = file.with_suffix(".new")
+    temp_file = file.with_suffix(".new")
     with suppress(OSError):
-        with unfinished.open("wb") as out:
+        with temp_file.open("wb") as out:
             out.write(msgspec.json.encode(value))
             out.flush()
-            sync_file(out.fileno())  # else a loss of power may leave an empty file in place of the old one
-        unfinished.replace(file)
+            sync_file(out.fileno())  # Otherwise power loss could replace the old file with an empty one.
+        temp_file.replace(file)

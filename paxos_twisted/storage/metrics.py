@@ -1,4 +1,4 @@
-"""What the writer thread counts: plain integers, written by that thread alone, read by the metrics page."""
+"""Storage metrics, written only by the writer thread and read by the metrics endpoint."""
 
 from bisect import bisect_left
 
@@ -6,8 +6,10 @@ COMMIT_BUCKETS_S = (
     0.0001, 0.0002, 0.0004, 0.0008, 0.0016, 0.0032, 0.0064, 0.01, 0.0256, 0.0512, 0.1, 0.2048, 0.4096, 1.0, 1.6384,
     3.2768,
 )  # fmt: skip
-"""Upper bounds of the commit-time buckets: factors of two, with the thresholds of alerts (10 ms, 100 ms, 1 s) in place
-of the bounds next to them. One more bucket counts what took longer."""
+"""Upper bounds of the commit latency buckets, not including the overflow bucket.
+
+Each doubles the previous one, except that the alert thresholds (10 ms, 100 ms, 1 s) replace a nearby bound.
+"""
 
 
 class StoreMetrics:
@@ -18,38 +20,38 @@ class StoreMetrics:
         "commit_seconds",
         "commit_seconds_sum",
         "commits",
+        "corrupt_chunks",
         "errors",
         "free_bytes",
-        "rotten_pieces",
+        "freelist_bytes",
         "rows_written",
         "size_bytes",
-        "spare_bytes",
         "wal_bytes",
     )
 
     def __init__(self) -> None:
         self.commits = 0
         self.commit_seconds = [0] * (len(COMMIT_BUCKETS_S) + 1)
-        """Commits per bucket (not cumulative)."""
+        """Number of commits in each latency bucket (not cumulative)."""
         self.commit_seconds_sum = 0.0
         self.rows_written = 0
         self.bytes_written = 0
-        """Sealed rows and snapshot pieces."""
+        """Total size of the log rows and snapshot chunks written."""
         self.wal_bytes = 0
-        """Size of the write-ahead file, once a second."""
+        """Size of the write-ahead log, sampled about once per second."""
         self.size_bytes = 0
-        """Size of the database file, once a second."""
+        """Size of the database file, sampled about once per second."""
         self.free_bytes = 0
-        """Free space of the file system, once a second."""
-        self.spare_bytes = 0
-        """Pages of the database that hold nothing any more, and are used again first."""
+        """Free space on the file system, sampled about once per second."""
+        self.freelist_bytes = 0
+        """Size of the unused database pages, which SQLite reuses before growing the file."""
         self.errors = 0
-        """Attempts that failed, for lack of space or otherwise."""
-        self.rotten_pieces = 0
-        """Snapshot pieces that a peer asked for and that had rotted."""
+        """Number of failed disk operations, including those due to lack of space."""
+        self.corrupt_chunks = 0
+        """Number of snapshot chunks found to be corrupt when a peer requested them."""
 
     def add_commit(self, seconds: float) -> None:
-        """Count one commit."""
+        """Record a commit and its duration."""
         self.commits += 1
         self.commit_seconds_sum += seconds
         self.commit_seconds[bisect_left(COMMIT_BUCKETS_S, seconds)] += 1

@@ -1,15 +1,18 @@
-"""What a start-up makes of the rows it finds. Pure: SQLite and the simulator's disk both use it.
+"""Crash and corruption recovery, free of I/O so that the SQLite store and the simulator can share it.
 
-The rule: never forget a promise or a vote, never invent one. [Protocol-Aware Recovery, FAST 2018; rules 51 to 53]
+Recovery must never lose or invent a promise or a vote. [Protocol-Aware Recovery, FAST 2018; rules 51 to 53] Each
+record's header is therefore stored twice::
 
-    rows           …  [16 | header of 15 | record]   [17 | header of 16 | record]
-    last           [seq 17 | header of 17 | count | slot of the snapshot]
+    rows          …  [16 | header of 15 | record]   [17 | header of 16 | record]
+    end marker    [seq 17 | header of 17 | count | snapshot slot]
 
-1. A row above `last.seq` is a torn write that nobody was told of: it is cut. (Where rows and `last` are written in one
-   transaction this cannot happen, and is corruption.)
-2. A row at or below `last.seq` that is missing or rotten was acknowledged. The copy of its header says of which slots
-   it spoke: the node keeps silent about them until it is healed. The header also preserves a promised round.
-3. If the copy is gone as well, or `last` is, it cannot be told what the node has promised: it must not start.
+The cases are:
+
+- A row after the end marker is an unacknowledged torn write, and is discarded. If rows and the marker are written in
+  one transaction, this cannot happen and indicates corruption.
+- A missing or corrupt row up to the end marker may have been acknowledged. The copy of its header preserves the
+  promised round and identifies its slots. The node abstains from those slots until they are repaired.
+- If that copy or the end marker is lost, the node's promises are unknown and it must not start.
 """
 
 from collections.abc import Iterable
@@ -19,16 +22,23 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, Slot
-from paxos_twisted.consensus.node_metadata import Standing
-from paxos_twisted.consensus.records import Bridge, Entered, Header, LogRecord, SnapshotTaken, is_about_views
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, digest_of, replay
-from paxos_twisted.storage.checksum import Last, Seal
-from paxos_twisted.storage.errors import RotError, StorageCorrupt
-from paxos_twisted.storage.truncation import Prefix
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.records import (
+    EpochTransitionRecord,
+    LogRecord,
+    RecordHeader,
+    SnapshotCompleteRecord,
+    ViewEnteredRecord,
+    is_view_header,
+)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, compute_snapshot_digest, replay
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker
+from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
+from paxos_twisted.storage.truncation import TruncationIndex
 
 
-class StoredPiece(msgspec.Struct, frozen=True, gc=False):
-    """One piece of a snapshot, as read."""
+class StoredChunk(msgspec.Struct, frozen=True, gc=False):
+    """A snapshot chunk as read from disk, not yet verified."""
 
     slot: Slot
     index: int
@@ -36,296 +46,310 @@ class StoredPiece(msgspec.Struct, frozen=True, gc=False):
     crc: int
 
 
-class Stored(NamedTuple):
-    """What was read from a disk, sealed. `last` and `taken` must be written together: both old or both new."""
+class StoredRows(NamedTuple):
+    """The encoded contents of a store. `end_marker` and `snapshot` must have been written atomically."""
 
     rows: Iterable[tuple[int, bytes]]
-    """(number, row), sorted by number. Rows that could not be read are left out."""
-    last: bytes | None
-    taken: bytes | None
-    pieces: Iterable[StoredPiece]
-    """All pieces, or at least those of the snapshot that `taken` names."""
+    """The `(sequence number, row)` pairs in ascending order, omitting rows that could not be read."""
+    end_marker: bytes | None
+    snapshot: bytes | None
+    chunks: Iterable[StoredChunk]
+    """Stored chunks, including at least those that belong to `snapshot`."""
     is_atomic: bool = False
-    """Rows and `last` were written in one transaction, so no row can be torn."""
-    standing: bytes | None = None
-    """None: nothing was noted yet."""
-    bridge: bytes | None = None
+    """Whether rows and the end marker are written in one transaction, which rules out torn writes."""
+    metadata: bytes | None = None
+    """The encoded node metadata, or None if it was never written."""
+    transition: bytes | None = None
 
 
-class Recovered(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node knows after a start-up."""
+class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The verified contents of a store after recovery."""
 
-    identity: str
-    """Random name of the data directory, made at the first start."""
+    storage_id: str
+    """Random ID generated when the data directory was initialized."""
     last_seq: int
-    """Number of the last record; it never goes down while the data directory is the same."""
+    """Sequence number of the last record. It never decreases for a given data directory."""
     records: list[LogRecord]
     """All readable records, oldest first."""
-    lost: list[Header]
-    """Headers of the unreadable ones, oldest first. The node has promised `rnd` of each, and must keep silent about
-    their slots until the decided values are known (from a peer, or a snapshot past them)."""
-    snapshot: SnapshotTaken | None
-    """The durable snapshot, whole and checked; None: none was taken, or it is lost."""
-    pieces: list[bytes]
-    """The pieces of `snapshot`."""
-    snapshot_lost: Slot | None
-    """The log may lack slots up to this one, and the snapshot that covered them is unreadable: the node needs a
-    snapshot of this slot or a later one from a peer before it can serve."""
+    lost_headers: list[RecordHeader]
+    """Headers of the unreadable records, oldest first.
+
+    The node has promised each header's `rnd`. It must abstain from their slots until it learns the decided values from
+    a peer or a later snapshot.
+    """
+    snapshot: SnapshotCompleteRecord | None
+    """The verified durable snapshot, or None if there is none or it is corrupt."""
+    chunks: list[bytes]
+    """The chunks of `snapshot`."""
+    lost_snapshot_slot: Slot | None
+    """The slot covered by an unreadable snapshot, or None if no snapshot was lost.
+
+    The log may be compacted up to this slot, so the node cannot serve until a peer sends a snapshot that includes it.
+    """
     findings: list[str]
-    """What was wrong and what it means, one sentence each. Empty when all is well."""
-    standing: Standing
-    """Whether the node may take part, and what it knows of the others."""
-    prefix: Prefix
-    """For the storage itself: what a later truncation may delete."""
-    last: Last
-    """For the storage itself."""
-    bridge: Bridge | None = None
-    """`snapshot` is one of the epoch before, and this leads from there to the beginning of the log."""
+    """A human-readable message for each problem found."""
+    metadata: NodeMetadata
+    """The node's join state and its records of its peers."""
+    truncation_index: TruncationIndex
+    """Index of the log rows for later compaction. Internal to the store."""
+    end_marker: LogEndMarker
+    """The extent of the log. Internal to the store."""
+    transition: EpochTransitionRecord | None = None
+    """If `snapshot` is from the previous epoch, the commands that lead from it to the start of this log."""
 
     @property
     def floor(self) -> Slot:
-        """The log may lack the slots up to this one."""
-        return max(self.last.snapshot, self.standing.begins)
+        """The highest slot that may be absent from the log."""
+        return max(self.end_marker.snapshot, self.metadata.epoch_base_slot)
 
     @property
-    def newest(self) -> SnapshotTaken | None:
-        """The snapshot, if it is one of this epoch."""
-        return self.snapshot if self.bridge is None else None
+    def current_snapshot(self) -> SnapshotCompleteRecord | None:
+        """The snapshot if it belongs to the current epoch, and otherwise None."""
+        return self.snapshot if self.transition is None else None
 
-    def fill(self, state: ReplicatedState) -> None:
-        """Let a state be the one behind which the records go on.
+    def restore_state(self, state: ReplicatedState) -> None:
+        """Load the snapshot and any epoch transition into `state`, so that `records` can be replayed on it.
 
         Raises:
-            SnapshotError: the snapshot does not decode, though its digest is right: it is of another version.
+            SnapshotError: The snapshot is intact but cannot be decoded by this version.
         """
-        if self.bridge is not None and self.bridge.formats is not None:
-            state.application.format, _ = self.bridge.formats
+        if self.transition is not None and self.transition.format_versions is not None:
+            state.application.format, _ = self.transition.format_versions
         if self.snapshot is not None:
-            state.install(self.snapshot.slot, self.pieces, self.snapshot.digest)
-        if self.bridge is not None:
-            state.begin(self.standing.epoch - 1)
-            for run in self.bridge.runs:
+            state.install(self.snapshot.slot, self.chunks, self.snapshot.digest)
+        if self.transition is not None:
+            state.start_epoch(self.metadata.epoch - 1)
+            for run in self.transition.runs:
                 replay(state, *run)
-            assert state.seal is not None
-            state.pass_seal(state.seal)
-            assert state.applied == self.standing.begins
-        state.begin(self.standing.epoch)
+            assert state.reconfiguration is not None
+            state.finish_epoch(state.reconfiguration)
+            assert state.applied == self.metadata.epoch_base_slot
+        state.start_epoch(self.metadata.epoch)
 
 
-def bridged(identity: str, last_seq: int, standing: Standing) -> Recovered:
-    """What a node knows that has just written a bridge, beside the state that it has."""
-    return Recovered(
-        identity=identity,
+def make_post_transition_result(storage_id: str, last_seq: int, metadata: NodeMetadata) -> RecoveryResult:
+    """Build the recovery result for a node that has just switched epochs and kept its state in memory."""
+    return RecoveryResult(
+        storage_id=storage_id,
         last_seq=last_seq,
         records=[],
-        lost=[],
+        lost_headers=[],
         snapshot=None,
-        pieces=[],
-        snapshot_lost=None,
+        chunks=[],
+        lost_snapshot_slot=None,
         findings=[],
-        standing=standing,
-        prefix=Prefix(last_seq + 1),
-        last=Last(last_seq),
+        metadata=metadata,
+        truncation_index=TruncationIndex(last_seq + 1),
+        end_marker=LogEndMarker(last_seq),
     )
 
 
-def recover(stored: Stored, seal: Seal, limits: Limits = LIMITS) -> Recovered:
-    """Judge what was read from a disk.
+def recover(stored: StoredRows, codec: ChecksumCodec, limits: Limits = LIMITS) -> RecoveryResult:
+    """Verify and decode the contents of a store.
+
+    Args:
+        stored: The rows as read from disk.
+        codec: The data directory's codec.
+        limits: Resource limits.
+
+    Returns:
+        The usable records and snapshot, and a description of anything that was lost.
 
     Raises:
-        StorageCorrupt: it cannot be told what the node has promised and voted.
+        StorageCorruptError: The node's promises and votes cannot be determined.
     """
-    if stored.last is None:
-        raise StorageCorrupt(["the row that names the last record is missing; whether records are missing is unknown"])
+    if stored.end_marker is None:
+        raise StorageCorruptError(["the log end marker is missing, so records may have been lost"])
     try:
-        last = seal.unseal_last(stored.last)
-    except RotError as error:
-        raise StorageCorrupt(
-            [f"the row that names the last record {error}; whether records behind it are missing is unknown"]
-        ) from error
+        end_marker = codec.decode_end_marker(stored.end_marker)
+    except ChecksumError as error:
+        raise StorageCorruptError([f"the log end marker {error}, so records may have been lost"]) from error
     try:
-        standing = Standing() if stored.standing is None else seal.unseal_standing(stored.standing)
-    except RotError as error:
-        raise StorageCorrupt([f"the row that says whether the node may take part {error}"]) from error
-    found = {piece.index: piece for piece in stored.pieces if piece.slot == last.snapshot}
-    snapshot, pieces, sentence = _read_snapshot(stored.taken, found, last, seal)
-    bridge = None
-    if last.snapshot < standing.begins and not sentence:
+        metadata = NodeMetadata() if stored.metadata is None else codec.decode_metadata(stored.metadata)
+    except ChecksumError as error:
+        raise StorageCorruptError([f"the node metadata {error}"]) from error
+    chunks_by_index = {chunk.index: chunk for chunk in stored.chunks if chunk.slot == end_marker.snapshot}
+    snapshot, chunks, snapshot_error = _read_snapshot(stored.snapshot, chunks_by_index, end_marker, codec)
+    transition = None
+    if end_marker.snapshot < metadata.epoch_base_slot and not snapshot_error:
         try:
-            bridge = seal.unseal_bridge(stored.bridge or b"")
-        except RotError as error:
-            snapshot, pieces = None, []
-            sentence = f"what leads from the snapshot to this epoch {error}: a peer has to send a snapshot"
-    log = _Log(last, seal, snapshot.slot if snapshot else NO_SLOT, limits)
-    log.read(stored.rows, stored.is_atomic, may_have_old=standing.epoch > 0)
-    if log.fatal:
-        raise StorageCorrupt(log.fatal)
-    return Recovered(
-        identity=seal.about.identity,
-        last_seq=last.seq,
-        records=log.records,
-        lost=log.lost,
+            transition = codec.decode_transition(stored.transition or b"")
+        except ChecksumError as error:
+            snapshot, chunks = None, []
+            snapshot_error = f"the epoch transition record {error}: a snapshot is needed from a peer"
+    scanner = _LogScanner(end_marker, codec, snapshot.slot if snapshot else NO_SLOT, limits)
+    scanner.scan(stored.rows, stored.is_atomic, allow_stale_rows=metadata.epoch > 0)
+    if scanner.fatal_errors:
+        raise StorageCorruptError(scanner.fatal_errors)
+    return RecoveryResult(
+        storage_id=codec.store_header.storage_id,
+        last_seq=end_marker.seq,
+        records=scanner.records,
+        lost_headers=scanner.lost_headers,
         snapshot=snapshot,
-        pieces=pieces,
-        snapshot_lost=max(last.snapshot, standing.begins) if sentence else None,
-        findings=[*log.findings, *([sentence] if sentence else [])],
-        standing=standing,
-        prefix=log.prefix,
-        last=last,
-        bridge=bridge,
+        chunks=chunks,
+        lost_snapshot_slot=max(end_marker.snapshot, metadata.epoch_base_slot) if snapshot_error else None,
+        findings=[*scanner.findings, *([snapshot_error] if snapshot_error else [])],
+        metadata=metadata,
+        truncation_index=scanner.truncation_index,
+        end_marker=end_marker,
+        transition=transition,
     )
 
 
-class _Log:
-    """Walks over the rows once, oldest first."""
+class _LogScanner:
+    """Single-pass verifier of log rows, in ascending order."""
 
-    def __init__(self, last: Last, seal: Seal, covered: Slot, limits: Limits) -> None:
-        self.last = last
-        self.covered = covered
-        self.seal = seal
+    def __init__(self, end_marker: LogEndMarker, codec: ChecksumCodec, snapshot_slot: Slot, limits: Limits) -> None:
+        self.end_marker = end_marker
+        self.snapshot_slot = snapshot_slot
+        self.codec = codec
         self.records: list[LogRecord] = []
-        self.lost: list[Header] = []
+        self.lost_headers: list[RecordHeader] = []
         self.findings: list[str] = []
-        self.fatal: list[str] = []
-        self.prefix = Prefix(last.first, limits.truncate_rows)
-        # Every record below `_next` was looked at. `_open` is the unreadable one just before `_next`, whose header is
-        # known once the row behind it is read; `_headers` is what the copy of a readable one there may say.
-        self._next = last.first
-        self._open: str | None = None
-        self._headers: tuple[Header, ...] = ()
-        self._gone: list[int] = []  # unreadable records whose header is unreadable, too: one stretch of them
+        self.fatal_errors: list[str] = []
+        self.truncation_index = TruncationIndex(end_marker.first_seq, limits.truncate_rows)
+        # All records below `_next_seq` have been scanned. If the last one was unreadable, `_pending_error` holds the
+        # reason until the next row supplies its header. Otherwise `_expected_headers` lists the valid copies.
+        self._next_seq = end_marker.first_seq
+        self._pending_error: str | None = None
+        self._expected_headers: tuple[RecordHeader, ...] = ()
+        self._unrecoverable: list[int] = []  # Consecutive unreadable records whose header copies are also lost.
 
-    def read(self, rows: Iterable[tuple[int, bytes]], is_atomic: bool, *, may_have_old: bool) -> None:
-        """Read all rows, up to `last` whatever comes. `may_have_old`: those of an epoch before are no finding."""
-        below, above = [], []
+    def scan(self, rows: Iterable[tuple[int, bytes]], is_atomic: bool, *, allow_stale_rows: bool) -> None:
+        """Scan all rows. If `allow_stale_rows`, rows left over from a previous epoch are not reported."""
+        stale_seqs, torn_seqs = [], []
         for seq, row in rows:
-            if seq < self.last.first:
-                below.append(seq)
-            elif seq > self.last.seq:
-                above.append(seq)
+            if seq < self.end_marker.first_seq:
+                stale_seqs.append(seq)
+            elif seq > self.end_marker.seq:
+                torn_seqs.append(seq)
             else:
                 self._skip_to(seq)
                 try:
-                    previous, record = self.seal.unseal(row, seq)
-                except RotError as error:
-                    self._unreadable(str(error))
+                    previous, record = self.codec.decode_record(row, seq)
+                except ChecksumError as error:
+                    self._on_unreadable(str(error))
                 else:
-                    self._readable(previous, record, len(row))
-        self._skip_to(self.last.seq + 1)
-        if self.last.count:
-            self._know_previous(self.last.header, "the row that names the last record")
-        if below and not may_have_old:
-            self.findings.append(f"deleted {_many(below[0], below[-1])}: truncated before, but still there")
-        if above and is_atomic:
-            self.fatal.append(
-                f"found {_many(above[0], above[-1])} behind the last one, {self.last.seq}, though both are written in "
-                f"one transaction: the row that names the last record is an old one"
-            )
-        elif above:
+                    self._on_readable(previous, record, len(row))
+        self._skip_to(self.end_marker.seq + 1)
+        if self.end_marker.count:
+            self._on_header_copy(self.end_marker.header, "the log end marker")
+        if stale_seqs and not allow_stale_rows:
             self.findings.append(
-                f"cut {_many(above[0], above[-1])}: being written when the node stopped, and nobody was told of it"
+                f"deleted {_format_records(stale_seqs[0], stale_seqs[-1])}: left over from an earlier truncation"
+            )
+        if torn_seqs and is_atomic:
+            self.fatal_errors.append(
+                f"found {_format_records(torn_seqs[0], torn_seqs[-1])} after the last record, "
+                f"{self.end_marker.seq}, although writes are atomic: the log end marker is stale"
+            )
+        elif torn_seqs:
+            self.findings.append(
+                f"discarded {_format_records(torn_seqs[0], torn_seqs[-1])}: torn write that was never acknowledged"
             )
 
     def _skip_to(self, seq: int) -> None:
-        while self._next < seq:
-            self._unreadable("is missing")
+        while self._next_seq < seq:
+            self._on_unreadable("is missing")
 
-    def _readable(self, previous: Header, record: LogRecord, size: int) -> None:
-        if self._next > self.last.first:
-            self._know_previous(previous, f"record {self._next}")
+    def _on_readable(self, previous: RecordHeader, record: LogRecord, size: int) -> None:
+        if self._next_seq > self.end_marker.first_seq:
+            self._on_header_copy(previous, f"record {self._next_seq}")
         header = record.header
         self.records.append(record)
-        self.prefix.append(self._next, header, size)
-        # Early builds of 0.2.0 wrote no epoch into the header of a view.
-        self._headers = (header, Header()) if type(record) is Entered else (header,)
-        self._next += 1
+        self.truncation_index.append(self._next_seq, header, size)
+        # Early builds of 0.2.0 omitted the view number from this header.
+        self._expected_headers = (header, RecordHeader()) if type(record) is ViewEnteredRecord else (header,)
+        self._next_seq += 1
 
-    def _unreadable(self, why: str) -> None:
-        if self._open is not None:
-            self._gone.append(self._next - 1)
-        self._open = why
-        self._headers = ()
-        self._next += 1
+    def _on_unreadable(self, reason: str) -> None:
+        if self._pending_error is not None:
+            self._unrecoverable.append(self._next_seq - 1)
+        self._pending_error = reason
+        self._expected_headers = ()
+        self._next_seq += 1
 
-    def _know_previous(self, header: Header, where: str) -> None:
-        """A copy of the header of record `_next` - 1 was read."""
-        seq = self._next - 1
-        if self._gone:
-            copies = "the copy of its header" if len(self._gone) == 1 else "the copies of their headers"
-            self.fatal.append(
-                f"neither {_many(self._gone[0], self._gone[-1])} nor {copies} can be read: what the node promised or "
-                f"voted there is unknown"
+    def _on_header_copy(self, header: RecordHeader, source: str) -> None:
+        """Use the header copy found in `source` to verify or identify the previous record."""
+        seq = self._next_seq - 1
+        if self._unrecoverable:
+            copies = "the copy of its header" if len(self._unrecoverable) == 1 else "the copies of their headers"
+            self.fatal_errors.append(
+                f"neither {_format_records(self._unrecoverable[0], self._unrecoverable[-1])} "
+                f"nor {copies} can be read: the node's promises and votes are unknown"
             )
-            self._gone.clear()
-        if self._open is not None:
-            self.lost.append(header)
-            self.prefix.append(seq, header, 0)
+            self._unrecoverable.clear()
+        if self._pending_error is not None:
+            self.lost_headers.append(header)
+            self.truncation_index.append(seq, header, 0)
             self.findings.append(
-                f"record {seq} {self._open}. {_meaning(header, self.covered)} (copy of its header in {where})"
+                f"record {seq} {self._pending_error}. {_describe_loss(header, self.snapshot_slot)} "
+                f"(copy of its header in {source})"
             )
-            self._open = None
-        elif self._headers and header not in self._headers:
-            self.fatal.append(
-                f"record {seq} and the copy of its header in {where} disagree: one of them is an old one, and what the "
-                f"node promised or voted there is unknown"
+            self._pending_error = None
+        elif self._expected_headers and header not in self._expected_headers:
+            self.fatal_errors.append(
+                f"record {seq} and the copy of its header in {source} disagree: one of them is stale, so "
+                "the node's promises and votes are unknown"
             )
 
 
 def _read_snapshot(
-    row: bytes | None, found: dict[int, StoredPiece], last: Last, seal: Seal
-) -> tuple[SnapshotTaken | None, list[bytes], str]:
-    """Return the snapshot, its pieces, and what is wrong with it ("" when nothing is)."""
-    if last.snapshot == NO_SLOT:
+    row: bytes | None, chunks_by_index: dict[int, StoredChunk], end_marker: LogEndMarker, codec: ChecksumCodec
+) -> tuple[SnapshotCompleteRecord | None, list[bytes], str]:
+    """Return the verified snapshot, its chunks and an error message, which is "" on success."""
+    if end_marker.snapshot == NO_SLOT:
         return None, [], ""
-    name = f"the snapshot of slot {last.snapshot}"
-    meaning = "a peer has to send one before the node can serve"
+    name = f"the snapshot of slot {end_marker.snapshot}"
+    consequence = "the node cannot serve until a peer sends a snapshot"
     if row is None:
-        return None, [], f"{name} has lost its description: {meaning}"
+        return None, [], f"the descriptor of {name} is missing: {consequence}"
     try:
-        taken = seal.unseal_taken(row)
-    except RotError as error:
-        return None, [], f"the description of {name} {error}: {meaning}"
-    if taken.slot != last.snapshot:
-        return None, [], f"{name} has the description of another one, of slot {taken.slot}: {meaning}"
-    pieces: list[bytes] = []
-    for index in range(taken.pieces):
-        piece = found.get(index)
-        if piece is None:
-            return None, [], f"piece {index} of {taken.pieces} of {name} is missing: {meaning}"
-        if piece.crc != seal.piece_crc(taken.slot, index, piece.data):
-            return None, [], f"piece {index} of {taken.pieces} of {name} has a wrong checksum: {meaning}"
-        pieces.append(piece.data)
+        snapshot = codec.decode_snapshot(row)
+    except ChecksumError as error:
+        return None, [], f"the descriptor of {name} {error}: {consequence}"
+    if snapshot.slot != end_marker.snapshot:
+        return None, [], f"the descriptor of {name} is for slot {snapshot.slot} instead: {consequence}"
+    chunks: list[bytes] = []
+    for index in range(snapshot.chunk_count):
+        chunk = chunks_by_index.get(index)
+        if chunk is None:
+            return None, [], f"chunk {index} of {snapshot.chunk_count} of {name} is missing: {consequence}"
+        if chunk.crc != codec.compute_chunk_crc(snapshot.slot, index, chunk.data):
+            return None, [], f"chunk {index} of {snapshot.chunk_count} of {name} has an invalid checksum: {consequence}"
+        chunks.append(chunk.data)
     try:
-        digest = digest_of(taken.slot, pieces)
+        digest = compute_snapshot_digest(snapshot.slot, chunks)
     except SnapshotError as error:
-        return None, [], f"{error}: {meaning}"
-    if digest != taken.digest:
-        return None, [], f"{name} does not have the digest it should have: {meaning}"
-    return taken, pieces, ""
+        return None, [], f"{error}: {consequence}"
+    if digest != snapshot.digest:
+        return None, [], f"{name} does not match its digest: {consequence}"
+    return snapshot, chunks, ""
 
 
-def slots_of(header: Header) -> str:
-    """Name the slots of a header: "slot 7", "slots 7 to 9"."""
+def format_slots(header: RecordHeader) -> str:
+    """Format a header's slot range, such as "slot 7" or "slots 7 to 9"."""
     if header.count == 1:
         return f"slot {header.slot}"
     return f"slots {header.slot} to {header.slot + header.count - 1}"
 
 
-def _many(first: int, stop: int) -> str:
-    return f"record {first}" if first == stop else f"records {first} to {stop}"
+def _format_records(first: int, last: int) -> str:
+    return f"record {first}" if first == last else f"records {first} to {last}"
 
 
-def _meaning(header: Header, covered: Slot) -> str:
-    if is_about_views(header):
+def _describe_loss(header: RecordHeader, snapshot_slot: Slot) -> str:
+    if is_view_header(header):
         if header.count:
-            return "It held a vote about who is primary: the node is silent about that change until it is healed"
-        return "It held a promise about who is primary, which is kept all the same"
+            return "It contained a view change vote: the node abstains from that change until it is repaired"
+        return "It contained a view change promise, which is preserved"
     if header.count:
-        # An EPaxos record has no round either: it holds this replica's word on an instance, decided or not.
-        vote = f"a vote of round {header.rnd}" if header.rnd != NO_ROUND else "a decision (EPaxos: perhaps a vote)"
-        if header.slot + header.count - 1 <= covered:
-            return f"It held {vote} for {slots_of(header)}, which the snapshot of slot {covered} covers"
-        return f"It held {vote} for {slots_of(header)}: the node is silent about them until it is healed"
+        # EPaxos records also have no round, whether or not their instance is committed.
+        vote = f"a vote of round {header.rnd}" if header.rnd != NO_ROUND else "a decision (or an EPaxos vote)"
+        if header.slot + header.count - 1 <= snapshot_slot:
+            return f"It contained {vote} for {format_slots(header)}, which the snapshot of slot {snapshot_slot} covers"
+        return f"It contained {vote} for {format_slots(header)}: the node abstains from them until it is repaired"
     if header.rnd != NO_ROUND:
-        return f"It held the promise of round {header.rnd}, which is kept all the same"
-    return "It held a hint that can be lost"
+        return f"It contained the promise for round {header.rnd}, which is preserved"
+    return "It contained a hint that is safe to lose"

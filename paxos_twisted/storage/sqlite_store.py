@@ -1,13 +1,15 @@
-"""The log of a node: one SQLite database, one thread, one transaction for everything that has gathered.
+"""The durable log: a SQLite database with a dedicated writer thread and group commit.
+
+Writes flow as follows::
 
     reactor thread                              writer thread
     submit(7, …) ─┐
     submit(8, …) ─┤
-    hand_over()  ─┴─> queue ──> takes 7, 8 ──> BEGIN … COMMIT (synced)
+    flush()      ─┴─> queue ──> takes 7, 8 ──> BEGIN … COMMIT (fsync)
     on_durable(8) <─────────── call_from_thread ────────┘
 
-While one commit runs the next one gathers, so commits grow with load by themselves and an idle store adds no delay.
-The thread never touches anything of the reactor's, and the reactor never calls SQLite.
+Writes that arrive during a commit form the next one, so batches grow with load and an idle store adds no delay. The
+writer thread never touches reactor state, and the reactor never calls SQLite.
 """
 
 import sqlite3
@@ -21,62 +23,75 @@ from threading import Thread
 from time import monotonic, time_ns
 from typing import NamedTuple
 
-from paxos_twisted.common.limits import COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS, PIECE_READS_MAX
+from paxos_twisted.common.limits import CHUNK_READS_MAX, COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.records import Record, SnapshotPiece, size_of_values
+from paxos_twisted.consensus.records import Record, SnapshotChunkRecord, payload_size
 from paxos_twisted.storage import database
 from paxos_twisted.storage.directory import (
-    DATABASE,
-    WAL,
-    Lock,
-    free_bytes_at,
-    is_full,
-    place_of,
-    shed_ballast,
-    size_of,
+    DATABASE_FILE,
+    WAL_FILE,
+    DirectoryLock,
+    allocate_ballast,
+    get_file_id,
+    get_file_size,
+    get_free_bytes,
+    is_disk_full_error,
+    release_ballast,
     sync_directory,
-    take_ballast,
 )
-from paxos_twisted.storage.errors import StoreMissing, StoreOverflow
+from paxos_twisted.storage.errors import StoreMissingError, StoreOverflowError
 from paxos_twisted.storage.metrics import StoreMetrics
-from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.transaction import Planner, Transaction, Write
-from paxos_twisted.storage.verify import check_terms, examine, open_log
+from paxos_twisted.storage.recovery import RecoveryResult
+from paxos_twisted.storage.transaction import Transaction, TransactionPlanner, Write
+from paxos_twisted.storage.verify import check_immutable_settings, open_log, verify_store
 
-RETRY_S = 0.25
-"""A full disk is tried again this often."""
+RETRY_INTERVAL_S = 0.25
+"""Interval between write attempts on a full disk."""
 
-CALM_S = 0.25
-"""For so long after a bridge, nothing is deleted: clients wait for the first votes."""
+DELETE_PAUSE_S = 0.25
+"""Pause in deletions after an epoch transition, so that they do not delay the first votes."""
 
-SPACE_CHECK_S = 1.0
-"""Free space is looked at this often at most, unless much was written."""
+SPACE_CHECK_INTERVAL_S = 1.0
+"""Minimum interval between free space checks, unless `COMMIT_BYTES_MAX` has been written since the last."""
 
 
-class _Read(NamedTuple):
+class _ChunkRead(NamedTuple):
     slot: Slot
-    piece: int
-    then: Callable[[bytes | None], None]
+    chunk_index: int
+    callback: Callable[[bytes | None], None]
 
 
 @contextmanager
-def _unless_full() -> Iterator[None]:
-    """For what can be done later: a node can start on a full disk."""
+def _suppress_disk_full() -> Iterator[None]:
+    """Ignore a full disk during work that can be deferred, so that the node can still start."""
     try:
         yield
     except sqlite3.Error as error:
-        if not is_full(error):
+        if not is_disk_full_error(error):
             raise
 
 
 class SqliteStore:
-    """Implements the driver's `Disk`. Make it, `start` (or `open`) it once, `submit` and `hand_over`, `close` it.
+    """The SQLite implementation of the driver's `Disk` interface [rules 49, 50, 54].
 
-    The callbacks run through `call_from_thread(function, *arguments)`, in order, one call for each commit or event:
-    `on_durable(write_no)`: all writes up to `write_no` survive a power cut from now on.
-    `on_full(is_full)`: there is no space; what was submitted waits, in order, and is tried again. Or: there is again.
-    `on_failed(error)`: the disk failed, or this program is wrong. Nothing is written any more. The node must stop.
-    [rules 49, 50, 54]
+    Call `start` or `open` once, then `submit` and `flush` as needed, and finally `close`. Callbacks are invoked in
+    order through `call_from_thread`.
+
+    Args:
+        path: The data directory.
+        cluster: The expected cluster name.
+        node: The expected node ID.
+        immutable_settings: Settings that are stored on first use and must match afterward. None skips the check.
+        call_from_thread: Schedules `function(*args)` on the caller's thread.
+        on_durable: Called after each commit with the number up to which all writes are durable.
+        on_full: Called with True when the disk fills and with False when it recovers. Meanwhile, writes stay queued in
+            order and are retried.
+        on_failed: Called after a disk failure or an internal error. Nothing more is written, and the node must stop.
+        reserve_bytes: Free space below which the disk counts as full.
+        free_bytes: Returns the free space for a directory.
+        connection_factory: The SQLite connection class, for fault injection.
+        retry_s: Interval between write attempts on a full disk.
+        space_check_s: Interval between free space checks.
     """
 
     def __init__(
@@ -85,157 +100,173 @@ class SqliteStore:
         cluster: str,
         node: NodeId,
         *,
-        terms: Mapping[str, str] | None = None,
+        immutable_settings: Mapping[str, str] | None = None,
         call_from_thread: Callable[..., object],
         on_durable: Callable[[int], object],
         on_full: Callable[[bool], object],
         on_failed: Callable[[BaseException], object],
         reserve_bytes: int = DISK_FULL_BYTES,
-        free_bytes: Callable[[Path], int] = free_bytes_at,
-        connection: type[sqlite3.Connection] = sqlite3.Connection,
-        retry_s: float = RETRY_S,
-        space_check_s: float = SPACE_CHECK_S,
+        free_bytes: Callable[[Path], int] = get_free_bytes,
+        connection_factory: type[sqlite3.Connection] = sqlite3.Connection,
+        retry_s: float = RETRY_INTERVAL_S,
+        space_check_s: float = SPACE_CHECK_INTERVAL_S,
     ) -> None:
-        """Nothing is opened yet. `terms`: settings, by name, that the log cannot do without: noted down at the first
-        start, and the same ever after. `reserve_bytes`: with less free space the disk counts as full."""
         self.path = path
         self.metrics = StoreMetrics()
         self.durable_seq = 0
-        """Number of the last durable record; never goes down."""
-        self.place = ""
-        """Which file the database is, see `paxos_twisted.storage.directory.place_of`; known once it is open."""
+        """Sequence number of the last durable record. It never decreases."""
+        self.file_id = ""
+        """The database's file ID (see `get_file_id`), available once the store is open."""
         self.is_full = False
         self.is_failed = False
         self._cluster = cluster
         self._node = node
-        self._terms = terms
-        self._call = call_from_thread
+        self._immutable_settings = immutable_settings
+        self._call_from_thread = call_from_thread
         self._on_durable = on_durable
         self._on_full = on_full
         self._on_failed = on_failed
         self._reserve_bytes = reserve_bytes
         self._free_bytes = free_bytes
-        self._factory = connection
+        self._connection_factory = connection_factory
         self._retry_s = retry_s
         self._space_check_s = space_check_s
         self._submitted: list[Write] = []
-        self._queue: SimpleQueue[Write | _Read | None] = SimpleQueue()
-        self._recovered: Future[Recovered] = Future()
+        self._queue: SimpleQueue[Write | _ChunkRead | None] = SimpleQueue()
+        self._recovered: Future[RecoveryResult] = Future()
         self._thread = Thread(target=self._run, name=f"store-{node}", daemon=True)
         self._is_closed = False
-        self._ended: Future[None] = Future()
-        # Two counters, each written by one thread only, so that no lock is needed.
-        self._bytes_in = self._writes_in = self._reads_in = 0  # by the caller's thread
-        self._bytes_out = self._writes_out = self._reads_out = 0  # by the writer thread
-        # Everything below belongs to the writer thread.
-        self._gathered: deque[Write] = deque()
+        self._finished: Future[None] = Future()
+        # Each counter has a single writer, so no lock is needed.
+        self._bytes_in = self._writes_in = self._reads_in = 0  # Written by the caller's thread.
+        self._bytes_out = self._writes_out = self._reads_out = 0  # Written by the writer thread.
+        # The remaining attributes are used only by the writer thread.
+        self._pending_writes: deque[Write] = deque()
         self._is_closing = False
-        self._space_checked = float("-inf")
-        self._bytes_checked = 0  # written until then
-        self._calm_until = float("-inf")
-        self._commit_s = 0.0  # how long the last commit took
-        self._wal_pages = 0  # in the write-ahead file, as guessed
-        # A guess at which it is copied into the database. Not at all nodes at once: others can still make a majority.
+        self._last_space_check = float("-inf")
+        self._bytes_at_last_check = 0
+        self._deletes_paused_until = float("-inf")
+        self._last_commit_s = 0.0
+        self._wal_pages = 0  # Estimated.
+        # Stagger the nodes' checkpoints, so that a majority is not stalled at the same time.
         self._wal_limit = database.WAL_PAGES * (1 + node % 3) / 3
-        self._lock: Lock
+        self._lock: DirectoryLock
         self._connection: sqlite3.Connection
-        self._planner: Planner
+        self._planner: TransactionPlanner
 
-    # The caller's side.
+    # Methods for the caller's thread
 
-    def start(self) -> "Future[Recovered]":
-        """Start the thread, which recovers first. The future, set by that thread, is what `open` returns or raises."""
+    def start(self) -> "Future[RecoveryResult]":
+        """Start the writer thread without waiting for recovery.
+
+        Returns:
+            A future for the result or exception of `open`. It is completed on the writer thread.
+        """
         self._thread.start()
         return self._recovered
 
-    def open(self) -> Recovered:
-        """Start the thread and wait until it has recovered.
+    def open(self) -> RecoveryResult:
+        """Start the writer thread and wait for recovery.
+
+        Returns:
+            The recovered contents of the store.
 
         Raises:
-            StoreMissing: there is no log in the data directory.
-            StoreForeign: it belongs to another cluster or node, or was written with other terms or in another format.
-            StoreLocked: another process uses it.
-            StorageCorrupt: it cannot be told what the node has promised and voted.
-            OSError, sqlite3.Error: the disk failed.
+            StoreMissingError: The data directory has no database.
+            StoreMismatchError: The cluster, node, format version or immutable settings do not match.
+            StoreLockedError: Another process is using the directory.
+            StorageCorruptError: The node's promises and votes cannot be determined.
+            OSError: The disk failed.
+            sqlite3.Error: The database could not be accessed.
         """
         return self.start().result()
 
     @property
-    def room_bytes(self) -> int:
-        """Space that is left, also inside of the database, as it was a moment ago."""
-        return self.metrics.free_bytes + self.metrics.spare_bytes
+    def free_bytes(self) -> int:
+        """The most recently measured free space, including unused pages in the database."""
+        return self.metrics.free_bytes + self.metrics.freelist_bytes
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that were submitted and are not durable; at most `Limits.writes_queued_bytes`."""
+        """The size of the submitted writes that are not yet durable, at most `Limits.writes_queued_bytes`."""
         return self._bytes_in - self._bytes_out
 
     @property
     def queued_writes(self) -> int:
-        """Writes that were submitted and are not durable."""
+        """The number of submitted writes that are not yet durable."""
         return self._writes_in - self._writes_out
 
     def submit(self, write_no: int, records: Sequence[Record]) -> None:
-        """Write records, behind everything submitted before, once `hand_over` is called.
+        """Queue a write, which starts at the next `flush`. After a failure or `close`, this does nothing.
 
-        After a failure or `close` nothing happens.
+        Args:
+            write_no: An increasing number, which is later reported to `on_durable`.
+            records: The records to write atomically, after all earlier writes.
 
         Raises:
-            StoreOverflow: `Limits.writes_queued_bytes` would be exceeded; the caller should have stopped before.
+            StoreOverflowError: The queue would exceed `Limits.writes_queued_bytes`.
         """
         if self.is_failed or self._is_closed:
             return
         size = 64 * len(records)
         for record in records:
-            size += len(record.data) if type(record) is SnapshotPiece else size_of_values(record)
+            size += len(record.data) if type(record) is SnapshotChunkRecord else payload_size(record)
         if self._bytes_in + size - self._bytes_out > LIMITS.writes_queued_bytes:
-            raise StoreOverflow(f"{self.queued_bytes} bytes wait for the disk already, and {size} more were submitted")
+            raise StoreOverflowError(
+                f"write queue overflow: {self.queued_bytes} bytes are queued and {size} more were submitted"
+            )
         self._bytes_in += size
         self._writes_in += 1
         self._submitted.append(Write(write_no, records, size))
 
-    def hand_over(self) -> None:
-        """Let the thread write what was submitted.
+    def flush(self) -> None:
+        """Pass the submitted writes to the writer thread.
 
-        A thread that wakes up asks for the interpreter's lock, so it had better be woken when the caller's thread has
-        nothing more to do.
+        The woken thread competes for the GIL, so it is best to call this just before the caller goes idle.
         """
         for write in self._submitted:
             self._queue.put(write)
         self._submitted.clear()
 
-    def read_piece(self, slot: Slot, index: int, then: Callable[[bytes | None], None]) -> None:
-        """Read piece `index` of the durable snapshot of `slot`, and call `then` with it through `call_from_thread`.
+    def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
+        """Read a chunk of the durable snapshot on the writer thread.
 
-        None: it is gone (a newer snapshot has replaced it), it has rotted, or PIECE_READS_MAX reads wait already.
+        Args:
+            slot: The last slot that the snapshot includes.
+            index: The zero-based chunk index.
+            callback: Receives the chunk. It receives None if the snapshot has been replaced, the chunk is corrupt, the
+                store has stopped or `CHUNK_READS_MAX` reads are already queued.
         """
-        if self.is_failed or self._is_closed or self._reads_in - self._reads_out >= PIECE_READS_MAX:
-            self._call(then, None)
+        if self.is_failed or self._is_closed or self._reads_in - self._reads_out >= CHUNK_READS_MAX:
+            self._call_from_thread(callback, None)
             return
         self._reads_in += 1
-        self._queue.put(_Read(slot, index, then))
+        self._queue.put(_ChunkRead(slot, index, callback))
 
-    def close(self, then: Callable[[], object] | None = None) -> None:
-        """Write what was submitted, close the files and call `then` through `call_from_thread`. To be called once.
+    def close(self, callback: Callable[[], object] | None = None) -> None:
+        """Commit the submitted writes and close the database. Call this only once.
 
-        What a full disk does not take at once is given up: nobody was told that it is durable. After a failure only
-        `then` is called.
+        If the disk is full, the remaining writes are dropped, which is safe because they were never reported as
+        durable.
+
+        Args:
+            callback: Called once the writer thread has finished, even after a failure.
         """
-        self.hand_over()
+        self.flush()
         self._is_closed = True
-        if then is not None:
-            self._ended.add_done_callback(lambda _: self._call(then))
+        if callback is not None:
+            self._finished.add_done_callback(lambda _: self._call_from_thread(callback))
         if self._thread.ident is None:
-            self._ended.set_result(None)  # it was never started
+            self._finished.set_result(None)  # The thread was never started.
         else:
             self._queue.put(None)
 
     def join(self, timeout_s: float) -> bool:
-        """Wait until the thread has ended, for tests and command lines; whether it has."""
+        """Wait up to `timeout_s` for the writer thread to exit, and return whether it has."""
         self._thread.join(timeout_s)
         return not self._thread.is_alive()
 
-    # The writer thread.
+    # Methods for the writer thread
 
     def _run(self) -> None:
         try:
@@ -245,213 +276,220 @@ class SqliteStore:
         else:
             self._recovered.set_result(recovered)
             try:
-                self._write_all()
+                self._run_write_loop()
             except BaseException as error:
-                # Whatever it was: we do not know what is on disk. In particular after a failed sync a second one may
-                # succeed although the data is gone, so nothing is repeated. The connection stays open on purpose:
-                # closing it would write once more. The process ends soon. [rule 50]
+                # The state of the disk is now unknown. Never retry: after a failed fsync, a second one can succeed
+                # although the data is lost. The connection is deliberately left open until the process exits, because
+                # closing it would write again. [rule 50]
                 self.metrics.errors += 1
                 self.is_failed = True
-                self._call(self._on_failed, error)
-        self._ended.set_result(None)
+                self._call_from_thread(self._on_failed, error)
+        self._finished.set_result(None)
 
-    def _recover(self) -> Recovered:
+    def _recover(self) -> RecoveryResult:
         path = self.path
         if not path.is_dir():
-            raise StoreMissing(f"the data directory {path} does not exist")
-        self._lock = Lock(path)
-        with ExitStack() as given_up:
-            given_up.callback(self._lock.release)
-            self._connection = open_log(path, self._factory)
-            given_up.callback(self._connection.close)
-            seal, recovered, terms = found = examine(path, self._connection, self._cluster, self._node)
-            if self._terms is not None:
-                check_terms(path, found, self._terms)
-            if terms is None and self._terms is not None:
-                with _unless_full():
-                    self._connection.execute(database.SET_META, ("terms", seal.seal_terms(self._terms)))
-            with _unless_full():
-                database.tidy(self._connection, recovered.last)
-            self._measure()
-            has_room = self.metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
-            is_awaited = recovered.standing.epoch > 0 and not recovered.last.count  # an epoch begins
-            if has_room and not is_awaited:
-                database.grow_wal(self._connection, path / WAL)
-            self._planner = Planner(seal, recovered, database.piece_names(self._connection))
-            self.place = place_of(path / DATABASE)
+            raise StoreMissingError(f"the data directory {path} does not exist")
+        self._lock = DirectoryLock(path)
+        with ExitStack() as cleanup:
+            cleanup.callback(self._lock.release)
+            self._connection = open_log(path, self._connection_factory)
+            cleanup.callback(self._connection.close)
+            codec, recovered, stored_settings = verified = verify_store(
+                path, self._connection, self._cluster, self._node
+            )
+            if self._immutable_settings is not None:
+                check_immutable_settings(path, verified, self._immutable_settings)
+            if stored_settings is None and self._immutable_settings is not None:
+                with _suppress_disk_full():
+                    self._connection.execute(
+                        database.SET_META, ("settings", codec.encode_settings(self._immutable_settings))
+                    )
+            with _suppress_disk_full():
+                database.delete_obsolete_rows(self._connection, recovered.end_marker)
+            self._sample_disk_usage()
+            has_space = self.metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
+            is_epoch_start = recovered.metadata.epoch > 0 and not recovered.end_marker.count
+            if has_space and not is_epoch_start:
+                database.preallocate_wal(self._connection, path / WAL_FILE)
+            self._planner = TransactionPlanner(codec, recovered, database.list_chunk_keys(self._connection))
+            self.file_id = get_file_id(path / DATABASE_FILE)
             self.durable_seq = recovered.last_seq
             sync_directory(path)
-            given_up.pop_all()
+            cleanup.pop_all()
         return recovered
 
-    def _write_all(self) -> None:
-        is_open = self._until_done(lambda: None)  # a disk that is full from the start is said to be
+    def _run_write_loop(self) -> None:
+        is_open = self._retry_while_full(lambda: None)  # Report a disk that is already full at startup.
         while is_open:
-            while not (self._gathered or self._is_closing or self._may_tidy()):
+            while not (self._pending_writes or self._is_closing or self._can_delete_now()):
                 try:
-                    self._take(self._queue.get(timeout=max(self._space_check_s, self._retry_s)))
-                except Empty:  # with little room no write may come, so none would find that there is more again
-                    self._has_space(may_take=True)
+                    self._handle_queue_item(self._queue.get(timeout=max(self._space_check_s, self._retry_s)))
+                except Empty:  # Low space may have stopped all writes, so poll to notice that it has been freed.
+                    self._has_space(replenish_ballast=True)
             for _ in range(self._queue.qsize()):
-                self._take(self._queue.get())
-            if self._is_closing and not self._gathered:
+                self._handle_queue_item(self._queue.get())
+            if self._is_closing and not self._pending_writes:
                 break
-            is_open = self._commit()  # else closed while the disk was full
-        self._connection.close()  # the last connection: SQLite copies the write-ahead file into the database
+            is_open = self._commit()  # False if the store was closed while the disk was full.
+        self._connection.close()  # Closing the last connection checkpoints the WAL.
         self._lock.release()
 
-    def _may_tidy(self) -> bool:
-        return self._planner.has_leftovers and self._queue.empty() and monotonic() >= self._calm_until
+    def _can_delete_now(self) -> bool:
+        return self._planner.has_pending_deletes and self._queue.empty() and monotonic() >= self._deletes_paused_until
 
-    def _take(self, item: Write | _Read | None) -> None:
+    def _handle_queue_item(self, item: Write | _ChunkRead | None) -> None:
         if item is None:
             self._is_closing = True
         elif type(item) is Write:
-            self._gathered.append(item)
+            self._pending_writes.append(item)
         else:
-            assert type(item) is _Read
+            assert type(item) is _ChunkRead
             self._reads_out += 1
-            self._call(item.then, self._read(item.slot, item.piece))
+            self._call_from_thread(item.callback, self._load_chunk(item.slot, item.chunk_index))
 
-    def _read(self, slot: Slot, index: int) -> bytes | None:
-        if slot != self._planner.snapshot:
+    def _load_chunk(self, slot: Slot, index: int) -> bytes | None:
+        if slot != self._planner.snapshot_slot:
             return None
-        found = self._connection.execute(database.READ_PIECE, (slot, index)).fetchone()
-        if found is None:
+        row = self._connection.execute(database.READ_CHUNK, (slot, index)).fetchone()
+        if row is None:
             return None
-        data: bytes = found[0]
-        if type(data) is not bytes or self._planner.seal.piece_crc(slot, index, data) != found[1]:
-            self.metrics.rotten_pieces += 1
+        data: bytes = row[0]
+        if type(data) is not bytes or self._planner.codec.compute_chunk_crc(slot, index, data) != row[1]:
+            self.metrics.corrupt_chunks += 1
             return None
         return data
 
     def _commit(self) -> bool:
-        """Commit what has gathered, up to COMMIT_BYTES_MAX. False: given up, the store is closed and the disk full."""
-        gathered = self._gathered
+        """Commit pending writes up to `COMMIT_BYTES_MAX`. Return False if the store closed on a full disk."""
+        pending_writes = self._pending_writes
         writes, size = [], 0
-        while gathered and (not size or size + gathered[0].size <= COMMIT_BYTES_MAX):
-            writes.append(gathered.popleft())
+        while pending_writes and (not size or size + pending_writes[0].size <= COMMIT_BYTES_MAX):
+            writes.append(pending_writes.popleft())
             size += writes[-1].size
-        transaction = self._planner.plan(writes, time_ns() // 1_000_000, may_delete=monotonic() >= self._calm_until)
-        if not self._until_done(lambda: self._write(transaction)):
+        transaction = self._planner.plan(
+            writes, time_ns() // 1_000_000, may_delete=monotonic() >= self._deletes_paused_until
+        )
+        if not self._retry_while_full(lambda: self._write(transaction)):
             return False
         self.durable_seq = transaction.seq
-        if transaction.bridge:
-            self._calm_until = monotonic() + CALM_S
+        if transaction.transition:
+            self._deletes_paused_until = monotonic() + DELETE_PAUSE_S
         self._bytes_out += size
         self._writes_out += len(writes)
         if transaction.write_no:
-            self._call(self._on_durable, transaction.write_no)
-        self._count(transaction)  # last: somebody waits for what is above
-        return self._wal_pages < self._wal_limit or self._until_done(self._checkpoint)
+            self._call_from_thread(self._on_durable, transaction.write_no)
+        self._record_commit(transaction)  # Done last, to keep it off the latency path.
+        return self._wal_pages < self._wal_limit or self._retry_while_full(self._checkpoint)
 
     def _write(self, transaction: Transaction) -> None:
         started = monotonic()
-        if transaction.is_one_row:
-            # One statement is a transaction of its own. Each one more gives away the interpreter's lock and waits.
-            self._connection.execute(database.INSERT_ROW, (*transaction.rows[0], transaction.last))
+        if transaction.is_single_append:
+            # Use autocommit, because each extra statement releases the GIL and must wait to reacquire it.
+            self._connection.execute(database.INSERT_ROW, (*transaction.rows[0], transaction.end_marker))
         else:
-            self._write_in_steps(transaction)
-        self._commit_s = monotonic() - started
+            self._write_multi_statement(transaction)
+        self._last_commit_s = monotonic() - started
 
-    def _count(self, transaction: Transaction) -> None:
-        self._wal_pages += database.pages_of(transaction)
+    def _record_commit(self, transaction: Transaction) -> None:
+        self._wal_pages += database.estimate_wal_pages(transaction)
         metrics = self.metrics
-        metrics.add_commit(self._commit_s)
+        metrics.add_commit(self._last_commit_s)
         metrics.rows_written += len(transaction.rows)
         metrics.bytes_written += transaction.size
 
-    def _write_in_steps(self, transaction: Transaction) -> None:
-        connection, last, seq = self._connection, transaction.last, transaction.seq
+    def _write_multi_statement(self, transaction: Transaction) -> None:
+        connection, end_marker, seq = self._connection, transaction.end_marker, transaction.seq
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
         if transaction.rows:
-            rows = [(number, row, last if number == seq else None) for number, row in transaction.rows]
+            rows = [(row_seq, row, end_marker if row_seq == seq else None) for row_seq, row in transaction.rows]
             connection.executemany(database.INSERT_ROW, rows)
-        if transaction.pieces:
-            connection.executemany(database.INSERT_PIECE, transaction.pieces)
-        if transaction.taken is not None:
-            execute(database.SET_META, ("snapshot", transaction.taken))
-        if transaction.standing is not None:
-            execute(database.SET_META, ("standing", transaction.standing))
-        if transaction.bridge is not None:
-            execute(database.SET_META, ("bridge", transaction.bridge))
-        if transaction.about is not None:
-            execute(database.SET_META, ("about", transaction.about))
-        if transaction.delete_rows == seq > 0:
+        if transaction.chunks:
+            connection.executemany(database.INSERT_CHUNK, transaction.chunks)
+        if transaction.snapshot is not None:
+            execute(database.SET_META, ("snapshot", transaction.snapshot))
+        if transaction.metadata is not None:
+            execute(database.SET_META, ("metadata", transaction.metadata))
+        if transaction.transition is not None:
+            execute(database.SET_META, ("transition", transaction.transition))
+        if transaction.store_header is not None:
+            execute(database.SET_META, (database.STORE_HEADER_KEY, transaction.store_header))
+        if transaction.delete_through_seq == seq > 0:
             execute(database.DELETE_ALL_ROWS)
-        elif transaction.delete_rows:
-            execute(database.DELETE_ROWS, (transaction.delete_rows,))
-        if transaction.delete_pieces:
-            connection.executemany(database.DELETE_PIECE, transaction.delete_pieces)
-        is_told = transaction.rows and transaction.delete_rows < seq
-        if not is_told and not execute(database.SET_LAST, (last, seq)).rowcount:
-            execute(database.SET_META, ("last", last))  # no record is left, or none was written yet
+        elif transaction.delete_through_seq:
+            execute(database.DELETE_ROWS, (transaction.delete_through_seq,))
+        if transaction.delete_chunks:
+            connection.executemany(database.DELETE_CHUNK, transaction.delete_chunks)
+        is_marker_written = transaction.rows and transaction.delete_through_seq < seq
+        if not is_marker_written and not execute(database.SET_END_MARKER, (end_marker, seq)).rowcount:
+            execute(database.SET_META, ("end_marker", end_marker))  # The log has no rows.
         execute("COMMIT")
 
     def _checkpoint(self) -> None:
         pages = database.checkpoint(self._connection)
-        # SQLite tells the true size only here: learn from it how far off the guess is for the present load.
+        # Only a checkpoint reveals the actual WAL size, so use it to calibrate the estimate.
         ratio = self._wal_pages / pages if pages else 1.0
         self._wal_limit = database.WAL_PAGES * min(max(ratio, 0.4), 2.0)
         self._wal_pages = 0
 
-    # A full disk.
+    # Disk-full handling
 
-    def _until_done(self, operation: Callable[[], None]) -> bool:
-        """Do something on the disk, as often as it takes while there is no space; False: given up on closing."""
-        is_first = True
+    def _retry_while_full(self, operation: Callable[[], None]) -> bool:
+        """Run a disk operation, retrying while the disk is full. Return False if the store closes first."""
+        is_first_attempt = True
         while True:
-            if self._has_space(may_take=is_first):
-                is_first = False  # else a quota, which free space does not show, would shed and take ballast for ever
+            if self._has_space(replenish_ballast=is_first_attempt):
+                # A disk quota does not show in free space, and would otherwise cause endless ballast churn.
+                is_first_attempt = False
                 try:
                     operation()
                 except (sqlite3.Error, OSError) as error:
-                    if not is_full(error):
+                    if not is_disk_full_error(error):
                         raise
                     self.metrics.errors += 1
-                    self._space_checked = float("-inf")
+                    self._last_space_check = float("-inf")
                     if self._connection.in_transaction:
                         self._connection.rollback()
-                    if shed_ballast(self.path):
+                    if release_ballast(self.path):
                         continue
                 else:
                     if self.is_full:
-                        self._say_full(False)
+                        self._set_full(False)
                     return True
             if not self.is_full:
-                self._say_full(True)
+                self._set_full(True)
             if self._is_closing:
                 return False
-            self._pause()
+            self._wait_before_retry()
 
-    def _has_space(self, *, may_take: bool) -> bool:
-        """Whether to try a write. `may_take`: where there is much space, the ballast is made whole."""
+    def _has_space(self, *, replenish_ballast: bool) -> bool:
+        """Return whether there is space to attempt a write, optionally replenishing the ballast."""
         now, metrics = monotonic(), self.metrics
-        is_recent = now - self._space_checked < self._space_check_s
-        if not self.is_full and is_recent and metrics.bytes_written - self._bytes_checked < COMMIT_BYTES_MAX:
+        is_recent = now - self._last_space_check < self._space_check_s
+        if not self.is_full and is_recent and metrics.bytes_written - self._bytes_at_last_check < COMMIT_BYTES_MAX:
             return True
-        self._space_checked, self._bytes_checked = now, metrics.bytes_written
-        self._measure()
-        if may_take and metrics.free_bytes >= DISK_RESERVE_BYTES:
-            take_ballast(self.path)
-        return self.room_bytes >= self._reserve_bytes
+        self._last_space_check, self._bytes_at_last_check = now, metrics.bytes_written
+        self._sample_disk_usage()
+        if replenish_ballast and metrics.free_bytes >= DISK_RESERVE_BYTES:
+            allocate_ballast(self.path)
+        return self.free_bytes >= self._reserve_bytes
 
-    def _measure(self) -> None:
-        """Note down how long the files are, and how much space is left."""
+    def _sample_disk_usage(self) -> None:
+        """Sample the file sizes and the free space."""
         self.metrics.free_bytes = self._free_bytes(self.path)
         (pages,) = self._connection.execute("PRAGMA freelist_count").fetchone()
-        self.metrics.spare_bytes = pages * database.PAGE_BYTES
-        self.metrics.size_bytes = size_of(self.path / DATABASE)
-        self.metrics.wal_bytes = size_of(self.path / WAL)
+        self.metrics.freelist_bytes = pages * database.PAGE_BYTES
+        self.metrics.size_bytes = get_file_size(self.path / DATABASE_FILE)
+        self.metrics.wal_bytes = get_file_size(self.path / WAL_FILE)
 
-    def _say_full(self, is_full: bool) -> None:
+    def _set_full(self, is_full: bool) -> None:
         self.is_full = is_full
-        self._call(self._on_full, is_full)
+        self._call_from_thread(self._on_full, is_full)
 
-    def _pause(self) -> None:
-        """Wait, but go on reading for peers."""
-        until = monotonic() + self._retry_s
+    def _wait_before_retry(self) -> None:
+        """Wait for the retry interval while continuing to serve chunk reads."""
+        deadline = monotonic() + self._retry_s
         with suppress(Empty):
-            while not self._is_closing and (left := until - monotonic()) > 0:
-                self._take(self._queue.get(timeout=left))
+            while not self._is_closing and (remaining_s := deadline - monotonic()) > 0:
+                self._handle_queue_item(self._queue.get(timeout=remaining_s))

@@ -1,188 +1,207 @@
-"""One commit, planned: everything that a transaction will contain, so that it can be repeated when the disk was full.
+"""Planning of commits, kept separate from their execution so that they can be retried on a full disk.
 
-Numbering, sealing and truncation are decided here; SQLite only sees the result.
+Sequence numbers, checksums and compaction are all determined here. SQLite only executes the result.
 """
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, get_args
 
 from paxos_twisted.common.types import Slot
-from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import (
-    Bridge,
+    EpochTransitionRecord,
     LogRecord,
     Record,
-    SnapshotPiece,
-    SnapshotTaken,
-    Truncated,
-    size_of_values,
+    SnapshotChunkRecord,
+    SnapshotCompleteRecord,
+    TruncationRecord,
+    payload_size,
 )
-from paxos_twisted.storage.checksum import Last, Seal, seal_about
-from paxos_twisted.storage.recovery import Recovered
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, encode_store_header
+from paxos_twisted.storage.recovery import RecoveryResult
 
-LOG_RECORDS = frozenset(get_args(LogRecord))
-"""The types of records that get a number."""
+LOG_RECORD_TYPES = frozenset(get_args(LogRecord))
+"""Record types that are appended to the log and have a sequence number."""
 
 
 class Write(NamedTuple):
-    """What was submitted at once."""
+    """The records of one call to `submit`."""
 
     number: int
     records: Sequence[Record]
     size: int
-    """Bytes of commands and pieces, roughly."""
+    """Approximate size of the commands and chunks in bytes."""
 
 
 class Transaction:
-    """The rows of one commit, sealed."""
+    """The encoded rows and deletions of one commit."""
 
     __slots__ = (
-        "about",
-        "bridge",
-        "delete_pieces",
-        "delete_rows",
-        "last",
-        "pieces",
+        "chunks",
+        "delete_chunks",
+        "delete_through_seq",
+        "end_marker",
+        "metadata",
         "rows",
         "seq",
         "size",
-        "standing",
-        "taken",
+        "snapshot",
+        "store_header",
+        "transition",
         "write_no",
     )
 
     def __init__(self) -> None:
         self.write_no = 0
-        """The last write in it; 0: none, it only deletes."""
+        """Number of the last write included, or 0 if the transaction only deletes."""
         self.seq = 0
-        """Number of the last record of the log after it."""
+        """Sequence number of the last log record after the commit."""
         self.rows: list[tuple[int, bytes]] = []
-        self.pieces: list[tuple[Slot, int, bytes, int]] = []
-        self.taken: bytes | None = None
-        self.standing: bytes | None = None
-        self.bridge: bytes | None = None
-        """Empty: it is needed no more."""
-        self.about: bytes | None = None
-        """Only with a bridge: the format changes."""
-        self.delete_rows = 0
-        """Delete the rows up to this number; 0: none."""
-        self.delete_pieces: list[tuple[Slot, int]] = []
-        self.last = b""
-        """Says how far the log goes after it, see `paxos_twisted.storage.checksum.Last`."""
+        self.chunks: list[tuple[Slot, int, bytes, int]] = []
+        self.snapshot: bytes | None = None
+        self.metadata: bytes | None = None
+        self.transition: bytes | None = None
+        """The encoded epoch transition record, empty bytes to clear it, or None to leave it unchanged."""
+        self.store_header: bytes | None = None
+        """The new store header, if an epoch transition sets the format version."""
+        self.delete_through_seq = 0
+        """Sequence number up to which log rows are deleted, or 0 for none."""
+        self.delete_chunks: list[tuple[Slot, int]] = []
+        self.end_marker = b""
+        """The encoded `LogEndMarker` after the commit."""
         self.size = 0
 
     @property
-    def is_one_row(self) -> bool:
-        """It adds one record to the log and does nothing else: the usual case."""
+    def is_single_append(self) -> bool:
+        """Whether the transaction only appends a single record, which is the common case."""
         return len(self.rows) == 1 and not (
-            self.pieces or self.taken is not None or self.standing is not None or self.delete_rows or self.delete_pieces
+            self.chunks
+            or self.snapshot is not None
+            or self.metadata is not None
+            or self.delete_through_seq
+            or self.delete_chunks
         )
 
 
-class Planner:
-    """Knows what the database will hold once everything planned so far is committed."""
+class TransactionPlanner:
+    """Builder of transactions, which tracks the database contents as of the last planned commit.
 
-    def __init__(self, seal: Seal, recovered: Recovered, old_pieces: Iterable[tuple[Slot, int]]) -> None:
-        """`old_pieces` are all pieces in the database, of the durable snapshot or of one that is lost."""
-        self.seal = seal
+    Args:
+        codec: The data directory's codec.
+        recovered: The result of recovery.
+        stored_chunks: The `(slot, index)` of every chunk in the database, including those of a corrupt snapshot.
+    """
+
+    def __init__(
+        self, codec: ChecksumCodec, recovered: RecoveryResult, stored_chunks: Iterable[tuple[Slot, int]]
+    ) -> None:
+        self.codec = codec
         self.seq = recovered.last_seq
-        self.snapshot = recovered.last.snapshot
-        # A snapshot below this slot is not kept: it adds nothing to the durable one. In place of a lost one the same
-        # slot will do, but none below: the log may have been truncated up to there.
-        self._lowest = max(self.snapshot + (recovered.snapshot_lost is None), recovered.floor)
-        self._begins = recovered.standing.begins
-        self._header = recovered.last.header
-        self._date_ms = recovered.last.date_ms
-        self._prefix = recovered.prefix
-        self._pieces: dict[Slot, set[int]] = {}  # of the durable snapshot and of those in the making
-        for slot, index in old_pieces:
-            self._pieces.setdefault(slot, set()).add(index)
-        self._leftovers: dict[tuple[Slot, int], None] = {}  # pieces of snapshots that were replaced or given up
+        self.snapshot_slot = recovered.end_marker.snapshot
+        # Snapshots below this slot are discarded as redundant. A lost snapshot may be replaced by one at the same slot
+        # but not by an earlier one, because the log may be compacted up to that slot.
+        self._min_snapshot_slot = max(self.snapshot_slot + (recovered.lost_snapshot_slot is None), recovered.floor)
+        self._epoch_base_slot = recovered.metadata.epoch_base_slot
+        self._header = recovered.end_marker.header
+        self._wall_time_ms = recovered.end_marker.wall_time_ms
+        self._truncation_index = recovered.truncation_index
+        self._chunks: dict[Slot, set[int]] = {}  # Chunk indexes of the durable and staged snapshots.
+        for slot, index in stored_chunks:
+            self._chunks.setdefault(slot, set()).add(index)
+        self._obsolete_chunks: dict[tuple[Slot, int], None] = {}  # Chunks of superseded or aborted snapshots.
 
     @property
-    def has_leftovers(self) -> bool:
-        """Something is still to be deleted, in the next commits."""
-        return bool(self._leftovers) or not self._prefix.is_done
+    def has_pending_deletes(self) -> bool:
+        """Whether obsolete rows or chunks remain to be deleted."""
+        return bool(self._obsolete_chunks) or not self._truncation_index.is_done
 
-    def plan(self, writes: Iterable[Write], date_ms: int = 0, *, may_delete: bool = True) -> Transaction:
-        """Plan the next commit: these writes, and one portion of what may be deleted. Plans are committed in order."""
+    def plan(self, writes: Iterable[Write], wall_time_ms: int = 0, *, may_delete: bool = True) -> Transaction:
+        """Plan a commit of `writes` and one batch of pending deletes. Plans must be committed in order."""
         transaction = Transaction()
-        rows, seal, append = transaction.rows, self.seal.seal, self._prefix.append
+        rows, encode_record, append = transaction.rows, self.codec.encode_record, self._truncation_index.append
         seq, header = self.seq, self._header
         for write in writes:
-            first = seq + 1
+            first_seq = seq + 1
             for record in write.records:
-                if type(record) in LOG_RECORDS:
+                if type(record) in LOG_RECORD_TYPES:
                     seq += 1
-                    row = seal(seq, header, record)  # type: ignore[arg-type]
+                    row = encode_record(seq, header, record)  # type: ignore[arg-type]
                     header = record.header  # type: ignore[union-attr]
                     append(seq, header, len(row))
                     rows.append((seq, row))
                     transaction.size += len(row)
-                    if size_of_values(record):
-                        self._date_ms = date_ms
-                elif type(record) is SnapshotPiece:
-                    self._add_piece(transaction, record)
-                elif type(record) is SnapshotTaken:
-                    self._take(transaction, record)
-                elif type(record) is Standing:
-                    transaction.standing = self.seal.seal_standing(record)
-                elif type(record) is Bridge:
-                    self._cross(transaction, record, seq)
-                    seal = self.seal.seal
+                    if payload_size(record):
+                        self._wall_time_ms = wall_time_ms
+                elif type(record) is SnapshotChunkRecord:
+                    self._add_chunk(transaction, record)
+                elif type(record) is SnapshotCompleteRecord:
+                    self._commit_snapshot(transaction, record)
+                elif type(record) is NodeMetadata:
+                    transaction.metadata = self.codec.encode_metadata(record)
+                elif type(record) is EpochTransitionRecord:
+                    self._switch_epoch(transaction, record, seq)
+                    encode_record = self.codec.encode_record
                 else:
-                    assert type(record) is Truncated
-                    # A slot that no durable snapshot covers would be gone for ever.
-                    assert record.slot <= self.snapshot, f"truncation at {record.slot} beyond snapshot {self.snapshot}"
-                    self._prefix.truncate(record.slot, first)
+                    assert type(record) is TruncationRecord
+                    # Truncating a slot that no durable snapshot covers would lose it permanently.
+                    assert record.slot <= self.snapshot_slot, (
+                        f"truncation at {record.slot} beyond snapshot {self.snapshot_slot}"
+                    )
+                    self._truncation_index.truncate(record.slot, first_seq)
             transaction.write_no = write.number
         self.seq, self._header = seq, header
         transaction.seq = seq
-        may_delete = may_delete and not transaction.bridge  # clients wait for it
-        if may_delete and not self._prefix.is_done:
-            transaction.delete_rows = self._prefix.next_portion(2 * transaction.size)
-        if may_delete and self._leftovers:
-            piece = next(iter(self._leftovers))
-            del self._leftovers[piece]
-            transaction.delete_pieces.append(piece)
-        last = Last(seq, header, seq - self._prefix.gone, self.snapshot, self._date_ms)
-        transaction.last = self.seal.seal_last(last)
+        may_delete = may_delete and not transaction.transition  # Keep the epoch transition fast.
+        if may_delete and not self._truncation_index.is_done:
+            transaction.delete_through_seq = self._truncation_index.next_batch(2 * transaction.size)
+        if may_delete and self._obsolete_chunks:
+            chunk = next(iter(self._obsolete_chunks))
+            del self._obsolete_chunks[chunk]
+            transaction.delete_chunks.append(chunk)
+        end_marker = LogEndMarker(
+            seq, header, seq - self._truncation_index.obsolete_seq, self.snapshot_slot, self._wall_time_ms
+        )
+        transaction.end_marker = self.codec.encode_end_marker(end_marker)
         return transaction
 
-    def _add_piece(self, transaction: Transaction, piece: SnapshotPiece) -> None:
-        if piece.slot < self._lowest:
+    def _add_chunk(self, transaction: Transaction, chunk: SnapshotChunkRecord) -> None:
+        if chunk.slot < self._min_snapshot_slot:
             return
-        if not piece.index:  # one is in the making at a time: with its first piece the one before is given up
-            self._delete([slot for slot in self._pieces if slot not in (piece.slot, self.snapshot)])
-        self._pieces.setdefault(piece.slot, set()).add(piece.index)
-        self._leftovers.pop((piece.slot, piece.index), None)
-        crc = self.seal.piece_crc(piece.slot, piece.index, piece.data)
-        transaction.pieces.append((piece.slot, piece.index, piece.data, crc))
-        transaction.size += len(piece.data)
+        if not chunk.index:  # Only one snapshot is staged at a time, so a first chunk aborts the previous one.
+            self._schedule_deletion([slot for slot in self._chunks if slot not in (chunk.slot, self.snapshot_slot)])
+        self._chunks.setdefault(chunk.slot, set()).add(chunk.index)
+        self._obsolete_chunks.pop((chunk.slot, chunk.index), None)
+        crc = self.codec.compute_chunk_crc(chunk.slot, chunk.index, chunk.data)
+        transaction.chunks.append((chunk.slot, chunk.index, chunk.data, crc))
+        transaction.size += len(chunk.data)
 
-    def _take(self, transaction: Transaction, taken: SnapshotTaken) -> None:
-        if taken.slot < self._lowest:
+    def _commit_snapshot(self, transaction: Transaction, snapshot: SnapshotCompleteRecord) -> None:
+        if snapshot.slot < self._min_snapshot_slot:
             return
-        written = self._pieces.get(taken.slot, set())
-        assert written >= set(range(taken.pieces)), f"snapshot {taken.slot}: not all {taken.pieces} pieces are written"
-        transaction.taken = self.seal.seal_taken(taken)
-        if self.snapshot < self._begins:
-            transaction.bridge = b""
-        self.snapshot = taken.slot
-        self._lowest = taken.slot + 1
-        self._delete([slot for slot in self._pieces if slot != taken.slot])
+        written = self._chunks.get(snapshot.slot, set())
+        assert written >= set(range(snapshot.chunk_count)), (
+            f"snapshot {snapshot.slot}: not all {snapshot.chunk_count} chunks are written"
+        )
+        transaction.snapshot = self.codec.encode_snapshot(snapshot)
+        if self.snapshot_slot < self._epoch_base_slot:
+            transaction.transition = b""
+        self.snapshot_slot = snapshot.slot
+        self._min_snapshot_slot = snapshot.slot + 1
+        self._schedule_deletion([slot for slot in self._chunks if slot != snapshot.slot])
 
-    def _cross(self, transaction: Transaction, bridge: Bridge, seq: int) -> None:
-        self._lowest = self._begins = bridge.standing.begins
-        assert bridge.snapshot == self.snapshot < self._begins, f"no bridge from snapshot {self.snapshot}"
-        if bridge.formats is not None:
-            self.seal = Seal(*self.seal.about[1:], bridge.formats[1])
-            transaction.about = seal_about(self.seal.about)
-        transaction.bridge = self.seal.seal_bridge(bridge)
-        transaction.standing = self.seal.seal_standing(bridge.standing)
-        self._prefix.clear(seq)
+    def _switch_epoch(self, transaction: Transaction, transition: EpochTransitionRecord, seq: int) -> None:
+        self._min_snapshot_slot = self._epoch_base_slot = transition.metadata.epoch_base_slot
+        assert transition.snapshot == self.snapshot_slot < self._epoch_base_slot, (
+            f"invalid epoch transition from snapshot {self.snapshot_slot}"
+        )
+        if transition.format_versions is not None:
+            self.codec = ChecksumCodec(*self.codec.store_header[1:], transition.format_versions[1])
+            transaction.store_header = encode_store_header(self.codec.store_header)
+        transaction.transition = self.codec.encode_transition(transition)
+        transaction.metadata = self.codec.encode_metadata(transition.metadata)
+        self._truncation_index.clear(seq)
 
-    def _delete(self, slots: Iterable[Slot]) -> None:
-        """Let the pieces of these snapshots go, a few with each commit."""
+    def _schedule_deletion(self, slots: Iterable[Slot]) -> None:
+        """Schedule the chunks of the snapshots at `slots` for incremental deletion."""
         for slot in sorted(slots):
-            self._leftovers.update(dict.fromkeys((slot, index) for index in sorted(self._pieces.pop(slot))))
+            self._obsolete_chunks.update(dict.fromkeys((slot, index) for index in sorted(self._chunks.pop(slot))))

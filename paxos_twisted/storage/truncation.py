@@ -1,96 +1,97 @@
-"""Which rows of the log may be deleted after a truncation, in portions that keep each commit short.
+"""Incremental log compaction, which deletes rows in batches to keep each commit short.
 
-Rows are deleted only from the front, up to the largest number q such that no row up to q speaks of a slot above the
-truncated one: so the log stays one piece, and no row has to be looked at again. For that, the highest slot spoken of so
-far is kept per block of rows, not per row.
+Only a prefix of the log is deleted: the longest one in which no row refers to a slot above the truncation point. The
+log thus stays contiguous and no row has to be reread. To save memory, the highest slot so far is tracked per block of
+rows.
 """
 
 from collections import deque
 
 from paxos_twisted.common.limits import LIMITS, TRUNCATE_BYTES
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.consensus.records import Header
+from paxos_twisted.consensus.records import RecordHeader
 
 
 class _Block:
-    __slots__ = ("highest", "last", "rows", "size")
+    __slots__ = ("last_seq", "max_slot", "rows", "size")
 
-    def __init__(self, highest: Slot) -> None:
-        self.last = 0  # number of the block's last row
-        self.highest = highest  # no row up to `last` speaks of a slot above this
+    def __init__(self, max_slot: Slot) -> None:
+        self.last_seq = 0
+        self.max_slot = max_slot  # Highest slot in this block or any earlier one.
         self.rows = 0
         self.size = 0
 
 
-class Prefix:
-    """The rows of the log from the oldest kept one on, in blocks of at most `rows_max` rows."""
+class TruncationIndex:
+    """In-memory summary of the retained log rows, in blocks of at most `rows_max` rows."""
 
-    __slots__ = ("_blocks", "_cleared", "_goal", "_rows_max", "deleted")
+    __slots__ = ("_blocks", "_cleared_seq", "_rows_max", "_target_seq", "deleted_seq")
 
-    def __init__(self, first: int = 1, rows_max: int = LIMITS.truncate_rows) -> None:
+    def __init__(self, first_seq: int = 1, rows_max: int = LIMITS.truncate_rows) -> None:
         self._rows_max = rows_max
-        self.deleted = first - 1
-        """Rows up to this number are deleted, or may be as soon as the caller likes. Never goes down."""
-        self._goal = self.deleted  # rows up to here may go; deleted <= _goal
-        self._cleared = 0
+        self.deleted_seq = first_seq - 1
+        """Sequence number up to which rows have been released for deletion. It never decreases."""
+        self._target_seq = self.deleted_seq  # Rows up to here are deletable. Always >= deleted_seq.
+        self._cleared_seq = 0
         self._blocks: deque[_Block] = deque()
 
-    def append(self, seq: int, header: Header, size: int) -> None:
-        """Take note of row `seq` (one more than the last) of `size` bytes."""
+    def append(self, seq: int, header: RecordHeader, size: int) -> None:
+        """Add row `seq`, which must directly follow the previous row and is `size` bytes long."""
         blocks = self._blocks
         if blocks:
             block = blocks[-1]
             if block.rows == self._rows_max or block.size >= TRUNCATE_BYTES:
-                block = _Block(block.highest)
+                block = _Block(block.max_slot)
                 blocks.append(block)
         else:
             block = _Block(NO_SLOT)
             blocks.append(block)
-        end = header.slot + header.count - 1
-        if end > block.highest:  # noqa: PLR1730 - once a row: max() would cost four times as much
-            block.highest = end
-        block.last = seq
+        last_slot = header.slot + header.count - 1
+        if last_slot > block.max_slot:  # noqa: PLR1730  # runs for every row, and max() is four times slower
+            block.max_slot = last_slot
+        block.last_seq = seq
         block.rows += 1
         block.size += size
 
-    def truncate(self, slot: Slot, before: int) -> None:
-        """Let go all rows that speak only of slots up to `slot`, and have numbers below `before`.
+    def truncate(self, slot: Slot, before_seq: int) -> None:
+        """Mark as deletable the prefix of rows below `before_seq` that refers only to slots up to `slot`.
 
-        `before` is the first number of the write in which the order came: what that write repeats must stay.
+        `before_seq` is the first record of the write that requests the truncation. That write repeats records that must
+        survive, so it is never deleted.
         """
         for block in self._blocks:
-            if block.highest > slot:
+            if block.max_slot > slot:
                 break
-            self._goal = max(self._goal, min(block.last, before - 1))
+            self._target_seq = max(self._target_seq, min(block.last_seq, before_seq - 1))
 
-    def clear(self, last: int) -> None:
-        """All rows stop to count at once; `last` is the number of the last one. They are deleted in portions, too."""
-        self._cleared = self._goal = last
+    def clear(self, last_seq: int) -> None:
+        """Mark all rows, up to `last_seq`, as obsolete immediately. They are still deleted in batches."""
+        self._cleared_seq = self._target_seq = last_seq
 
     @property
-    def gone(self) -> int:
-        """Rows up to this number do not count."""
-        return max(self.deleted, self._cleared)
+    def obsolete_seq(self) -> int:
+        """The sequence number up to which rows are no longer part of the log."""
+        return max(self.deleted_seq, self._cleared_seq)
 
     @property
     def is_done(self) -> bool:
-        """Nothing that may go is left."""
-        return self._goal == self.deleted
+        """Whether all deletable rows have been released."""
+        return self._target_seq == self.deleted_seq
 
-    def next_portion(self, bytes_min: int = 0) -> int:
-        """Move `deleted` on by one portion and return it: the rows up to there are to be deleted in the next commit.
+    def next_batch(self, bytes_min: int = 0) -> int:
+        """Advance `deleted_seq` by one batch and return it, for the next commit to delete up to.
 
-        A portion is one block, or as many as hold `bytes_min` bytes, so that a log that grows fast also shrinks fast.
+        A batch is one block, or enough blocks to reach `bytes_min`, so that deletion keeps up with a fast-growing log.
         """
         blocks, size = self._blocks, 0
-        while self.deleted < self._goal:
+        while self.deleted_seq < self._target_seq:
             block = blocks[0]
-            if block.last > self._goal:
-                self.deleted = self._goal  # the rest of the block goes with a later order
+            if block.last_seq > self._target_seq:
+                self.deleted_seq = self._target_seq  # A later truncation releases the rest of the block.
                 break
-            self.deleted = block.last
+            self.deleted_seq = block.last_seq
             size += block.size
             blocks.popleft()
             if size >= bytes_min:
                 break
-        return self.deleted
+        return self.deleted_seq

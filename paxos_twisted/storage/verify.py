@@ -1,94 +1,107 @@
-"""Judge a data directory without changing it: what a start-up does first, and `paxos_twisted.storage.dump` shows."""
+"""Read-only verification of a data directory, used at startup and by `paxos_twisted.storage.dump`."""
 
 import sqlite3
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos_twisted.common.format_version import problem_of
+from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.storage import database
-from paxos_twisted.storage.checksum import About, Seal
-from paxos_twisted.storage.directory import DATABASE
-from paxos_twisted.storage.errors import StoreForeign, StoreMissing
-from paxos_twisted.storage.recovery import Recovered, recover
+from paxos_twisted.storage.checksum import ChecksumCodec, StoreHeader
+from paxos_twisted.storage.directory import DATABASE_FILE
+from paxos_twisted.storage.errors import StoreMismatchError, StoreMissingError
+from paxos_twisted.storage.recovery import RecoveryResult, recover
 
 
-class Examined(NamedTuple):
-    """A data directory that can be used."""
+class VerifiedStore(NamedTuple):
+    """The contents of a data directory that passed verification."""
 
-    seal: Seal
-    recovered: Recovered
-    terms: dict[str, str] | None
-    """`database.read_terms`."""
+    codec: ChecksumCodec
+    recovered: RecoveryResult
+    immutable_settings: dict[str, str] | None
+    """The stored immutable settings, or None if they are missing or corrupt."""
 
 
 def open_log(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) -> sqlite3.Connection:
-    """Open the database of the data directory `path`, which nobody else uses.
+    """Open the database in the data directory `path`, which must not be in use.
 
     Raises:
-        StoreMissing: there is no database.
-        StorageCorrupt: it is damaged.
-        sqlite3.Error: the disk failed.
+        StoreMissingError: There is no database.
+        StorageCorruptError: The database is corrupt.
+        StoreMismatchError: The database has the schema of an unsupported format.
+        sqlite3.Error: The disk failed.
     """
-    if not (path / DATABASE).exists():
-        raise StoreMissing(
-            f"{path} holds no log of a node (there is no {DATABASE} in it). If this node has never run before, start "
-            f"it once with the first-start option. If it has, its disk is lost: do not give it an empty one under its "
-            f"old identity, for it would forget what it has promised"
+    if not (path / DATABASE_FILE).exists():
+        raise StoreMissingError(
+            f"{path} contains no log ({DATABASE_FILE} is missing). If this node has never run, start it once "
+            "with --init. Otherwise its disk is lost: do not initialize it under its old ID, because its "
+            "promises would be lost"
         )
     try:
-        return database.connect(path / DATABASE, factory)
-    except (sqlite3.Error, UnicodeDecodeError) as error:  # SQLite's complaint quotes a schema that may be no text now
-        raise database.judged(error, DATABASE) from error
+        return database.connect(path / DATABASE_FILE, factory)
+    # SQLite's message can quote a corrupt schema that is not valid UTF-8.
+    except (sqlite3.Error, UnicodeDecodeError) as error:
+        raise database.translate_error(error, DATABASE_FILE) from error
 
 
-def examine(path: Path, connection: sqlite3.Connection, cluster: str, node: NodeId) -> Examined:
-    """Read and judge the log of `node` in the data directory `path`. Nothing is changed.
+def verify_store(path: Path, connection: sqlite3.Connection, cluster: str, node: NodeId) -> VerifiedStore:
+    """Read and verify a store without modifying it.
+
+    Args:
+        path: The data directory, for error messages.
+        connection: A connection from `open_log`.
+        cluster: The expected cluster name.
+        node: The expected node ID.
+
+    Returns:
+        The store's codec, recovered contents and immutable settings.
 
     Raises:
-        StoreForeign: it belongs to another cluster or node, or is written in another format.
-        StorageCorrupt: it cannot be told what the node has promised and voted.
-        sqlite3.Error: the disk failed.
+        StoreMismatchError: The store belongs to another cluster or node, or its format is unsupported.
+        StorageCorruptError: The node's promises and votes cannot be determined.
+        sqlite3.Error: The disk failed.
     """
     try:
-        about = database.read_about(connection, DATABASE)
-        _check_owner(path, about, cluster, node)
-        seal = Seal(*about[1:], about.format)
-        recovered = recover(database.read_all(connection, seal), seal)
-        return Examined(seal, recovered, database.read_terms(connection, seal))
+        store_header = database.read_store_header(connection, DATABASE_FILE)
+        _check_store_header(path, store_header, cluster, node)
+        codec = ChecksumCodec(*store_header[1:], store_header.format)
+        recovered = recover(database.read_all(connection, codec), codec)
+        return VerifiedStore(codec, recovered, database.read_settings(connection, codec))
     except sqlite3.Error as error:
-        raise database.judged(error, DATABASE) from error
+        raise database.translate_error(error, DATABASE_FILE) from error
 
 
-def _check_owner(path: Path, about: About, cluster: str, node: NodeId) -> None:
-    if problem := problem_of(about.format):
-        raise StoreForeign(f"{path} {problem}")
-    if about.cluster != cluster:
-        raise StoreForeign(f"{path} belongs to cluster {about.cluster!r}, not to {cluster!r}")
-    if about.node != node:
-        raise StoreForeign(f"{path} belongs to node {about.node} of cluster {cluster!r}, not to node {node}")
+def _check_store_header(path: Path, store_header: StoreHeader, cluster: str, node: NodeId) -> None:
+    if problem := describe_incompatibility(store_header.format):
+        raise StoreMismatchError(f"{path} {problem}")
+    if store_header.cluster != cluster:
+        raise StoreMismatchError(f"{path} belongs to cluster {store_header.cluster!r}, not to {cluster!r}")
+    if store_header.node != node:
+        raise StoreMismatchError(
+            f"{path} belongs to node {store_header.node} of cluster {cluster!r}, not to node {node}"
+        )
 
 
-def check_terms(path: Path, found: Examined, wanted: Mapping[str, str]) -> None:
-    """Compare the settings that a log was written with with those that it is to be used with.
+def check_immutable_settings(path: Path, verified: VerifiedStore, configured: Mapping[str, str]) -> None:
+    """Check that the configured immutable settings match those that the log was written with.
 
     Raises:
-        StoreForeign: one of them has changed.
+        StoreMismatchError: A setting has changed.
     """
-    written, standing = dict(found.terms or {}), found.recovered.standing
-    if standing.founders and not standing.seats:
-        written["nodes"] = ", ".join(str(node) for node, _ in standing.founders)
-    elif standing.seats or not found.recovered.records:  # a seal has named the members, or there are none yet
-        written.pop("nodes", None)
+    stored, metadata = dict(verified.immutable_settings or {}), verified.recovered.metadata
+    if metadata.initial_members and not metadata.members:
+        stored["nodes"] = ", ".join(str(node) for node, _ in metadata.initial_members)
+    elif metadata.members or not verified.recovered.records:  # The log defines the members, or there are none yet.
+        stored.pop("nodes", None)
     changes = [
-        f"{name} {value} (the configuration says {wanted.get(name)})"
-        for name, value in written.items()
-        if value != wanted.get(name)
+        f"{name} {value} (configured: {configured.get(name)})"
+        for name, value in stored.items()
+        if value != configured.get(name)
     ]
     if changes:
-        raise StoreForeign(
-            f"{path} was written with {'; '.join(changes)}. That cannot change once there is data: nodes could then "
-            f"contradict what they have decided. Undo the change in the configuration, or begin a new cluster with "
-            f"empty data directories"
+        raise StoreMismatchError(
+            f"{path} was written with {'; '.join(changes)}. These settings are immutable, because "
+            "changing them could make nodes contradict earlier decisions. Revert the configuration, or "
+            "create a new cluster with empty data directories"
         )

@@ -1,10 +1,10 @@
-"""Dialling a peer by its name, which may mean several IP addresses of both families. [RFC 8305]
+"""Happy Eyeballs (RFC 8305) connections to host names with several IPv4 or IPv6 addresses.
 
-They are tried in the order in which the system prefers them: the next one when the one before has failed, or has said
-nothing for STEP_S. The first that takes the connection gets it. Looking up the name does not block the reactor.
+Addresses are tried in the resolver's order. The next attempt starts when the previous one fails, or after
+`ATTEMPT_DELAY_S`, and the first connection wins. Name resolution does not block the reactor.
 """
 # mypy: disallow-untyped-calls=False
-# (Failure and Twisted's errors have no annotations)
+# Failure and Twisted's exceptions are unannotated.
 
 import os
 from collections.abc import Callable
@@ -21,54 +21,60 @@ from twisted.internet.error import (
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.address import REFUSED, Address, Found, Unresolved, look_up
+from paxos_twisted.common.address import CONNECTION_REFUSED, Address, LookupResult, NameResolutionError, resolve_async
 from paxos_twisted.transport.interfaces import DelayedCall, Reactor
 
-STEP_S: Final = 0.25
-"""A machine that can be reached at all answers sooner, or nearly always."""
+ATTEMPT_DELAY_S: Final = 0.25
+"""Delay before the next address is tried in parallel, as recommended by RFC 8305."""
 
 
 class Connector(Protocol):
-    """A connection attempt. [IConnector]"""
+    """The subset of `IConnector` that cancels a connection attempt."""
 
     def disconnect(self) -> None:
-        """Give up the attempt, or close the connection."""
+        """Cancel the attempt, or close the connection."""
         ...
 
 
-Connect = Callable[[str, int, Any, float], Connector]
-"""Connects to an IP address: host, port, factory, timeout in seconds."""
+ConnectFunction = Callable[[str, int, Any, float], Connector]
+"""A function that connects to an IP address, given (host, port, factory, timeout in seconds)."""
 
 
-class Dial:
-    """One attempt to connect to a name.
+class HostnameConnector:
+    """A connection attempt that resolves a host name and races its addresses.
 
     Args:
-        factory: its `buildProtocol` is called when there is a connection, `clientConnectionFailed` when there will be
-            none, and neither after `disconnect`.
+        reactor: The reactor for timers and resolver callbacks.
+        connect: Starts a connection to one IP address.
+        address: The host name and port.
+        factory: Receives `buildProtocol` on success or `clientConnectionFailed` on failure. Neither is called after
+            `disconnect`.
+        timeout_s: The overall timeout, including name resolution.
     """
 
-    def __init__(self, reactor: Reactor, connect: Connect, address: Address, factory: Any, timeout_s: float) -> None:
+    def __init__(
+        self, reactor: Reactor, connect: ConnectFunction, address: Address, factory: Any, timeout_s: float
+    ) -> None:
         self._reactor = reactor
         self._connect = connect
         self._port = address.port
         self._factory = factory
         self._timeout_s = timeout_s
         self._hosts: list[str] = []
-        self._attempts: dict[_Attempt, Connector] = {}  # those that may still succeed
+        self._attempts: dict[_AttemptFactory, Connector] = {}  # Attempts still in progress.
         self._failures: list[Failure] = []
-        self._step: DelayedCall | None = None
-        self._is_found = False
-        self._is_over = False
+        self._attempt_timer: DelayedCall | None = None
+        self._is_resolved = False
+        self._is_finished = False
         self._timer = reactor.callLater(timeout_s, self._on_timeout, address.host)
-        look_up(address.host, lambda found: reactor.callFromThread(self._on_found, found))
+        resolve_async(address.host, lambda resolution: reactor.callFromThread(self._on_resolved, resolution))
 
     def disconnect(self) -> None:
-        """Give up. (A connection that was made belongs to its protocol.)"""
-        if self._is_over:
+        """Cancel all pending attempts. An established connection is not affected."""
+        if self._is_finished:
             return
-        self._is_over = True
-        for timer in self._timer, self._step:
+        self._is_finished = True
+        for timer in self._timer, self._attempt_timer:
             if timer is not None and timer.active():
                 timer.cancel()
         attempts, self._attempts = self._attempts, {}
@@ -76,81 +82,84 @@ class Dial:
             connector.disconnect()
 
     def _on_timeout(self, name: str) -> None:
-        silent = Unresolved(f"{name} cannot be resolved: no name server has answered for {self._timeout_s:g} s")
-        self._fail(Failure(TimeoutError() if self._is_found else silent))
+        dns_timeout = NameResolutionError(f"cannot resolve {name}: DNS lookup timed out after {self._timeout_s:g} s")
+        self._fail(Failure(TimeoutError() if self._is_resolved else dns_timeout))
 
-    def _on_found(self, found: Found) -> None:
-        if self._is_over:
+    def _on_resolved(self, resolution: LookupResult) -> None:
+        if self._is_finished:
             return
-        if isinstance(found, Unresolved):
-            self._fail(Failure(found))
+        if isinstance(resolution, NameResolutionError):
+            self._fail(Failure(resolution))
         else:
-            self._is_found = True
-            self._hosts = list(found)
+            self._is_resolved = True
+            self._hosts = list(resolution)
             self._try_next()
 
     def _try_next(self) -> None:
-        if self._step is not None and self._step.active():
-            self._step.cancel()
+        if self._attempt_timer is not None and self._attempt_timer.active():
+            self._attempt_timer.cancel()
         host = self._hosts.pop(0)
         if self._hosts:
-            self._step = self._reactor.callLater(STEP_S, self._try_next)
-        attempt = _Attempt(self)
+            self._attempt_timer = self._reactor.callLater(ATTEMPT_DELAY_S, self._try_next)
+        attempt = _AttemptFactory(self)
         self._attempts[attempt] = self._connect(host, self._port, attempt, self._timeout_s)
 
     def _fail(self, failure: Failure) -> None:
         self.disconnect()
         self._factory.clientConnectionFailed(self, failure)
 
-    def on_connected(self, attempt: "_Attempt", address: object) -> Any:
-        """The first one wins."""
-        if self._is_over:
+    def on_connected(self, attempt: "_AttemptFactory", address: object) -> Any:
+        """Build the protocol for the first successful attempt, and cancel the others."""
+        if self._is_finished:
             return None
         del self._attempts[attempt]
         self.disconnect()
         return self._factory.buildProtocol(address)
 
-    def on_failed(self, attempt: "_Attempt", reason: Failure) -> None:
-        """Go on with the next one, or tell why none has succeeded."""
-        if self._is_over:
+    def on_failed(self, attempt: "_AttemptFactory", reason: Failure) -> None:
+        """Try the next address, or report the most informative error once all attempts have failed."""
+        if self._is_finished:
             return
         self._attempts.pop(attempt, None)
         self._failures.append(reason)
         if self._hosts:
             self._try_next()
         elif not self._attempts:
-            self._fail(min(self._failures, key=_says_little))
+            self._fail(min(self._failures, key=_rank_failure))
 
 
-class _Attempt(ClientFactory[Any]):
-    """One IP address of a name."""
+class _AttemptFactory(ClientFactory[Any]):
+    """Factory for the connection attempt to one IP address."""
 
     noisy = False
 
-    def __init__(self, dial: Dial) -> None:
-        self._dial = dial
+    def __init__(self, connector: HostnameConnector) -> None:
+        self._connector = connector
 
     def buildProtocol(self, addr: object) -> Any:
-        return self._dial.on_connected(self, addr)
+        return self._connector.on_connected(self, addr)
 
     def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
-        self._dial.on_failed(self, reason)
+        self._connector.on_failed(self, reason)
 
 
-def _says_little(failure: Failure) -> int:
-    """A machine without IPv6 has no route to some addresses; and a process is dead only where all of them refuse."""
+def _rank_failure(failure: Failure) -> int:
+    """Rank a failure for reporting, with the most informative first.
+
+    A missing route is normal on hosts without IPv6. A refusal implies a crash only if all routable addresses refuse.
+    """
     return 2 if failure.check(NoRouteError) else 1 if failure.check(ConnectionRefusedError) else 0
 
 
-def why(failure: Failure) -> str:
-    """Why there is no connection, for people."""
+def describe_connect_failure(failure: Failure) -> str:
+    """Return a short, human-readable description of a connection failure."""
     error = failure.value
     if isinstance(error, ConnectionRefusedError):
-        return REFUSED
+        return CONNECTION_REFUSED
     if isinstance(error, ConnectionLost):
         return "connection lost"
     if isinstance(error, TimeoutError | TCPTimedOutError):
-        return "no answer"
+        return "timed out"
     if isinstance(error, ConnectError) and isinstance(error.osError, int):
         return os.strerror(error.osError).lower()
-    return str(error) if isinstance(error, Unresolved) else failure.getErrorMessage().rstrip(".")
+    return str(error) if isinstance(error, NameResolutionError) else failure.getErrorMessage().rstrip(".")

@@ -10,7 +10,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.transport.interfaces import Clock
 
 _log = Logger()
@@ -51,7 +51,7 @@ class HandshakeRateLimiter:
     """
 
     def __init__(self, clock: Clock) -> None:
-        self.is_exempt: Callable[[Who | None], bool] = lambda principal: True
+        self.is_exempt: Callable[[Principal | None], bool] = lambda principal: True
         self._clock = clock
         self._buckets: dict[str, _Bucket] = {}
 
@@ -67,7 +67,7 @@ class HandshakeRateLimiter:
         bucket.next_accept_at = now + ACCEPT_INTERVAL_S
         return True
 
-    def record_close(self, host: str, opened_at: float, principal: Who | None, is_probe: bool) -> None:
+    def record_close(self, host: str, opened_at: float, principal: Principal | None, is_probe: bool) -> None:
         """Charge `host` for a closed connection, unless it was long-lived or its principal is exempt."""
         now = self._clock.seconds()
         if now - opened_at >= LONG_LIVED_S or self.is_exempt(principal):

@@ -1,4 +1,4 @@
-"""What nodes and clients use of Twisted's reactor and transports, as types that mypy understands."""
+"""Typed protocols for the parts of Twisted's Zope interfaces that nodes and clients use."""
 
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -7,31 +7,31 @@ from twisted.internet.defer import Deferred
 
 
 class DelayedCall(Protocol):
-    """A call that is to come. [twisted.internet.interfaces.IDelayedCall]"""
+    """A scheduled call (see `IDelayedCall`)."""
 
     def cancel(self) -> None:
-        """Do not make the call."""
+        """Cancel the call."""
         ...
 
     def active(self) -> bool:
-        """Whether the call is still to come."""
+        """Return whether the call is still pending."""
         ...
 
 
 class Clock(Protocol):
-    """Time. [IReactorTime]"""
+    """A time source and scheduler (see `IReactorTime`)."""
 
     def seconds(self) -> float:
-        """The time; only differences mean anything."""
+        """Return the current time in seconds, from an arbitrary origin."""
         ...
 
     def callLater(self, delay: float, callable: Callable[..., object], /, *args: Any) -> DelayedCall:
-        """Make a call after `delay` seconds, never before this turn of the reactor ends."""
+        """Schedule a call after `delay` seconds. It never runs synchronously."""
         ...
 
 
 class Transport(Protocol):
-    """A TCP connection. [ITCPTransport, IConsumer, IPushProducer]"""
+    """A TCP connection (see `ITCPTransport`, `IConsumer` and `IPushProducer`)."""
 
     def write(self, data: bytes, /) -> None: ...
 
@@ -57,27 +57,27 @@ class Transport(Protocol):
 
 
 class Endpoint(Protocol):
-    """Something that can be dialled. [IStreamClientEndpoint]"""
+    """A client endpoint (see `IStreamClientEndpoint`)."""
 
     def connect(self, protocolFactory: Any, /) -> Deferred[Any]:
-        """Connect a protocol that the factory builds."""
+        """Connect, and return a Deferred of the protocol that the factory builds."""
         ...
 
 
 class ListeningPort(Protocol):
-    """A listening socket. [IListeningPort]"""
+    """A listening socket (see `IListeningPort`)."""
 
     def stopListening(self) -> Any:
-        """Stop. Returns a Deferred, or None when it has stopped already."""
+        """Close the socket. Return a Deferred, or None if it is already closed."""
         ...
 
     def getHost(self) -> Any:
-        """The address, with the port number that the system chose if it was to."""
+        """Return the bound address, including any port number assigned by the system."""
         ...
 
 
 class Reactor(Clock, Protocol):
-    """Time, TCP and threads. [IReactorTime, IReactorTCP, IReactorThreads]"""
+    """A reactor with timers, TCP and threads (see `IReactorTime`, `IReactorTCP` and `IReactorThreads`)."""
 
     def listenTCP(self, port: int, factory: Any, backlog: int = ..., interface: str = ...) -> ListeningPort: ...
 

@@ -1,17 +1,19 @@
-"""TLS 1.3 between a transport and the protocol that uses it, by the standard library's `ssl.SSLObject`.
+"""A TLS 1.3 protocol wrapper built on the standard library's `ssl.SSLObject`.
 
-    protocol  ── write ──>  Encrypted  ── records ──>  transport
-              <── data ───             <── records ──
+The wrapper sits between a protocol and its transport:
 
-The protocol gets its transport when the socket is connected, as it does without TLS. What it writes waits here until
-the other side has proved its name (`paxos_twisted.security.identity`), so nothing is ever sent to a stranger. If that
-fails, the protocol's `connectionLost` is told why, with a `TlsError`.
+    protocol  ── write ──>  TlsProtocol  ── records ──>  transport
+              <── data ───               <── records ──
 
-Twisted's own TLS takes twice as much processor time, and cannot verify certificates where writable memory must not be
-executed, as in our systemd unit.
+As without TLS, the protocol is connected as soon as the socket is. Its writes are buffered until the handshake and
+certificate verification succeed (`paxos_twisted.security.identity`). If they fail, the protocol's `connectionLost`
+receives a `TlsError`.
+
+Twisted's own TLS uses twice as much CPU time, and cannot verify certificates under the systemd unit's
+`MemoryDenyWriteExecute` setting.
 """
 # mypy: disallow-untyped-calls=False
-# (Failure has no annotations)
+# Failure is unannotated.
 
 import ssl
 from collections import deque
@@ -26,416 +28,441 @@ from twisted.internet.protocol import ClientFactory, Factory, Protocol, connecti
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
 
-from paxos_twisted.common.principal import NODE, Stranger, Who
-from paxos_twisted.security.identity import GUEST, Certificate, Identity, Papers, why_not
+from paxos_twisted.common.principal import NODE, AuthenticationError, Principal
+from paxos_twisted.security.identity import ANONYMOUS, Certificate, Credentials, Identity, describe_tls_error
 from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
 from paxos_twisted.transport.interfaces import Clock
 
-HELLO: Final = b"\x16"
+HANDSHAKE_RECORD_TYPE: Final = b"\x16"
 """First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""
 
-RECORD_BYTES: Final = 16_384
-"""The most that one record carries."""
+RECORD_BYTES_MAX: Final = 16_384
+"""Maximum plaintext size of a TLS record."""
 
-HEAD_BYTES: Final = 5
-"""Of a record: its kind, a version, and two bytes of length."""
+RECORD_HEADER_BYTES: Final = 5
+"""Size of a record header: the content type, the version and a two-byte length."""
 
-KINDS: Final = range(20, 24)
+RECORD_TYPES: Final = range(20, 24)
 
-EMPTY_BYTES_MAX: Final = 32 * 1024
-"""So much may come in records that bring no data, such as those of the handshake, and a thousandth of what the others
-bring. Whoever sends more only keeps us busy with new keys, or fills our memory behind his goodbye."""
+OVERHEAD_BYTES_MAX: Final = 32 * 1024
+"""Allowance for records without application data, in addition to 0.1% of the data received.
 
-EMPTY_RECORD_BYTES: Final = 1024
-"""What such a record counts for at least."""
+The limit stops a peer from wasting CPU with key updates, or memory with input after its close_notify.
+"""
 
-STRANGER_RECORD_BYTES: Final = 128
-"""What any other record of a guest counts for, until he is let in: or he could send each byte in one of its own."""
+EMPTY_RECORD_COST_BYTES: Final = 1024
+"""Minimum overhead charged for a record without application data."""
+
+UNAUTHENTICATED_RECORD_COST_BYTES: Final = 128
+"""Overhead charged per data record before a client without a certificate authenticates, to deter tiny records."""
 
 SMALL_RECORD_BYTES: Final = 1024
 SMALL_RECORDS_MAX: Final = 64
-"""So many small records of a client are read since the node has last told it something. One read may bring 3000, each
-with a single byte. For as many more it has to stand in line, …"""
+"""Number of small records that a client can send without receiving output before it is throttled.
 
-SMALL_RECORDS_S: Final = 0.002
-"""… and one connection goes on in this time."""
+A single read can contain 3000 one-byte records.
+"""
 
-HANDSHAKES_AT_ONCE: Final = 4
-"""So many halves of handshakes a node does in one turn: each takes up to 1 ms, before the other side has proved
-anything."""
+THROTTLE_INTERVAL_S: Final = 0.002
+"""Time between resumptions of throttled connections, which are served one at a time."""
+
+HANDSHAKE_STEPS_PER_TURN: Final = 4
+"""Maximum number of handshake steps per reactor turn. Each takes up to 1 ms and precedes authentication."""
 
 
 class TlsError(Exception):
-    """There is no encrypted connection with whom we want. The text says what is wrong with the other side: "it …"."""
+    """The TLS handshake, certificate verification or record processing failed."""
 
 
-class Handshakes:
-    """Those who prove their names to a node, one after the other: nobody else waits until all of them have done so.
-    Those who send many small records stand in a slower line."""
+class TlsScheduler:
+    """Scheduler that spreads server-side TLS work over reactor turns, so that it cannot starve other traffic.
+
+    Handshakes share one queue. Connections that send many small records share a second, slower one.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self.limiter = HandshakeRateLimiter(clock)
         self.clock = clock
-        self._waiting: deque[Encrypted] = deque()
-        self._left = HANDSHAKES_AT_ONCE
-        self._slow: dict[Encrypted, None] = {}  # a set that keeps its order; a timer runs while it is not empty
+        self._pending: deque[TlsProtocol] = deque()
+        self._steps_left = HANDSHAKE_STEPS_PER_TURN
+        self._throttled: dict[TlsProtocol, None] = {}  # An ordered set. A timer runs while it is non-empty.
 
-    def add(self, connection: "Encrypted") -> None:
-        """Go on with the handshake of a connection when it is its turn. Until then it is not read."""
-        self._waiting.append(connection)
-        if self._left:
-            self._next()
+    def schedule_handshake(self, connection: "TlsProtocol") -> None:
+        """Run a connection's next handshake step now, or pause reading until a later turn has capacity."""
+        self._pending.append(connection)
+        if self._steps_left:
+            self._run_next_step()
         else:
             connection.transport.pauseProducing()
 
-    def slow_down(self, connection: "Encrypted") -> None:
-        """The same with its small records."""
-        if not self._slow:
-            self.clock.callLater(SMALL_RECORDS_S, self._next_slow)
-        self._slow[connection] = None
+    def throttle(self, connection: "TlsProtocol") -> None:
+        """Pause a connection that has sent too many small records, and queue it for resumption."""
+        if not self._throttled:
+            self.clock.callLater(THROTTLE_INTERVAL_S, self._resume_next_throttled)
+        self._throttled[connection] = None
         connection.transport.pauseProducing()
 
-    def _next_slow(self) -> None:
-        connection = next(iter(self._slow))
-        del self._slow[connection]
-        if self._slow:
-            self.clock.callLater(SMALL_RECORDS_S, self._next_slow)
-        connection.take_more()
+    def _resume_next_throttled(self) -> None:
+        connection = next(iter(self._throttled))
+        del self._throttled[connection]
+        if self._throttled:
+            self.clock.callLater(THROTTLE_INTERVAL_S, self._resume_next_throttled)
+        connection.resume_after_throttle()
 
-    def _next(self) -> None:
-        if self._left == HANDSHAKES_AT_ONCE:
+    def _run_next_step(self) -> None:
+        if self._steps_left == HANDSHAKE_STEPS_PER_TURN:
             self.clock.callLater(0, self._begin_turn)
-        self._left -= 1
-        self._waiting.popleft().go_on()
+        self._steps_left -= 1
+        self._pending.popleft().process_records()
 
     def _begin_turn(self) -> None:
-        self._left = HANDSHAKES_AT_ONCE
-        while self._waiting and self._left:
-            self._waiting[0].transport.resumeProducing()
-            self._next()
+        self._steps_left = HANDSHAKE_STEPS_PER_TURN
+        while self._pending and self._steps_left:
+            self._pending[0].transport.resumeProducing()
+            self._run_next_step()
 
 
-class Encrypted(Protocol):
-    """The TLS of one connection.
+class TlsProtocol(Protocol):
+    """The TLS layer of one connection, which acts as the transport of the wrapped protocol.
 
     Args:
-        tls: the side that we are on, a context of `papers`.
-        recognise: what the one who dials makes of the certificate of the other side.
-        handshakes: where the one who is dialled does his part.
+        inner: The wrapped protocol.
+        credentials: The local certificate and trust settings.
+        context: The client or server context from `credentials`.
+        verify_peer: On the client side, maps the server's certificate to a principal or rejects it.
+        scheduler: On the server side, the scheduler for handshake steps.
     """
 
     transport: Any
-    _is_clear = False
+    _is_plaintext = False
 
     def __init__(
         self,
         inner: Any,
-        papers: Papers,
-        tls: ssl.SSLContext,
+        credentials: Credentials,
+        context: ssl.SSLContext,
         *,
-        recognise: Callable[[Certificate], Who] | None = None,
-        handshakes: Handshakes | None = None,
+        verify_peer: Callable[[Certificate], Principal] | None = None,
+        scheduler: TlsScheduler | None = None,
     ) -> None:
         self.inner = inner
-        self.who: Who | None = None
-        """The other side, once it has proved that, or GUEST; None for ever, if it speaks clear text."""
-        self.is_let_in = False
-        """The protocol knows who it is, and has given it a place."""
-        self.on_lost: Callable[[Who | None, bool], object] = lambda who, is_cheap: None
-        self._papers = papers
-        self._recognise = recognise
-        self._handshakes = handshakes
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()  # they never shrink: a record at a time
-        self._came = b""  # and waits for its turn, or for the rest of its record
-        self._empty_bytes = self._data_bytes = self._small_records = 0
-        self._is_behind = False  # whole records wait in `_came`
-        self._is_paused = False  # by the protocol
-        self._tls = tls.wrap_bio(self._incoming, self._outgoing, server_side=handshakes is not None)
-        self._held: list[bytes] | None = []  # written before the proof; None: it has been given
-        self._is_begun = False  # something has come from who has dialled us
+        self.principal: Principal | None = None
+        """The verified peer, `ANONYMOUS` if it sent no certificate, or None without a completed handshake."""
+        self.is_authenticated = False
+        """Whether the wrapped protocol has authenticated and admitted the peer."""
+        self.on_close: Callable[[Principal | None, bool], object] = lambda principal, is_probe: None
+        self._credentials = credentials
+        self._verify_peer = verify_peer
+        self._scheduler = scheduler
+        # BIOs never shrink, so they are fed one record at a time.
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._receive_buffer = b""  # Unprocessed or incomplete records.
+        self._overhead_bytes = self._data_bytes = self._small_records = 0
+        self._is_throttled = False  # Complete records are waiting in `_receive_buffer`.
+        self._is_paused = False  # Paused by the wrapped protocol.
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=scheduler is not None)
+        self._pending_writes: list[bytes] | None = []  # None once the handshake has completed.
+        self._has_received_data = False  # Tracked only on the server side.
         self._is_closing = False
         self._is_lost = False
-        self._trouble = ""
+        self._error = ""
 
     def __getattr__(self, name: str) -> Any:
-        """All that has nothing to do with TLS: producers, addresses, the socket."""
+        """Delegate all other attributes to the underlying transport."""
         return getattr(self.transport, name)
 
-    # What the protocol calls
+    # Called by the wrapped protocol
 
     def write(self, data: bytes) -> None:
-        """Send, as soon as there is somebody to send to."""
-        if self._held is not None:
-            self._held.append(data)
+        """Encrypt and send data, or buffer it until the handshake completes."""
+        if self._pending_writes is not None:
+            self._pending_writes.append(data)
             return
-        if self._is_closing or self._trouble:
+        if self._is_closing or self._error:
             return
         self._small_records = 0
-        if 0 < len(data) <= RECORD_BYTES:  # nearly always
+        if 0 < len(data) <= RECORD_BYTES_MAX:  # Fast path: a single record.
             self._tls.write(data)
             self.transport.write(self._outgoing.read())
             return
         records = []
-        for at in range(0, len(data), RECORD_BYTES):
-            self._tls.write(data[at : at + RECORD_BYTES])
+        for offset in range(0, len(data), RECORD_BYTES_MAX):
+            self._tls.write(data[offset : offset + RECORD_BYTES_MAX])
             records.append(self._outgoing.read())
         self.transport.write(b"".join(records))
 
     def writeSequence(self, iovec: Any) -> None:
-        """The same of several pieces."""
+        """Write the concatenation of several byte strings."""
         self.write(b"".join(iovec))
 
     def pauseProducing(self) -> None:
-        """Hand nothing over for now."""
+        """Stop delivering data to the wrapped protocol."""
         self._is_paused = True
         self.transport.pauseProducing()
 
     def resumeProducing(self) -> None:
-        """Do so again."""
+        """Resume delivering data, subject to throttling."""
         self._is_paused = False
-        if self._is_behind and self._handshakes is not None:
-            self._handshakes.slow_down(self)
+        if self._is_throttled and self._scheduler is not None:
+            self._scheduler.throttle(self)
         else:
             self.transport.resumeProducing()
 
     def loseWriteConnection(self) -> None:
-        """Say that nothing more will come. What the other side still sends is thrown away."""
-        if self._has_said_goodbye():
+        """Send close_notify and half-close the connection. Further input is discarded."""
+        if self._send_close_notify():
             self.transport.loseWriteConnection()
 
     def loseConnection(self) -> None:
-        """The same, and close."""
-        if self._has_said_goodbye():
+        """Send close_notify and close the connection."""
+        if self._send_close_notify():
             self.transport.loseConnection()
 
-    def _has_said_goodbye(self) -> bool:
-        if self._held is not None:
-            self.transport.abortConnection()  # there is nobody to say it to
+    def _send_close_notify(self) -> bool:
+        """Start TLS shutdown, or abort the connection and return False if the handshake is incomplete."""
+        if self._pending_writes is not None:
+            self.transport.abortConnection()
             return False
         if not self._is_closing:
             self._is_closing = True
-            with suppress(ssl.SSLError):  # the other side has not said it yet
+            with suppress(ssl.SSLError):  # The peer's close_notify has not arrived yet.
                 self._tls.unwrap()
             self.transport.write(self._outgoing.read())
         return True
 
-    # What the transport calls
+    # Called by the transport
 
     def connectionMade(self) -> None:
         self.inner.makeConnection(self)
-        self._shake_hands()
+        self._advance_handshake()
 
     def dataReceived(self, data: bytes) -> None:
-        if self._trouble or self._is_closing:
+        if self._error or self._is_closing:
             return
-        if self.is_let_in and not self._came and self._small_records < SMALL_RECORDS_MAX:
-            size = len(data) - HEAD_BYTES
-            if 0 < size <= RECORD_BYTES and data[3] << 8 | data[4] == size:  # nearly always: one whole record
+        if self.is_authenticated and not self._receive_buffer and self._small_records < SMALL_RECORDS_MAX:
+            size = len(data) - RECORD_HEADER_BYTES
+            # Fast path: exactly one complete record.
+            if 0 < size <= RECORD_BYTES_MAX and data[3] << 8 | data[4] == size:
                 self._incoming.write(data)
-                if part := self._read():
+                if plaintext := self._read():
                     self._small_records += size < SMALL_RECORD_BYTES
                     self._data_bytes += size
-                    self.inner.dataReceived(part)
+                    self.inner.dataReceived(plaintext)
                     return
-                self._count_empty(max(size, EMPTY_RECORD_BYTES))
+                self._charge_overhead(max(size, EMPTY_RECORD_COST_BYTES))
                 data = b""
-        if not self._is_begun and self._handshakes is not None:
-            self._is_begun = True
-            if not data.startswith(HELLO):
-                self.on_clear_text(data)
+        if not self._has_received_data and self._scheduler is not None:
+            self._has_received_data = True
+            if not data.startswith(HANDSHAKE_RECORD_TYPE):
+                self.on_plaintext(data)
                 return
-        self._came += data
-        if self._held is not None and self._handshakes is not None:
-            self._handshakes.add(self)
+        self._receive_buffer += data
+        if self._pending_writes is not None and self._scheduler is not None:
+            self._scheduler.schedule_handshake(self)
         else:
-            self.go_on()
+            self.process_records()
 
-    def take_more(self) -> None:
-        """It has stood in line with its small records."""
+    def resume_after_throttle(self) -> None:
+        """Process another batch of small records, unless the wrapped protocol has paused reading."""
         if not self._is_paused:
             self.transport.resumeProducing()
             self._small_records = 0
-            self.go_on()
+            self.process_records()
 
-    def go_on(self) -> None:
-        """Take what has come: the next step of the handshake, and data."""
-        came, at, self._is_behind = self._came, 0, False
-        parts: list[bytes] = []
-        while at + HEAD_BYTES <= len(came) and not (self._trouble or self._is_lost or self._is_closing):
-            size = HEAD_BYTES + min(came[at + 3] << 8 | came[at + 4], RECORD_BYTES + 256)  # it refuses longer ones
-            if at + size > len(came) and came[at] in KINDS:
+    def process_records(self) -> None:
+        """Process buffered records, advancing the handshake and delivering application data."""
+        buffer, offset, self._is_throttled = self._receive_buffer, 0, False
+        chunks: list[bytes] = []
+        while offset + RECORD_HEADER_BYTES <= len(buffer) and not (self._error or self._is_lost or self._is_closing):
+            # OpenSSL rejects longer records.
+            size = RECORD_HEADER_BYTES + min(buffer[offset + 3] << 8 | buffer[offset + 4], RECORD_BYTES_MAX + 256)
+            if offset + size > len(buffer) and buffer[offset] in RECORD_TYPES:
                 break
             if size < SMALL_RECORD_BYTES:
-                if self._small_records >= SMALL_RECORDS_MAX and self._handshakes and self.who and self.who.kind != NODE:
-                    self._is_behind = True
-                    self._handshakes.slow_down(self)
+                if (
+                    self._small_records >= SMALL_RECORDS_MAX
+                    and self._scheduler
+                    and self.principal
+                    and self.principal.kind != NODE
+                ):
+                    self._is_throttled = True
+                    self._scheduler.throttle(self)
                     break
                 self._small_records += 1
-            self._incoming.write(came[at : at + size])
-            at, part = at + size, b""
-            if self._held is not None:
-                self._shake_hands()
-            elif part := self._read():
-                parts.append(part)
-                self._data_bytes += len(part)
-                if self.is_let_in or self.who is not GUEST:
+            self._incoming.write(buffer[offset : offset + size])
+            offset, plaintext = offset + size, b""
+            if self._pending_writes is not None:
+                self._advance_handshake()
+            elif plaintext := self._read():
+                chunks.append(plaintext)
+                self._data_bytes += len(plaintext)
+                if self.is_authenticated or self.principal is not ANONYMOUS:
                     continue
-            self._count_empty(STRANGER_RECORD_BYTES if part else max(size, EMPTY_RECORD_BYTES))
-        self._came = came[at:]
-        if parts:
-            self.inner.dataReceived(b"".join(parts))
-        if self._trouble and not self._is_lost:
+            self._charge_overhead(
+                UNAUTHENTICATED_RECORD_COST_BYTES if plaintext else max(size, EMPTY_RECORD_COST_BYTES)
+            )
+        self._receive_buffer = buffer[offset:]
+        if chunks:
+            self.inner.dataReceived(b"".join(chunks))
+        if self._error and not self._is_lost:
             self.transport.loseConnection()
 
-    def _count_empty(self, size: int) -> None:
-        self._empty_bytes += size
-        if self._empty_bytes > EMPTY_BYTES_MAX + self._data_bytes // 1000:
-            self._trouble = self._trouble or "it sends many records with little or nothing in them"
+    def _charge_overhead(self, size: int) -> None:
+        self._overhead_bytes += size
+        if self._overhead_bytes > OVERHEAD_BYTES_MAX + self._data_bytes // 1000:
+            self._error = self._error or "the peer sent too many empty or tiny TLS records"
 
     def _read(self) -> bytes:
         try:
-            return self._tls.read(RECORD_BYTES)
+            return self._tls.read(RECORD_BYTES_MAX)
         except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
             pass
         except ssl.SSLError as error:
-            self._trouble = why_not(error)
+            self._error = describe_tls_error(error)
         return b""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if self._trouble:
-            reason = Failure(TlsError(self._trouble))
+        if self._error:
+            reason = Failure(TlsError(self._error))
         self._is_lost = True
-        self.on_lost(self.who, self._is_clear or not (self._is_begun or reason.check(ConnectionAborted)))
+        self.on_close(
+            self.principal, self._is_plaintext or not (self._has_received_data or reason.check(ConnectionAborted))
+        )
         inner = self.inner
-        del self.inner  # it knows this object, and garbage collection is rare here
+        del self.inner  # Break the reference cycle; the cyclic GC runs rarely in this process.
         inner.connectionLost(reason)
 
-    def on_clear_text(self, data: bytes) -> None:
-        """The other side has begun without TLS."""
-        self._trouble = "it speaks clear text, and this node does not (security: tls)"
+    def on_plaintext(self, data: bytes) -> None:
+        """Reject a connection that did not start with a TLS handshake."""
+        self._error = "the peer sent plaintext, but this node requires TLS (security: tls)"
         self.transport.loseConnection()
 
-    def _shake_hands(self) -> None:
+    def _advance_handshake(self) -> None:
         try:
             self._tls.do_handshake()
             self.transport.write(self._outgoing.read())
             certificate = self._tls.getpeercert()
-            if self._recognise is not None:
-                self.who = self._recognise(certificate or {})
+            if self._verify_peer is not None:
+                self.principal = self._verify_peer(certificate or {})
             else:
-                self.who = self._papers.recognise(certificate) if certificate else GUEST
+                self.principal = self._credentials.verify(certificate) if certificate else ANONYMOUS
         except ssl.SSLWantReadError:
             self.transport.write(self._outgoing.read())
         except ssl.SSLError as error:
-            self.transport.write(self._outgoing.read())  # the other side is told, too
-            self._trouble = why_not(error)
-        except Stranger as error:
-            self._trouble = str(error)
+            self.transport.write(self._outgoing.read())  # Send the TLS alert.
+            self._error = describe_tls_error(error)
+        except AuthenticationError as error:
+            self._error = str(error)
         else:
-            held, self._held = self._held, None
-            if held:
-                self.write(b"".join(held))
+            pending_writes, self._pending_writes = self._pending_writes, None
+            if pending_writes:
+                self.write(b"".join(pending_writes))
 
 
-class EncryptedPort(Factory[Protocol]):
-    """Accepts encrypted connections for the protocols of another factory.
+class TlsServerFactory(Factory[Protocol]):
+    """Server factory that wraps another factory's protocols in TLS.
 
     Args:
-        refusal: what others are told who come in clear text.
-        handshakes: of all ports of this node.
+        factory: The wrapped factory.
+        identity: The node's TLS identity.
+        scheduler: The scheduler shared by all of the node's ports.
+        plaintext_rejection: The bytes to send to a client that does not use TLS.
     """
 
     noisy = False
 
-    def __init__(self, factory: Any, identity: Identity, handshakes: Handshakes, refusal: bytes = b"") -> None:
+    def __init__(
+        self, factory: Any, identity: Identity, scheduler: TlsScheduler, plaintext_rejection: bytes = b""
+    ) -> None:
         self.factory = factory
         self.identity = identity
-        self.handshakes = handshakes
-        self.refusal = refusal
+        self.scheduler = scheduler
+        self.plaintext_rejection = plaintext_rejection
 
     def doStart(self) -> None:
-        """Somebody listens."""
+        """Start the wrapped factory."""
         self.factory.doStart()
 
     def doStop(self) -> None:
-        """Nobody does any more."""
+        """Stop the wrapped factory."""
         self.factory.doStop()
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
         """Accept a connection, or return None to close it if its address exceeds the rate limit."""
-        limiter, host = self.handshakes.limiter, getattr(addr, "host", "")
+        limiter, host = self.scheduler.limiter, getattr(addr, "host", "")
         inner = self.factory.buildProtocol(addr) if limiter.try_accept(host) else None
         if inner is None:
             return None
-        encrypted = self.accept(inner, self.identity.papers)
-        encrypted.on_lost = partial(limiter.record_close, host, self.handshakes.clock.seconds())
-        return encrypted
+        protocol = self.wrap_protocol(inner, self.identity.credentials)
+        protocol.on_close = partial(limiter.record_close, host, self.scheduler.clock.seconds())
+        return protocol
 
-    def accept(self, inner: Any, papers: Papers) -> Encrypted:
-        """Put TLS below a protocol."""
-        return _Accepted(self, inner, papers)
-
-
-class _Accepted(Encrypted):
-    """A connection on which nobody may speak clear text."""
-
-    def __init__(self, port: EncryptedPort, inner: Any, papers: Papers) -> None:
-        super().__init__(inner, papers, papers.accepts, handshakes=port.handshakes)
-        self._port = port
-
-    def on_clear_text(self, data: bytes) -> None:
-        """Say so in clear text."""
-        self.transport.write(self._port.refusal)
-        super().on_clear_text(data)
+    def wrap_protocol(self, inner: Any, credentials: Credentials) -> TlsProtocol:
+        """Wrap a protocol in a server-side TLS layer."""
+        return _TlsOnlyProtocol(self, inner, credentials)
 
 
-class OpenPort(EncryptedPort):
-    """The same for everybody, in clear text, too (then `Encrypted.who` is None)."""
+class _TlsOnlyProtocol(TlsProtocol):
+    """A server-side connection that requires TLS."""
 
-    def accept(self, inner: Any, papers: Papers) -> Encrypted:
-        """Let the other side choose."""
-        return _Admitted(inner, papers, papers.accepts, handshakes=self.handshakes)
+    def __init__(self, server_factory: TlsServerFactory, inner: Any, credentials: Credentials) -> None:
+        super().__init__(inner, credentials, credentials.server_context, scheduler=server_factory.scheduler)
+        self._server_factory = server_factory
+
+    def on_plaintext(self, data: bytes) -> None:
+        """Send the unencrypted rejection, then close the connection."""
+        self.transport.write(self._server_factory.plaintext_rejection)
+        super().on_plaintext(data)
 
 
-class _Admitted(Encrypted):
-    """A connection that may turn out to be one in clear text. Then this object only hands over what comes."""
+class OptionalTlsServerFactory(TlsServerFactory):
+    """Server factory that accepts both TLS and plaintext. Plaintext connections have no principal."""
+
+    def wrap_protocol(self, inner: Any, credentials: Credentials) -> TlsProtocol:
+        """Wrap a protocol in a layer that detects TLS from the first byte."""
+        return _OptionalTlsProtocol(inner, credentials, credentials.server_context, scheduler=self.scheduler)
+
+
+class _OptionalTlsProtocol(TlsProtocol):
+    """A server-side connection that becomes a pass-through if the client does not use TLS."""
 
     def makeConnection(self, transport: Any) -> None:
-        directlyProvides(self, providedBy(transport))  # twisted.web asks whether it can be paused
+        # twisted.web checks whether its transport is an IPushProducer.
+        directlyProvides(self, providedBy(transport))
         super().makeConnection(transport)
 
-    def on_clear_text(self, data: bytes) -> None:
-        """So be it."""
-        self._is_clear = True
-        self._held = None
+    def on_plaintext(self, data: bytes) -> None:
+        """Switch to pass-through mode."""
+        self._is_plaintext = True
+        self._pending_writes = None
         self.inner.dataReceived(data)
 
     def dataReceived(self, data: bytes) -> None:
-        if self._is_clear:
+        if self._is_plaintext:
             self.inner.dataReceived(data)
         else:
             super().dataReceived(data)
 
     def write(self, data: bytes) -> None:
-        """Send."""
-        if self._is_clear:
+        if self._is_plaintext:
             self.transport.write(data)
         else:
             super().write(data)
 
     def loseConnection(self) -> None:
-        """Close, behind what was written."""
-        if self._is_clear:
+        if self._is_plaintext:
             self.transport.loseConnection()
         else:
             super().loseConnection()
 
 
-class EncryptedDial(ClientFactory[Protocol]):
-    """Encrypts the connection that is made for another factory.
+class TlsClientFactory(ClientFactory[Protocol]):
+    """Client factory that wraps another factory's protocol in TLS.
 
     Args:
-        node: the only one that will do; None: any node of the cluster.
+        factory: The wrapped factory.
+        identity: The local TLS identity.
+        node: The node ID that the server's certificate must have, or None to accept any node of the cluster.
     """
 
     noisy = False
@@ -446,14 +473,18 @@ class EncryptedDial(ClientFactory[Protocol]):
         self._node = node
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
-        """The socket is connected."""
-        inner, papers = self._factory.buildProtocol(addr), self._identity.papers
-        return None if inner is None else Encrypted(inner, papers, papers.dials, recognise=self._recognise)
+        """Build the wrapped protocol and its client-side TLS layer."""
+        inner, credentials = self._factory.buildProtocol(addr), self._identity.credentials
+        return (
+            None
+            if inner is None
+            else TlsProtocol(inner, credentials, credentials.client_context, verify_peer=self._verify_peer)
+        )
 
-    def _recognise(self, certificate: Certificate) -> Who:
-        """By what we know now: a certificate may have been taken back during the handshake."""
-        return self._identity.papers.recognise_node(certificate, self._node)
+    def _verify_peer(self, certificate: Certificate) -> Principal:
+        """Verify the server against the current credentials, in case it was revoked during the handshake."""
+        return self._identity.credentials.verify_node(certificate, self._node)
 
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
-        """It is not."""
+        """Forward the failure to the wrapped factory."""
         self._factory.clientConnectionFailed(connector, reason)

@@ -1,13 +1,12 @@
-"""Listening and connecting, with transports that send at once.
+"""TCP listeners and connectors whose transports write eagerly.
 
-A stock transport never sends in `write`: it asks the poller to be told that the socket is writable, is told, sends,
-and asks the poller to stop. That is three system calls and a turn through the reactor for what one `send` does when the
-socket has room, which it nearly always has. `DirectServer` and `DirectClient` try that `send` first if nothing is
-waiting. What does not fit goes the usual way. They are worth having only together with one write per turn (see
-`paxos_twisted.server.turn`): a `send` per message would cost more than it saves.
+Twisted's `write` only buffers data. The transport then registers for writability, sends, and unregisters, which adds
+three system calls and a reactor turn although the socket is almost always writable. `DirectServer` and `DirectClient`
+call `send` immediately if nothing is buffered, and buffer only the remainder. This pays off only with one write per
+turn (see `paxos_twisted.server.turn`), since a `send` per message would cost more than it saves.
 
-Everything else is inherited, so all that is promised of Twisted's transports holds: order, producers, half-close,
-errors that are reported in a later turn and never out of `write`.
+All other behavior is inherited, including ordering, producers and half-close. Errors are reported in a later turn and
+are never raised from `write`.
 """
 
 import errno
@@ -21,34 +20,34 @@ from twisted.internet.interfaces import IReactorFDSet
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.address import Address, Found, Unresolved
+from paxos_twisted.common.address import Address, LookupResult, NameResolutionError
 from paxos_twisted.common.limits import DIAL_TIMEOUT_S
 from paxos_twisted.security.identity import Identity
-from paxos_twisted.transport.dial import Connector, Dial
+from paxos_twisted.transport.dial import Connector, HostnameConnector
 from paxos_twisted.transport.interfaces import ListeningPort, Reactor
-from paxos_twisted.transport.tls import Encrypted, EncryptedDial
+from paxos_twisted.transport.tls import TlsClientFactory, TlsProtocol
 
 ENDPOINT_TIMEOUT_S: Final = 30.0
-"""Whoever dials an endpoint has a shorter patience of its own."""
+"""Fallback connection timeout. Callers normally cancel the attempt sooner."""
 
 
-class _SendsAtOnce(tcp.Connection):
-    """Overrides `write` alone."""
+class _EagerWriteConnection(tcp.Connection):
+    """Base class for connections that try to send data before buffering it."""
 
     def write(self, data: bytes) -> None:
-        """As the stock `write`, but with an attempt to send now."""
+        """Send as much data as the socket accepts now, and buffer the rest."""
         if (
             data
             and self.connected
             and not (self._tempDataLen or self.dataBuffer)
             and not (self._writeDisconnected or self._aborting or self.TLS)
-            # A pull producer is asked for more by `doWrite`, which must therefore be reached.
+            # Pull producers are resumed by `doWrite`, so they need the buffered path.
             and (self.producer is None or self.streamingProducer)
         ):
             try:
                 sent = self.socket.send(data)
             except OSError:
-                # No room, or lost. The stock transport finds out which, and says so, in `doWrite`: leave it to that.
+                # The socket is full or disconnected. `doWrite` handles both cases.
                 sent = 0
             if sent == len(data):
                 return
@@ -56,38 +55,37 @@ class _SendsAtOnce(tcp.Connection):
         super().write(data)  # type: ignore[no-untyped-call]
 
     def writeSequence(self, iovec: Iterable[bytes]) -> None:
-        """As the stock `writeSequence`."""
         self.write(b"".join(iovec))
 
 
 def unsent_bytes(transport: Any) -> int:
-    """What a transport holds because the other side does not read. Twisted has no public name for it."""
-    if isinstance(transport, Encrypted):
+    """Return the size of a transport's write buffer, which Twisted does not expose publicly."""
+    if isinstance(transport, TlsProtocol):
         transport = transport.transport
     if not isinstance(transport, tcp.Connection):
         return 0
-    held: int = len(transport.dataBuffer) - transport.offset + transport._tempDataLen
-    return held
+    buffered: int = len(transport.dataBuffer) - transport.offset + transport._tempDataLen
+    return buffered
 
 
-class DirectServer(_SendsAtOnce, tcp.Server):
-    """The accepted end of a connection, sending at once."""
+class DirectServer(_EagerWriteConnection, tcp.Server):
+    """A server-side transport that writes eagerly."""
 
 
-class DirectClient(_SendsAtOnce, tcp.Client):
-    """The dialled end of a connection, sending at once."""
+class DirectClient(_EagerWriteConnection, tcp.Client):
+    """A client-side transport that writes eagerly."""
 
 
-ACCEPTS_AT_ONCE: Final = 32
-"""Connections that a port takes in one turn: a few milliseconds. Twisted takes ever more while there are more."""
+ACCEPTS_PER_TURN_MAX: Final = 32
+"""Maximum number of connections to accept per turn. Twisted's own limit keeps growing during a flood."""
 
 
 class _DirectPort(tcp.Port):
     transport = DirectServer
 
     def doRead(self) -> None:
-        """Accept those who wait, a few at a time: others have asked something."""
-        self.numberAccepts = min(self.numberAccepts, ACCEPTS_AT_ONCE)
+        """Accept a bounded number of connections, so that existing ones are not starved."""
+        self.numberAccepts = min(self.numberAccepts, ACCEPTS_PER_TURN_MAX)
         super().doRead()  # type: ignore[no-untyped-call]
 
 
@@ -96,55 +94,63 @@ class _DirectConnector(tcp.Connector):
         return DirectClient(self.host, self.port, self.bindAddress, self, self.reactor)  # type: ignore[no-untyped-call]
 
 
-class Sockets:
-    """Listens and connects on a reactor. One that does not poll file descriptors gets its own transports."""
+class SocketFactory:
+    """Factory for TCP listeners and connections, with eager writes if the reactor provides `IReactorFDSet`.
+
+    Args:
+        reactor: The reactor.
+        resolved_hosts: The addresses of the host names to listen on, resolved in advance to avoid blocking.
+        server_reactor: The reactor proxy for listening ports and accepted connections (see
+            `paxos_twisted.server.batch_poller`). The default is `reactor`.
+    """
 
     def __init__(
-        self, reactor: Reactor, own: Mapping[str, Found] | None = None, accepted: Reactor | None = None
+        self,
+        reactor: Reactor,
+        resolved_hosts: Mapping[str, LookupResult] | None = None,
+        server_reactor: Reactor | None = None,
     ) -> None:
-        """`own`: what names of this machine mean, if it is to listen on any. Looking them up then would block.
-        `accepted`: what ports and their connections take for their reactor, see `paxos_twisted.server.batch_poller`."""
         self._reactor = reactor
-        self._accepted = accepted or reactor
-        self._own = own or {}
+        self._server_reactor = server_reactor or reactor
+        self._resolved_hosts = resolved_hosts or {}
         self._is_direct = IReactorFDSet.providedBy(reactor)
 
     def listen(self, address: Address, factory: Any, backlog: int = 512) -> ListeningPort:
-        """Listen on a TCP port (0: a free one), on all addresses that a name of this machine has here.
+        """Listen on every local IP address of `address.host`. Port 0 selects a free port.
 
         Raises:
-            twisted.internet.error.CannotListenError: the address is not ours or in use.
+            CannotListenError: The address is unresolvable, not local, or already in use.
         """
-        found = self._own.get(address.host, [address.host])
-        if isinstance(found, Unresolved):
-            raise CannotListenError(address.host, address.port, found)  # type: ignore[no-untyped-call]
+        hosts = self._resolved_hosts.get(address.host, [address.host])
+        if isinstance(hosts, NameResolutionError):
+            raise CannotListenError(address.host, address.port, hosts)  # type: ignore[no-untyped-call]
         ports: list[ListeningPort] = []
-        foreign: CannotListenError | None = None
-        for host in found:
+        unavailable_error: CannotListenError | None = None
+        for host in hosts:
             try:
                 ports.append(self._listen(host, address.port, factory, backlog))
             except CannotListenError as error:
                 if error.socketError.errno != errno.EADDRNOTAVAIL:
-                    _Ports(ports).stopListening()
+                    _MultiPort(ports).stopListening()
                     raise
-                foreign = error
+                unavailable_error = error
         if not ports:
-            assert foreign is not None
-            raise foreign
-        return ports[0] if len(ports) == 1 else _Ports(ports)
+            assert unavailable_error is not None
+            raise unavailable_error
+        return ports[0] if len(ports) == 1 else _MultiPort(ports)
 
     def connect(self, address: Address, factory: Any, timeout_s: float = DIAL_TIMEOUT_S) -> Connector:
-        """Connect. The outcome is told to `factory`, a `twisted.internet.protocol.ClientFactory`."""
+        """Start connecting to `address`, and report the outcome to the `ClientFactory`."""
         if address.is_numeric:
             return self._connect(address.host, address.port, factory, timeout_s)
-        return Dial(self._reactor, self._connect, address, factory, timeout_s)
+        return HostnameConnector(self._reactor, self._connect, address, factory, timeout_s)
 
     def _listen(self, host: str, port: int, factory: Any, backlog: int) -> ListeningPort:
         if not self._is_direct:
             return self._reactor.listenTCP(port, factory, backlog, host)
-        listening = _DirectPort(port, factory, backlog, host, self._accepted)
-        listening.startListening()
-        return cast(ListeningPort, listening)
+        listening_port = _DirectPort(port, factory, backlog, host, self._server_reactor)
+        listening_port.startListening()
+        return cast(ListeningPort, listening_port)
 
     def _connect(self, host: str, port: int, factory: Any, timeout_s: float) -> Connector:
         if not self._is_direct:
@@ -155,49 +161,49 @@ class Sockets:
 
 
 class TcpEndpoint:
-    """An address that can be dialled. [IStreamClientEndpoint]
+    """An `IStreamClientEndpoint` for a node.
 
-    With an identity the connection is encrypted, and a node of the same cluster must answer.
+    With an identity, the connection uses TLS and the server must be a node of the same cluster.
     """
 
     def __init__(self, reactor: Any, address: Address, identity: Identity | None = None) -> None:
         self._identity = identity
         self._reactor = reactor
-        self._sockets = Sockets(reactor)
+        self._sockets = SocketFactory(reactor)
         self._address = address
 
     def connect(self, protocolFactory: Any) -> "Deferred[Any]":
-        """Connect a protocol that the factory builds. Fires with it; cancel it to give up."""
-        dial = _EndpointDial(self._reactor, protocolFactory)
-        factory = dial if self._identity is None else EncryptedDial(dial, self._identity)
-        dial.connector = self._sockets.connect(self._address, factory, ENDPOINT_TIMEOUT_S)
-        return dial.done
+        """Connect, and return a cancelable Deferred of the protocol that the factory builds."""
+        attempt = _EndpointFactory(self._reactor, protocolFactory)
+        factory = attempt if self._identity is None else TlsClientFactory(attempt, self._identity)
+        attempt.connector = self._sockets.connect(self._address, factory, ENDPOINT_TIMEOUT_S)
+        return attempt.connected
 
 
-class _EndpointDial(ClientFactory[Any]):
+class _EndpointFactory(ClientFactory[Any]):
     noisy = False
     connector: Connector
 
     def __init__(self, reactor: Any, factory: Any) -> None:
-        self.done: Deferred[Any] = Deferred(lambda _: self.connector.disconnect())
+        self.connected: Deferred[Any] = Deferred(lambda _: self.connector.disconnect())
         self._reactor = reactor
         self._factory = factory
 
     def buildProtocol(self, addr: Any) -> Any:
         protocol = self._factory.buildProtocol(addr)
-        self._reactor.callLater(0, self._tell, protocol)  # it gets its transport first
+        self._reactor.callLater(0, self._fire_connected, protocol)  # Fire after `makeConnection` has run.
         return protocol
 
-    def _tell(self, protocol: Any) -> None:
-        if not self.done.called:  # nor cancelled
-            self.done.callback(protocol)
+    def _fire_connected(self, protocol: Any) -> None:
+        if not self.connected.called:  # The attempt may have been canceled.
+            self.connected.callback(protocol)
 
     def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
-        self.done.errback(reason)
+        self.connected.errback(reason)
 
 
-class _Ports:
-    """Several addresses of one name. [IListeningPort]"""
+class _MultiPort:
+    """An `IListeningPort` that groups the ports for all addresses of one host name."""
 
     def __init__(self, ports: Sequence[ListeningPort]) -> None:
         self._ports = ports

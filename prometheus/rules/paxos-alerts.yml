@@ -12,7 +12,7 @@ groups:
           severity: critical
         annotations:
           summary: "Cluster {{ $labels.cluster }} has no leader"
-          description: "No node leads, so no command of a client is decided. A failover takes less than a second; this lasts longer."
+          description: "Client commands cannot be committed without a leader. A normal failover takes less than a second."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosnoleader"
       - alert: PaxosQuorumLost
         expr: |-
@@ -22,7 +22,7 @@ groups:
           severity: critical
         annotations:
           summary: "Cluster {{ $labels.cluster }} has lost its quorum: {{ $value }} node(s) are up"
-          description: "Fewer than a majority of the nodes are up and connected. Clients get no answers until enough nodes are back; nothing that was answered is lost."
+          description: "Fewer than a majority of the nodes are up and connected. The cluster is unavailable until a quorum is restored. Acknowledged writes are not lost."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosquorumlost"
       - alert: PaxosNodeDown
         expr: |-
@@ -31,8 +31,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is down or cut off"
-          description: "The node does not answer scrapes, or no other node has a link to it. Clients are served as long as a majority is up, but the cluster can lose fewer further nodes."
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is down or partitioned"
+          description: "The node cannot be scraped, or no peer is connected to it. The cluster stays available while it has a quorum, but tolerates fewer additional failures."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosnodedown"
       - alert: PaxosLeaderFlapping
         expr: |-
@@ -42,17 +42,17 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.cluster }} has changed its leader {{ $value }} times in ten minutes"
-          description: "Leadership moves more often than a rolling restart explains. Clients see a pause at each change."
+          description: "The leader has changed more often than a rolling restart would explain. Each change briefly stalls clients."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosleaderflapping"
       - alert: PaxosCommitStalled
         expr: |-
-          min_over_time(cluster:paxos_proposals_open:sum[10s]) > 0 unless on (cluster) changes(cluster:paxos_decided_slot:max[10s]) > 0
+          min_over_time(cluster:paxos_proposals_pending:sum[10s]) > 0 unless on (cluster) changes(cluster:paxos_decided_slot:max[10s]) > 0
         for: 5s
         labels:
           severity: critical
         annotations:
-          summary: "Cluster {{ $labels.cluster }} decides nothing while {{ $value }} command(s) wait"
-          description: "Commands of clients wait at the nodes, and no slot has been decided for ten seconds."
+          summary: "Cluster {{ $labels.cluster }} is stalled with {{ $value }} pending command(s)"
+          description: "Client commands are pending, but no slot has been decided for ten seconds."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoscommitstalled"
       - alert: PaxosClientLatencyHigh
         expr: |-
@@ -61,8 +61,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Clients of cluster {{ $labels.cluster }} wait {{ $value | humanizeDuration }} for an answer (99th percentile)"
-          description: "More than one request in a hundred takes longer than 0.1 s at the node that answers it, without the way to the client."
+          summary: "Cluster {{ $labels.cluster }} has a p99 request latency of {{ $value | humanizeDuration }}"
+          description: "More than 1% of requests take longer than 0.1 s, excluding network time to the client."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosclientlatencyhigh"
       - alert: PaxosFsyncSlow
         expr: |-
@@ -71,8 +71,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} waits {{ $value | humanizeDuration }} for its disk (99th percentile)"
-          description: "More than one durable commit in a hundred takes longer than 0.1 s. If the node leads, or if it is needed for the majority, each command waits as long."
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a p99 fsync latency of {{ $value | humanizeDuration }}"
+          description: "More than 1% of group commits take longer than 0.1 s. This delays commands if the node is the leader or is needed for a quorum."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosfsyncslow"
       - alert: PaxosReactorBlocked
         expr: |-
@@ -81,8 +81,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} runs its timers {{ $value | humanizeDuration }} late (99th percentile)"
-          description: "The event loop is more than 0.1 s late. Everything that the node does waits, and late heartbeats make the others suspect it."
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a p99 reactor lag of {{ $value | humanizeDuration }}"
+          description: "The event loop lags by more than 0.1 s. All work on the node is delayed, and late heartbeats may cause peers to suspect it."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosreactorblocked"
       - alert: PaxosReplicaLagging
         expr: |-
@@ -92,7 +92,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is {{ $value }} slots behind"
-          description: "The node is up, but more than 50000 slots behind the furthest one and does not catch up. It cannot take over quickly, and it needs the others' snapshot soon."
+          description: "The node is up but remains more than 50000 slots behind the most advanced node. It cannot take over quickly and may soon need a snapshot transfer."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosreplicalagging"
       - alert: PaxosStateDiverged
         expr: |-
@@ -101,8 +101,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has another state than a peer"
-          description: "After the same slot, two nodes had different states. The guarantees are broken: answers depend on who gives them. The alert stays until the node is restarted."
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has diverged from a peer"
+          description: "Two nodes had different states after the same slot. Consistency is violated, and replies may depend on which node serves them. The alert fires until the node restarts."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosstatediverged"
       - alert: PaxosDiskNearlyFull
         expr: |-
@@ -112,17 +112,17 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has {{ $value | humanize1024 }}B left for its log"
-          description: "When the disk is full the node stops voting; when a majority's disks are, clients are refused."
+          description: "A node stops voting when its disk is full. If a majority of the disks fill up, writes are rejected."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosdisknearlyfull"
       - alert: PaxosCertificateExpiring
         expr: |-
-          max by (cluster, node) (paxos_certificate_end_timestamp_seconds > 0) - time() < 2592000
+          max by (cluster, node) (paxos_certificate_expiry_timestamp_seconds > 0) - time() < 2592000
         for: 30s
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a certificate that ends in {{ $value | humanizeDuration }}"
-          description: "For 30 days more the node is still believed. Then neither nodes nor clients talk to it. The certificates of users end at about the same time, and are not accepted for a day longer."
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a certificate that expires in {{ $value | humanizeDuration }}"
+          description: "Peers and clients reject a node certificate 30 days after it expires. User certificates usually expire at about the same time and have no grace period."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoscertificateexpiring"
       - alert: PaxosBackupOld
         expr: |-
@@ -131,19 +131,19 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The newest backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old"
-          description: "The timer that backs the cluster up does not succeed any more, or its machine is away. Needs node-exporter on that machine."
+          summary: "The latest backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old"
+          description: "The scheduled backup is failing, or its host is down. This alert requires node-exporter on that host."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosbackupold"
-      - alert: PaxosBackupUntried
+      - alert: PaxosBackupUnverified
         expr: |-
-          time() - max by (cluster) (last_over_time(paxos_backup_tried_timestamp_seconds[30d])) > 691200
+          time() - max by (cluster) (last_over_time(paxos_backup_verified_timestamp_seconds[30d])) > 691200
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: "No backup of cluster {{ $labels.cluster }} could be restored for {{ $value | humanizeDuration }}"
-          description: "Each week the newest backup is restored as a second cluster, on the machine that makes them. That does not succeed any more. Needs node-exporter on that machine."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosbackupuntried"
+          summary: "No backup of cluster {{ $labels.cluster }} has been verified for {{ $value | humanizeDuration }}"
+          description: "The weekly test restore of the latest backup is not succeeding. This alert requires node-exporter on the backup host."
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosbackupunverified"
       - alert: PaxosClockSkew
         expr: |-
           abs(
@@ -156,7 +156,7 @@ groups:
           severity: info
         annotations:
           summary: "The clock of node {{ $labels.node }} of cluster {{ $labels.cluster }} is off by {{ $value | humanizeDuration }}"
-          description: "The machine's clock differs from the median of its cluster. No guarantee depends on it, but times in logs, reports and annotations cannot be compared. Needs node-exporter on the machines."
+          description: "The host's clock differs from the cluster median. Consistency is unaffected, but timestamps in logs, reports and annotations are not comparable. This alert requires node-exporter."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosclockskew"
       - alert: PaxosMetricsMissing
         expr: |-
@@ -169,6 +169,6 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ if $labels.node }}Node {{ $labels.node }} of cluster {{ $labels.cluster }} is not watched{{ else }}No node is watched{{ end }}"
-          description: "A member of the cluster is no target of Prometheus, or a target shows no metrics of a node: other alerts cannot see it."
+          summary: "{{ if $labels.node }}Node {{ $labels.node }} of cluster {{ $labels.cluster }} is not monitored{{ else }}No node is monitored{{ end }}"
+          description: "A cluster member is not a Prometheus target, or a target exports no node metrics. Other alerts do not cover that node."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosmetricsmissing"

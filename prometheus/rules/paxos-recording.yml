@@ -4,7 +4,7 @@ groups:
   - name: paxos-recording
     interval: 1s
     rules:
-      # 1 if the node answers scrapes and some other node has a link to it, else 0.
+      # 1 if the node can be scraped and a peer is connected to it, otherwise 0.
       - record: node:paxos_up:min
         expr: |-
           min by (cluster, node) (
@@ -12,32 +12,32 @@ groups:
             or
             label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")
           )
-      # Slots that the furthest node has decided and this one has not applied.
+      # Slots decided by the most advanced node but not yet applied by this node.
       - record: node:paxos_applied_slot:lag
         expr: |-
           clamp_min(
             max by (cluster) (paxos_decided_slot) - on (cluster) group_right () max by (cluster, node) (paxos_applied_slot),
             0
           )
-      # 99 of 100 durable commits of the last minute took at most so long.
+      # 99th percentile of group commit duration over the last minute.
       - record: node:paxos_wal_fsync_duration_seconds:p99_1m
         expr: |-
           histogram_quantile(0.99, sum by (cluster, node, le) (rate(paxos_wal_fsync_duration_seconds_bucket[1m])))
-      # 99 of 100 probes of the last minute found the reactor at most so late.
+      # 99th percentile of reactor lag over the last minute.
       - record: node:paxos_reactor_lag_seconds:p99_1m
         expr: |-
           histogram_quantile(0.99, sum by (cluster, node, le) (rate(paxos_reactor_lag_seconds_bucket[1m])))
-      # Nodes of the cluster by the nodes' own configuration; by that of Prometheus when no node answers.
+      # Cluster size as reported by the nodes, or the number of targets if none is reachable.
       - record: cluster:paxos_members:count
         expr: |-
           (1 + max by (cluster) (count by (cluster, node) (paxos_peer_up)))
           or
           count by (cluster) (up{job="paxosnode"})
-      # Nodes that are up.
+      # Number of nodes that are up.
       - record: cluster:paxos_up:sum
         expr: |-
           sum by (cluster) (node:paxos_up:min)
-      # Id of the node that leads, by its own word, in the highest round if there are two; -1 if none does.
+      # ID of the node that claims leadership in the highest round, or -1 if there is none.
       - record: cluster:paxos_known_leader_id:leader
         expr: |-
           max by (cluster) (
@@ -48,37 +48,37 @@ groups:
           )
           or
           max by (cluster) (up{job="paxosnode"}) * 0 - 1
-      # 2: healthy; 1: degraded, it serves but a node is missing; 0: down, no leader or no quorum.
+      # 2: healthy; 1: degraded (available, but a node is down); 0: down (no leader or no quorum).
       - record: cluster:paxos_health:state
         expr: |-
           (cluster:paxos_known_leader_id:leader >= bool 0)
           * (cluster:paxos_up:sum > bool cluster:paxos_members:count / 2)
           * (1 + (cluster:paxos_up:sum >= bool cluster:paxos_members:count))
-      # When the cluster got into its present state of health.
+      # Time of the last change in cluster health.
       - record: cluster:paxos_health:changed_timestamp_seconds
         expr: |-
           (timestamp(cluster:paxos_health:state) and cluster:paxos_health:state != cluster:paxos_health:state offset 1s)
           or cluster:paxos_health:changed_timestamp_seconds
           or timestamp(cluster:paxos_health:state)
-      # Since when this node leads, or none does.
+      # Time at which the leader last changed or was lost.
       - record: cluster:paxos_known_leader_id:changed_timestamp_seconds
         expr: |-
           (timestamp(cluster:paxos_known_leader_id:leader) and cluster:paxos_known_leader_id:leader != cluster:paxos_known_leader_id:leader offset 1s)
           or cluster:paxos_known_leader_id:changed_timestamp_seconds
           or timestamp(cluster:paxos_known_leader_id:leader)
-      # The furthest decided slot.
+      # Highest decided slot.
       - record: cluster:paxos_decided_slot:max
         expr: |-
           max by (cluster) (paxos_decided_slot)
-      # Commands of clients that wait to be decided.
-      - record: cluster:paxos_proposals_open:sum
+      # Number of client commands awaiting a decision.
+      - record: cluster:paxos_proposals_pending:sum
         expr: |-
-          sum by (cluster) (paxos_proposals_open)
-      # Leader changes of the last ten minutes, as the node saw them that saw most.
+          sum by (cluster) (paxos_proposals_pending)
+      # Highest number of leader changes seen by any node in the last ten minutes.
       - record: cluster:paxos_leader_changes:increase10m_max
         expr: |-
           max by (cluster) (sum by (cluster, node) (round(increase(paxos_leader_changes_total[10m]))))
-      # 99 of 100 requests of the last minute were answered within this time, at the node that answered.
+      # 99th percentile of server-side request latency over the last minute.
       - record: cluster:paxos_client_request_duration_seconds:p99_1m
         expr: |-
           histogram_quantile(0.99, sum by (cluster, le) (rate(paxos_client_request_duration_seconds_bucket[1m])))

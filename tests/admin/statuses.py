@@ -1,17 +1,24 @@
-"""Statuses of nodes, as tests need them."""
+"""Factories for node statuses."""
 
 from typing import Any
 
-from paxos_twisted.admin.admin_client import Commands, NodeError, NodeStatus, NodeUnreachable, PeerStatus, StateHash
+from paxos_twisted.admin.admin_client import (
+    NodeError,
+    NodeStatus,
+    NodeUnreachableError,
+    PeerStatus,
+    SlotCounts,
+    StateHash,
+)
 from paxos_twisted.common.types import NodeId
 
 Statuses = dict[NodeId, NodeStatus | NodeError]
 
-DEAD = NodeUnreachable("127.0.0.1:7203: nobody listens there")
+UNREACHABLE = NodeUnreachableError("127.0.0.1:7203: connection refused")
 
 
-def status(node: int, slots: int = 10, digest: str = "abcdef0123456789", **more: Any) -> NodeStatus:
-    """A healthy follower of node 1 (or node 1, which leads) that has applied `slots` commands."""
+def make_status(node: int, slots: int = 10, digest: str = "abcdef0123456789", **overrides: Any) -> NodeStatus:
+    """Return the status of a healthy node that has applied `slots` commands. Node 1 is the leader."""
     values: dict[str, Any] = {
         "cluster": "test",
         "node": node,
@@ -23,13 +30,13 @@ def status(node: int, slots: int = 10, digest: str = "abcdef0123456789", **more:
         "adu": slots - 1,
         "applied": slots - 1,
         "ready": True,
-        "commands": Commands(applied=slots),
+        "commands": SlotCounts(applied=slots),
         "state_hash": StateHash(slots - 1, digest),
         "peers": {str(peer): PeerStatus(up=True, rtt_ms=0.5) for peer in (1, 2, 3) if peer != node},
     }
-    return NodeStatus(**(values | more))
+    return NodeStatus(**(values | overrides))
 
 
-def cluster(**changed: NodeStatus | NodeError) -> Statuses:
-    """Three healthy nodes, of which some are replaced: n1=, n2=, n3=."""
-    return {NodeId(node): changed.get(f"n{node}", status(node)) for node in (1, 2, 3)}
+def make_statuses(**overrides: NodeStatus | NodeError) -> Statuses:
+    """Return the statuses of three healthy nodes, with optional overrides `n1`, `n2` and `n3`."""
+    return {NodeId(node): overrides.get(f"n{node}", make_status(node)) for node in (1, 2, 3)}

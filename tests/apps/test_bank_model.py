@@ -1,4 +1,4 @@
-"""The bank model keeps the promises that the checker relies on, for every operation and every balance."""
+"""Property tests that check the bank's checker model against its state machine."""
 
 from typing import Any
 
@@ -26,29 +26,29 @@ def execute(balances: dict[int, int], op: BankOp) -> tuple[BankResult, dict[int,
 
 
 @given(STATES, OPS)
-def test_keys_and_step_say_all_that_the_bank_does(balances: dict[int, int], op: BankOp) -> None:
+def test_step_matches_state_machine(balances: dict[int, int], op: BankOp) -> None:
     model = BankModel()
     result, after = execute(balances, op)
-    for seen in (result, None):
-        keys = model.keys(op, seen)
+    for observed in (result, None):
+        keys = model.keys(op, observed)
         assert len(set(keys)) == len(keys)
-        state = model.step(tuple(balances[key] for key in keys), op, seen)  # type: ignore[index]
+        state = model.step(tuple(balances[key] for key in keys), op, observed)  # type: ignore[index]
         assert state is not None
         assert {**balances, **dict(zip(keys, state, strict=True))} == after
 
 
 @given(STATES, STATES, OPS)
-def test_step_accepts_no_other_answer(balances: dict[int, int], others: dict[int, int], op: BankOp) -> None:
+def test_step_rejects_other_results(balances: dict[int, int], other_balances: dict[int, int], op: BankOp) -> None:
     model = BankModel()
     result, _ = execute(balances, op)
-    other, _ = execute(others, op)
-    assume(result != other)
-    keys = model.keys(op, other)
-    assert model.step(tuple(balances[key] for key in keys), op, other) is None  # type: ignore[index]
+    other_result, _ = execute(other_balances, op)
+    assume(result != other_result)
+    keys = model.keys(op, other_result)
+    assert model.step(tuple(balances[key] for key in keys), op, other_result) is None  # type: ignore[index]
 
 
 @given(STATES, OPS)
-def test_reads_change_nothing(balances: dict[int, int], op: BankOp) -> None:
+def test_reads_leave_state_unchanged(balances: dict[int, int], op: BankOp) -> None:
     result, after = execute(balances, op)
     if BankModel().is_read(op, result):
         assert after == balances
@@ -57,40 +57,38 @@ def test_reads_change_nothing(balances: dict[int, int], op: BankOp) -> None:
 
 
 @given(STATES, OPS)
-def test_parts_are_what_one_account_sees(balances: dict[int, int], op: BankOp) -> None:
+def test_projections_match_effect_on_each_account(balances: dict[int, int], op: BankOp) -> None:
     model = BankModel()
     result, after = execute(balances, op)
     seen = set()
-    for part, answer in model.parts(op, result):
-        (key,) = model.keys(part, answer)
+    for projection, projected_result in model.decompose(op, result):
+        (key,) = model.keys(projection, projected_result)
         assert isinstance(key, int)
         assert key not in seen
         seen.add(key)
-        assert model.step((balances[key],), part, answer) == (after[key],)
+        assert model.step((balances[key],), projection, projected_result) == (after[key],)
     assert all(after[key] == balances[key] for key in balances if key not in seen)
 
 
 @given(STATES, OPS)
-def test_parts_of_an_unseen_operation_can_do_what_it_does(balances: dict[int, int], op: BankOp) -> None:
+def test_projections_without_result_reproduce_effect(balances: dict[int, int], op: BankOp) -> None:
     model = BankModel()
     _, after = execute(balances, op)
-    parts = {model.keys(part, None)[0]: part for part, _ in model.parts(op, None)}
+    projections = {model.keys(projection, None)[0]: projection for projection, _ in model.decompose(op, None)}
     for key, balance in balances.items():
         if after[key] != balance:
-            assert model.step((balance,), parts[key], None) == (after[key],)
+            assert model.step((balance,), projections[key], None) == (after[key],)
 
 
 @given(STATES, OPS)
-def test_befores_hold_the_balances_before(balances: dict[int, int], op: BankOp) -> None:
+def test_inferred_prior_states_include_actual_state(balances: dict[int, int], op: BankOp) -> None:
     model = BankModel()
     result, _ = execute(balances, op)
-    assert tuple(balances[key] for key in model.keys(op, result)) in list(model.befores(op, result))  # type: ignore[index]
+    assert tuple(balances[key] for key in model.keys(op, result)) in list(model.infer_prior_states(op, result))  # type: ignore[index]
 
 
 @given(STATES, OPS, st.sets(ACCOUNTS))
-def test_a_balance_that_nobody_knows_is_learned_from_the_answer(
-    balances: dict[int, int], op: BankOp, hidden: set[int]
-) -> None:
+def test_unknown_balance_is_inferred_from_result(balances: dict[int, int], op: BankOp, hidden: set[int]) -> None:
     model = BankModel(fresh=False)
     result, after = execute(balances, op)
     keys = model.keys(op, result)
@@ -99,36 +97,36 @@ def test_a_balance_that_nobody_knows_is_learned_from_the_answer(
 
 
 @given(STATES, OPS, st.sets(ACCOUNTS))
-def test_a_censored_answer_teaches_nothing(balances: dict[int, int], op: BankOp, hidden: set[int]) -> None:
+def test_redacted_balance_stays_unknown(balances: dict[int, int], op: BankOp, hidden: set[int]) -> None:
     model = BankModel(fresh=False)
     result, after = execute(balances, op)
-    told = Bank.censored(op, result)
-    keys: Any = model.keys(op, told)
+    redacted = Bank.redact(op, result)
+    keys: Any = model.keys(op, redacted)
     unknown = hidden & {keys[-1]} if op.kind == DEPOSIT or len(keys) == 2 else set()
     state = tuple(None if key in hidden else balances[key] for key in keys)
-    assert model.misfit(op, told) is None
-    assert model.step(state, op, told) == tuple(None if key in unknown else after[key] for key in keys)
+    assert model.validate_result(op, redacted) is None
+    assert model.step(state, op, redacted) == tuple(None if key in unknown else after[key] for key in keys)
 
 
 @pytest.mark.parametrize(
-    ("op", "words"),
+    ("op", "expected"),
     [
         pytest.param(BankOp(BALANCE, 17), "balance 17", id="balance"),
         pytest.param(BankOp(DEPOSIT, 17, 5), "deposit 17 5", id="deposit"),
         pytest.param(BankOp(WITHDRAW, 17, 5), "withdraw 17 5", id="withdraw"),
         pytest.param(BankOp(TRANSFER, 17, 5, 18), "transfer 17 18 5", id="transfer"),
-        pytest.param(BankOp(9, 17), "operation 9 on 17", id="an operation that the bank does not know"),
+        pytest.param(BankOp(9, 17), "operation 9 on 17", id="unknown kind"),
     ],
 )
-def test_operations_are_said_as_they_are_typed(op: BankOp, words: str) -> None:
-    assert BankModel().say_op(op) == words
+def test_format_op_uses_cli_syntax(op: BankOp, expected: str) -> None:
+    assert BankModel().format_op(op) == expected
 
 
-def test_results_are_said_in_a_few_words() -> None:
+def test_format_result_and_value() -> None:
     model = BankModel()
-    assert model.say_result(BankOp(WITHDRAW, 1, 9), BankResult(1, 5)) == "balance 5"
-    assert model.say_result(BankOp(WITHDRAW, 1, 9), BankResult(1, 5, None, 7)) == "balance 5, the other's 7"
-    assert model.say_result(BankOp(WITHDRAW, 1, 9), BankResult(1, 5, "funds")) == (
-        "balance 5, refused: not enough funds: account 1 holds 5, 9 was requested"
+    assert model.format_result(BankOp(WITHDRAW, 1, 9), BankResult(1, 5)) == "balance 5"
+    assert model.format_result(BankOp(WITHDRAW, 1, 9), BankResult(1, 5, None, 7)) == "balance 5, destination balance 7"
+    assert model.format_result(BankOp(WITHDRAW, 1, 9), BankResult(1, 5, "funds")) == (
+        "balance 5, rejected: insufficient funds: account 1 has 5, requested 9"
     )
-    assert BankModel(fresh=False).say_value(3, None) == "account 3 holds an unknown amount"
+    assert BankModel(fresh=False).format_value(3, None) == "account 3 has an unknown balance"

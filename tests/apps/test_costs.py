@@ -1,4 +1,4 @@
-"""What an operation does is bounded by its price, whatever the state holds; and what is derived follows the state."""
+"""Tests that cost estimates bound the actual work, and that derived indexes survive snapshots."""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -16,34 +16,34 @@ from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.kv.limits import KV_PAGE_KEYS_MAX
 from paxos_twisted.common.types import Slot
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 
-STEPS_PER_PRICE = 400
-"""Lines of Python that an operation may execute for each unit of its price: some 10 µs."""
+STEPS_PER_COST_UNIT = 400
+"""The number of traced Python steps allowed per unit of cost (about 10 µs)."""
 
 
-class Steps:
+class StepCounter:
     count = 0
 
 
 @contextmanager
-def counted() -> Iterator[Steps]:
-    """Count the lines that are executed: unlike time, the same on every machine and however busy it is."""
-    steps = Steps()
+def count_steps() -> Iterator[StepCounter]:
+    """Count executed lines, which unlike elapsed time do not depend on the host or its load."""
+    steps = StepCounter()
 
     def trace(frame: Any, event: str, argument: Any) -> Any:
         steps.count += 1
         return trace
 
-    before = sys.gettrace()
+    previous_trace = sys.gettrace()
     sys.settrace(trace)
     try:
         yield steps
     finally:
-        sys.settrace(before)
+        sys.settrace(previous_trace)
 
 
-def kv_op(rng: Random) -> Any:
+def generate_kv_op(rng: Random) -> Any:
     key = f"key/{rng.randrange(3000)}"
     match rng.randrange(8):
         case 0:
@@ -58,7 +58,7 @@ def kv_op(rng: Random) -> Any:
             return kv.Put(key, b"x" * rng.randrange(100))
 
 
-def chat_op(rng: Random) -> Any:
+def generate_chat_op(rng: Random) -> Any:
     room = f"room {int(rng.random() ** 3 * 500)}"
     match rng.randrange(20):
         case 0:
@@ -66,67 +66,73 @@ def chat_op(rng: Random) -> Any:
         case 1:
             return chat.History(room, rng.randrange(-200, 200), rng.randint(1, CHAT_PAGE_MESSAGES_MAX))
         case number:
-            return chat.Post(room, rng.randbytes(16), "somebody", "a" * (2000 if number == 2 else 3), 1)
+            return chat.Post(room, rng.randbytes(16), "jennifer", "a" * (2000 if number == 2 else 3), 1)
 
 
-def auction_op(rng: Random) -> Any:
-    name, at = f"lot {rng.randrange(500)}", rng.randrange(10**6)
+def generate_auction_op(rng: Random) -> Any:
+    name, timestamp_ms = f"lot {rng.randrange(500)}", rng.randrange(10**6)
     match rng.randrange(12):
         case 0:
-            return auction.Auctions("", at)
+            return auction.Auctions("", timestamp_ms)
         case 1:
             return auction.Remove(name)
         case 2 | 3 | 4:
-            return auction.Start(name, rng.choice([0, 1000, 10**6]), at)
+            return auction.Start(name, rng.choice([0, 1000, 10**6]), timestamp_ms)
         case 5:
-            return auction.Close(name, 0, at)
+            return auction.Close(name, 0, timestamp_ms)
         case 6:
-            return auction.Status(name, "me", at)
+            return auction.Status(name, "me", timestamp_ms)
         case _:
-            return auction.Bid(name, "me", rng.randrange(10**6), at)
+            return auction.Bid(name, "me", rng.randrange(10**6), timestamp_ms)
 
 
 APPLICATIONS: list[Any] = [
-    pytest.param(kv.KeyValueStore, kv_op, id="kv"),
-    pytest.param(chat.Chat, chat_op, id="chat"),
-    pytest.param(auction.AuctionHouse, auction_op, id="auction"),
+    pytest.param(kv.KeyValueStore, generate_kv_op, id="kv"),
+    pytest.param(chat.Chat, generate_chat_op, id="chat"),
+    pytest.param(auction.AuctionHouse, generate_auction_op, id="auction"),
 ]
 
 
-def derived(application: Any) -> list[Any]:
+def get_derived_state(application: Any) -> list[Any]:
     deadlines = list(application.deadlines.items()) if isinstance(application, auction.AuctionHouse) else []
     return [application.size(), deadlines]
 
 
-@pytest.mark.parametrize(("make", "draw"), APPLICATIONS)
-def test_no_operation_does_more_than_its_price_says(make: Callable[[], Application], draw: Callable[..., Any]) -> None:
-    application, rng = make(), Random(1)
+@pytest.mark.parametrize(("make_application", "generate_op"), APPLICATIONS)
+def test_work_is_bounded_by_cost(make_application: Callable[[], Application], generate_op: Callable[..., Any]) -> None:
+    application, rng = make_application(), Random(1)
     for _ in range(6000):
-        application.apply(draw(rng), 1)
+        application.apply(generate_op(rng), 1)
     for _ in range(1000):
-        op = draw(rng)
-        with counted() as steps:
+        op = generate_op(rng)
+        with count_steps() as steps:
             application.apply(op, 1)
-        assert steps.count <= STEPS_PER_PRICE * application.price(op), op
+        assert steps.count <= STEPS_PER_COST_UNIT * application.cost(op), op
 
 
-@pytest.mark.parametrize(("make", "draw"), APPLICATIONS)
-def test_what_is_derived_is_the_same_after_a_snapshot(make: Callable[[], Any], draw: Callable[..., Any]) -> None:
-    state, other, rng = ReplicatedState(make(), 10**6), ReplicatedState(make(), 10**6), Random(2)
+@pytest.mark.parametrize(("make_application", "generate_op"), APPLICATIONS)
+def test_derived_state_is_rebuilt_from_snapshot(
+    make_application: Callable[[], Any], generate_op: Callable[..., Any]
+) -> None:
+    state, restored, rng = (
+        ReplicatedState(make_application(), 10**6),
+        ReplicatedState(make_application(), 10**6),
+        Random(2),
+    )
     for _ in range(3000):
-        state.application.apply(draw(rng), 1)
+        state.application.apply(generate_op(rng), 1)
     state.applied = Slot(9)
-    pieces = list(pieces_of(state))
-    other.install(Slot(9), pieces, digest_of(Slot(9), pieces))
-    assert derived(other.application) == derived(state.application)
+    chunks = list(iter_snapshot_chunks(state))
+    restored.install(Slot(9), chunks, compute_snapshot_digest(Slot(9), chunks))
+    assert get_derived_state(restored.application) == get_derived_state(state.application)
     for _ in range(300):
-        op = draw(rng)
-        assert state.application.apply(op, 1) == other.application.apply(op, 1)
-    assert derived(other.application) == derived(state.application)
+        op = generate_op(rng)
+        assert state.application.apply(op, 1) == restored.application.apply(op, 1)
+    assert get_derived_state(restored.application) == get_derived_state(state.application)
 
 
-def test_auctions_are_due_in_the_order_of_their_deadlines() -> None:
+def test_auctions_are_due_in_deadline_order() -> None:
     house = auction.AuctionHouse()
     for number in range(AUCTIONS_LISTED_MAX):
         house.apply(auction.Start(f"lot {number}", 1000 - number, 1), 1)
-    assert [close.deadline for close in house.due(900)] == list(range(1001 - AUCTIONS_LISTED_MAX + 1, 901))
+    assert [close.deadline for close in house.due_operations(900)] == list(range(1001 - AUCTIONS_LISTED_MAX + 1, 901))

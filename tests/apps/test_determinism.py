@@ -1,4 +1,4 @@
-"""What `apply` runs uses nothing that differs between machines or versions of Python."""
+"""Static checks that state machines avoid features that vary between hosts or Python versions."""
 
 import ast
 from collections.abc import Iterator
@@ -17,76 +17,95 @@ MODULES = [
     *(f"statemachine/{name}.py" for name in ("replicated_state", "sessions", "table")),
 ]
 
-LETTERS = {
+UNICODE_METHODS = {
     *("isprintable", "isalpha", "isalnum", "isdecimal", "isdigit", "isidentifier", "islower", "isnumeric", "isspace"),
     *("istitle", "isupper", "lower", "upper", "title", "capitalize", "casefold", "swapcase", "split", "strip"),
 }
-"""Methods of str that look into the Unicode tables of the Python that runs."""
-CALLS = {"repr", "ascii", "hash", "id", "float", "open", "print", "set", "frozenset", "format"}
-IMPORTS = {"time", "datetime", "random", "secrets", "unicodedata", "locale", "os", "sys", "re", "math", "traceback"}
-OUTSIDE = {"op_name", "wrong_rows"}
-"""Functions whose results are no part of the state."""
+"""String methods whose results depend on the interpreter's Unicode version."""
+FORBIDDEN_CALLS = {"repr", "ascii", "hash", "id", "float", "open", "print", "set", "frozenset", "format"}
+FORBIDDEN_IMPORTS = {
+    "time",
+    "datetime",
+    "random",
+    "secrets",
+    "unicodedata",
+    "locale",
+    "os",
+    "sys",
+    "re",
+    "math",
+    "traceback",
+}
+EXEMPT_FUNCTIONS = {"op_name", "find_invalid_rows"}
+"""Functions whose results do not affect the replicated state."""
 ALLOWED = {
-    ("apps/names.py", "frozenset"),  # nobody asks for its order
-    ("apps/bank/state_machine.py", "set"),  # of numbers, and nobody asks for its order
-    ("apps/bank/state_machine.py", "frozenset"),  # the same
-    ("apps/bank/state_machine.py", "text"),  # the names of rights: with numbers …
-    ("apps/kv/state_machine.py", "text"),  # … and with keys, as they are
-    ("statemachine/replicated_state.py", "text"),  # of assertions
+    ("apps/names.py", "frozenset"),  # Used only for membership tests.
+    ("apps/bank/state_machine.py", "set"),  # Sets of integers, whose order does not matter.
+    ("apps/bank/state_machine.py", "frozenset"),
+    ("apps/bank/state_machine.py", "f-string"),  # Permission names built from integers.
+    ("apps/kv/state_machine.py", "f-string"),  # Permission names built from unmodified keys.
+    ("statemachine/replicated_state.py", "f-string"),  # Assertion messages.
 }
 
 
-def doubts(tree: ast.AST) -> Iterator[str]:
-    """What may differ."""
+def find_hazards(tree: ast.AST) -> Iterator[str]:
+    """Yield the name of each potentially nondeterministic construct in `tree`."""
     for node in ast.iter_child_nodes(tree):
-        if isinstance(node, ast.Raise) or (isinstance(node, ast.FunctionDef) and node.name in OUTSIDE):
-            continue  # the texts of exceptions are for the log
-        if isinstance(node, ast.Attribute) and node.attr in LETTERS:
+        if isinstance(node, ast.Raise) or (isinstance(node, ast.FunctionDef) and node.name in EXEMPT_FUNCTIONS):
+            continue  # Exception messages are only logged.
+        if isinstance(node, ast.Attribute) and node.attr in UNICODE_METHODS:
             yield node.attr
-        elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in CALLS:
+        elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in FORBIDDEN_CALLS:
             yield node.func.id
         elif isinstance(node, ast.Import):
-            yield from (name.name for name in node.names if name.name in IMPORTS)
-        elif isinstance(node, ast.ImportFrom) and node.module in IMPORTS:
+            yield from (name.name for name in node.names if name.name in FORBIDDEN_IMPORTS)
+        elif isinstance(node, ast.ImportFrom) and node.module in FORBIDDEN_IMPORTS:
             yield node.module
         elif isinstance(node, ast.JoinedStr):
-            yield "text"
+            yield "f-string"
         elif isinstance(node, ast.Constant) and isinstance(node.value, float):
-            yield "a fraction"
-        yield from doubts(node)
+            yield "float literal"
+        yield from find_hazards(node)
 
 
 @pytest.mark.parametrize("module", MODULES)
-def test_nothing_in_it_depends_on_the_machine(module: str) -> None:
-    found = {(module, doubt) for doubt in doubts(ast.parse((ROOT / module).read_text()))}
-    assert found - ALLOWED == set()
+def test_module_has_no_nondeterministic_constructs(module: str) -> None:
+    hazards = {(module, hazard) for hazard in find_hazards(ast.parse((ROOT / module).read_text()))}
+    assert hazards - ALLOWED == set()
 
 
-LEAVES = (inspect.IntType, inspect.StrType, inspect.BytesType, inspect.BoolType, inspect.NoneType, inspect.LiteralType)
-"""No fractions, and nothing of a type that the client chooses."""
+SCALAR_TYPES = (
+    inspect.IntType,
+    inspect.StrType,
+    inspect.BytesType,
+    inspect.BoolType,
+    inspect.NoneType,
+    inspect.LiteralType,
+)
+"""The scalar types allowed in operations. Floats and untyped values are excluded."""
 
 
-def depth(kind: inspect.Type, above: tuple[Any, ...] = ()) -> int:
-    """How deeply values of this type can be nested."""
-    if isinstance(kind, LEAVES):
+def get_depth(type_info: inspect.Type, ancestors: tuple[Any, ...] = ()) -> int:
+    """Return the maximum nesting depth of a type's values."""
+    if isinstance(type_info, SCALAR_TYPES):
         return 0
-    inner: list[inspect.Type]
-    if isinstance(kind, inspect.UnionType):
-        return max(depth(one, above) for one in kind.types)
-    if isinstance(kind, inspect.StructType):
-        assert kind.cls not in above, f"{kind.cls.__name__} may hold itself"
-        assert kind.forbid_unknown_fields, f"{kind.cls.__name__} may hold anything behind its fields"
-        above, inner = (*above, kind.cls), [field.type for field in kind.fields]
+    children: list[inspect.Type]
+    if isinstance(type_info, inspect.UnionType):
+        return max(get_depth(child, ancestors) for child in type_info.types)
+    if isinstance(type_info, inspect.StructType):
+        assert type_info.cls not in ancestors, f"{type_info.cls.__name__} is recursive"
+        assert type_info.forbid_unknown_fields, f"{type_info.cls.__name__} accepts unknown fields"
+        ancestors, children = (*ancestors, type_info.cls), [field.type for field in type_info.fields]
     else:
-        assert isinstance(kind, inspect.VarTupleType), kind
-        inner = [kind.item_type]
-    return 1 + max((depth(one, above) for one in inner), default=0)
+        assert isinstance(type_info, inspect.VarTupleType), type_info
+        children = [type_info.item_type]
+    return 1 + max((get_depth(child, ancestors) for child in children), default=0)
 
 
 @pytest.mark.parametrize("name", APPLICATIONS)
-def test_no_client_can_ask_for_something_so_deep_that_a_stack_ends(name: str) -> None:
-    """That would end the nodes, as stacks are not equally deep everywhere."""
+def test_operation_nesting_is_bounded(name: str) -> None:
+    """A stack overflow must stop the node, because it would occur at different depths on different replicas."""
     application = APPLICATIONS[name].state_machine()
-    assert depth(inspect.type_info(application.op_type)) <= 3
-    if application.series_type is not None:
-        assert depth(inspect.type_info(application.series_type)) == 2
+    assert get_depth(inspect.type_info(application.op_type)) <= 3
+    if application.op_batch_type is not None:
+        assert get_depth(inspect.type_info(application.op_batch_type)) == 2

@@ -1,4 +1,4 @@
-"""One recorded log of each application has one outcome under every Python that we support and that is here."""
+"""Tests that replaying the recorded logs gives identical results on every supported Python that is installed."""
 
 import json
 import os
@@ -10,58 +10,61 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from paxos_twisted.apps.registry import WITH_PROGRAM
+from paxos_twisted.apps.registry import BUILTIN_APPS
 from tests.apps import recorded
 
-SUPPORTED = ("3.11", "3.12", "3.13", "3.14")
-THIS = f"{sys.version_info.major}.{sys.version_info.minor}"
-PACKAGES = Path(sys.prefix) / "other-pythons"
-"""Where msgspec is put for Pythons that have none: all that the replicated state needs besides the standard library."""
+SUPPORTED_VERSIONS = ("3.11", "3.12", "3.13", "3.14")
+CURRENT_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
+PACKAGES_DIR = Path(sys.prefix) / "other-pythons"
+"""The directory in which msgspec, the state machines' only dependency, is installed for other interpreters."""
 
 
-def python(version: str) -> str | None:
-    """A Python of this version: on the PATH, or made by pyenv."""
-    made = sorted(Path.home().glob(f".pyenv/versions/{version}.*/bin/python"))
-    return str(made[-1]) if made else shutil.which(f"python{version}")
+def find_interpreter(version: str) -> str | None:
+    """Return the path of an interpreter from pyenv or `PATH`, or None."""
+    pyenv_builds = sorted(Path.home().glob(f".pyenv/versions/{version}.*/bin/python"))
+    return str(pyenv_builds[-1]) if pyenv_builds else shutil.which(f"python{version}")
 
 
-def outcomes(program: str, packages: Path) -> dict[str, dict[str, str]] | None:
-    """What the logs come to under a Python; None: it has no msgspec."""
+def replay_with(interpreter: str, packages: Path) -> dict[str, dict[str, str]] | None:
+    """Return the replay digests computed by `interpreter`, or None if it cannot import msgspec."""
     environment = os.environ | {"PYTHONPATH": str(packages), "PYTHONDONTWRITEBYTECODE": "1"}
-    if subprocess.run([program, "-c", "import msgspec"], env=environment, capture_output=True, check=False).returncode:
+    if subprocess.run(
+        [interpreter, "-c", "import msgspec"], env=environment, capture_output=True, check=False
+    ).returncode:
         return None
-    done = subprocess.run([program, recorded.__file__], env=environment, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)  # type: ignore[no-any-return]
+    process = subprocess.run(
+        [interpreter, recorded.__file__], env=environment, capture_output=True, text=True, check=False
+    )
+    assert process.returncode == 0, process.stderr
+    return json.loads(process.stdout)  # type: ignore[no-any-return]
 
 
 @pytest.fixture(scope="module")
 def expected() -> dict[str, dict[str, str]]:
-    return {name: recorded.replay(name) for name in WITH_PROGRAM}
+    return {name: recorded.replay(name) for name in BUILTIN_APPS}
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("version", SUPPORTED)
-def test_replicas_under_two_versions_of_python_do_not_differ(version: str, expected: dict[str, dict[str, str]]) -> None:
-    program = sys.executable if version == THIS else python(version)
-    if program is None:
-        pytest.skip(f"Python {version} is not here")
-    packages = PACKAGES / version
-    found = outcomes(program, packages)
-    if found is None:
+@pytest.mark.parametrize("version", SUPPORTED_VERSIONS)
+def test_replay_is_identical_across_python_versions(version: str, expected: dict[str, dict[str, str]]) -> None:
+    interpreter = sys.executable if version == CURRENT_VERSION else find_interpreter(version)
+    if interpreter is None:
+        pytest.skip(f"Python {version} is not installed")
+    packages = PACKAGES_DIR / version
+    actual = replay_with(interpreter, packages)
+    if actual is None:
         command = [sys.executable, "-m", "pip", "install", "--quiet", "--only-binary", ":all:", "--no-deps"]
-        where = ["--python-version", version, "--target", str(packages)]
+        target_options = ["--python-version", version, "--target", str(packages)]
         installed = subprocess.run(
-            [*command, *where, f"msgspec=={msgspec.__version__}"], capture_output=True, text=True, check=False
+            [*command, *target_options, f"msgspec=={msgspec.__version__}"], capture_output=True, text=True, check=False
         )
         if installed.returncode:
-            pytest.skip(f"Python {version} has no msgspec, and it cannot be had: {installed.stderr.strip()[-200:]}")
-        found = outcomes(program, packages)
-    assert found == expected
+            pytest.skip(f"cannot install msgspec for Python {version}: {installed.stderr.strip()[-200:]}")
+        actual = replay_with(interpreter, packages)
+    assert actual == expected
 
 
-def test_the_logs_are_hostile() -> None:
-    """They hold what has divided replicas before, or could."""
-    bodies = {name: recorded.body(name) for name in WITH_PROGRAM}
+def test_logs_contain_version_dependent_characters() -> None:
+    logs = {name: recorded.read_log(name) for name in BUILTIN_APPS}
     for name in ("kv", "chat", "auction"):
-        assert all(letter.encode() in bodies[name] for letter in recorded.NEW_LETTERS)
+        assert all(char.encode() in logs[name] for char in recorded.VERSION_DEPENDENT_CHARS)

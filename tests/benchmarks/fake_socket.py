@@ -1,4 +1,4 @@
-"""A socket for sessions that are tested without a network."""
+"""A fake socket for testing sessions without a network."""
 
 import socket
 
@@ -6,24 +6,24 @@ import pytest
 
 
 class FakeSocket:
-    """Keeps what is sent, and gives what the test lets arrive."""
+    """A socket that records sent data and returns scripted chunks from `recv`."""
 
     def __init__(self) -> None:
         self.sent = b""
-        self.arriving: list[bytes] = []
+        self.incoming: list[bytes] = []
 
     def setsockopt(self, *option: int) -> None:
-        """Sockets of sessions have options."""
+        """Ignore socket options."""
 
     def sendall(self, data: bytes) -> None:
         self.sent += data
 
     def recv(self, _: int) -> bytes:
-        return self.arriving.pop(0) if self.arriving else b""
+        return self.incoming.pop(0) if self.incoming else b""
 
 
-def plug(monkeypatch: pytest.MonkeyPatch) -> FakeSocket:
-    """Let the next sessions dial this socket."""
+def install_fake_socket(monkeypatch: pytest.MonkeyPatch) -> FakeSocket:
+    """Make `socket.create_connection` return a fake socket, and return that socket."""
     fake = FakeSocket()
     monkeypatch.setattr(socket, "create_connection", lambda *_, **__: fake)
     return fake

@@ -1,34 +1,38 @@
-"""The two functions of a protocol, used without a connection."""
+"""Helpers for testing a `Codec` without a connection."""
 
 from typing import NamedTuple
 
 import numpy as np
 
-from benchmarks.compiled import ragged, table
-from benchmarks.load_loop import Wire
+from benchmarks.compiled import pack_ragged, pack_rows
+from benchmarks.load_loop import Codec
 
 
-class Taken(NamedTuple):
-    """What `take` found."""
+class ParseResult(NamedTuple):
+    """The output of `Codec.parse`."""
 
-    numbers: list[int]
-    """Of answered requests."""
-    rest: bytes
-    owed: bytes
+    request_ids: list[int]
+    """IDs of the requests that received replies."""
+    unparsed: bytes
+    control: bytes
 
 
-def written(
-    wire: Wire, head: bytes, bodies: list[bytes], first: int, count: int, turn: int = 0, open_: int = 1
+def encode_requests(
+    codec: Codec, header: bytes, bodies: list[bytes], first: int, count: int, first_body: int = 0, outstanding: int = 1
 ) -> bytes:
-    """The bytes of `count` requests."""
+    """Encode `count` requests and return their bytes."""
     out = np.zeros(100_000, np.uint8)
-    end = wire.write(out, 3, table([head])[0], ragged(bodies), first, count, turn, open_)
+    end = codec.write(out, 3, pack_rows([header])[0], pack_ragged(bodies), first, count, first_body, outstanding)
     return out[3:end].tobytes()
 
 
-def taken(wire: Wire, data: bytes) -> Taken | None:
-    """What the answers in `data` say; None: one refuses."""
-    numbers, owed = np.zeros(100, np.int64), np.zeros(100, np.uint8)
-    room = np.frombuffer(data + bytes(64), np.uint8)
-    count, used, owing = wire.take(room, len(data), numbers, owed, 0)
-    return None if count < 0 else Taken(numbers[:count].tolist(), data[used:], owed[:owing].tobytes())
+def parse_replies(codec: Codec, data: bytes) -> ParseResult | None:
+    """Parse the replies in `data`, or return None if one of them is an error."""
+    request_ids, control = np.zeros(100, np.int64), np.zeros(100, np.uint8)
+    buffer = np.frombuffer(data + bytes(64), np.uint8)
+    count, consumed, control_len = codec.parse(buffer, len(data), request_ids, control, 0)
+    return (
+        None
+        if count < 0
+        else ParseResult(request_ids[:count].tolist(), data[consumed:], control[:control_len].tobytes())
+    )

@@ -1,23 +1,23 @@
-"""The comparison of engines: sites, round trips, and what theory expects at each site."""
+"""Tests for the wide-area latency model of the engine benchmark."""
 
 import pytest
 
-from benchmarks.engines import SITES, Variant, delay_rules, expected_ms, round_trip_ms
+from benchmarks.engines import SITES, Variant, build_delay_rules, predict_latency_ms, round_trip_ms
 from paxos_twisted.server.peers.faults import parse_rule
 
-THRIFTY, TO_ALL, MULTI_PAXOS = Variant("epaxos"), Variant("epaxos", thrifty=False), Variant("multipaxos")
+THRIFTY, BROADCAST, MULTI_PAXOS = Variant("epaxos"), Variant("epaxos", thrifty=False), Variant("multipaxos")
 
 
-def test_round_trips_are_known_in_both_directions_and_can_be_halved() -> None:
-    for one in SITES:
-        for other in SITES:
-            assert round_trip_ms(one, other) == round_trip_ms(other, one)
-            assert round_trip_ms(one, other) % 2 == 0
-        assert round_trip_ms(one, one) == 0
+def test_round_trip_times_are_symmetric_and_even() -> None:
+    for source in SITES:
+        for target in SITES:
+            assert round_trip_ms(source, target) == round_trip_ms(target, source)
+            assert round_trip_ms(source, target) % 2 == 0
+        assert round_trip_ms(source, source) == 0
 
 
-def test_every_link_gets_half_its_round_trip() -> None:
-    rules = [parse_rule(text) for text in delay_rules()]
+def test_link_delay_is_half_the_round_trip() -> None:
+    rules = [parse_rule(text) for text in build_delay_rules()]
     delays = {(rule.src, rule.dst): rule.delay_ms for rule in rules}
     assert len(delays) == 20
     assert delays[1, 3] == delays[3, 1] == 75
@@ -26,18 +26,18 @@ def test_every_link_gets_half_its_round_trip() -> None:
 @pytest.mark.parametrize(
     ("site", "variant", "leader", "expected"),
     [
-        pytest.param(0, THRIFTY, 0, 150, id="CA asks VA and EU, the next two by id"),
-        pytest.param(0, TO_ALL, 0, 72, id="CA asks all; OR and VA are the nearest two"),
-        pytest.param(3, MULTI_PAXOS, 3, 70, id="the leader's own clients: OR hears CA and VA"),
-        pytest.param(2, MULTI_PAXOS, 3, 214, id="EU: the way to OR, and the leader's quorum"),
+        pytest.param(0, THRIFTY, 0, 150, id="thrifty CA waits for VA and EU, the next two by ID"),
+        pytest.param(0, BROADCAST, 0, 72, id="broadcasting CA waits for OR and VA, the nearest two"),
+        pytest.param(3, MULTI_PAXOS, 3, 70, id="leader at OR waits for CA and VA"),
+        pytest.param(2, MULTI_PAXOS, 3, 214, id="EU adds a round trip to the leader at OR"),
     ],
 )
-def test_what_theory_expects(site: int, variant: Variant, leader: int, expected: float) -> None:
-    assert expected_ms(site, variant, leader) == expected
+def test_predicted_latency(site: int, variant: Variant, leader: int, expected: float) -> None:
+    assert predict_latency_ms(site, variant, leader) == expected
 
 
-def test_epaxos_to_all_is_ahead_of_multi_paxos_wherever_the_leader_is_not() -> None:
+def test_broadcast_epaxos_beats_multipaxos_at_non_leader_sites() -> None:
     for leader in range(len(SITES)):
         for site in range(len(SITES)):
             if site != leader:
-                assert expected_ms(site, TO_ALL, 0) < expected_ms(site, MULTI_PAXOS, leader)
+                assert predict_latency_ms(site, BROADCAST, 0) < predict_latency_ms(site, MULTI_PAXOS, leader)

@@ -1,4 +1,4 @@
-"""The closed loop, with an echo at the other end of a pair of sockets; and what an outage is."""
+"""Tests for the closed-loop load generator, outage gaps and resource usage."""
 
 import socket
 import threading
@@ -6,160 +6,167 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks.compiled import Bytes, Numbers, compiled, number_at, put_number, ragged
+from benchmarks.compiled import ByteArray, IntArray, compiled, pack_ragged, put_uint32, read_uint32
 from benchmarks.load import LoadError, Session, run_load
-from benchmarks.load_loop import REFUSED, Wire
-from benchmarks.outage import gap_s
-from benchmarks.usage import usage_of
+from benchmarks.load_loop import ERROR_REPLY, Codec
+from benchmarks.outage import find_longest_gap
+from benchmarks.usage import read_usage
 
-THANKS = 0x2B2B2B2B
-NO = 0x6E6F6E6F
-
-
-@compiled
-def write_numbers(out: Bytes, at: int, _: Bytes, bodies: Bytes, first: int, count: int, turn: int, __: int) -> int:
-    """Every request is its number."""
-    for number in range(first, first + count):
-        put_number(out, at, number)
-        at += 4
-    return at
+ACK_MARKER = 0x2B2B2B2B
+ERROR_MARKER = 0x6E6F6E6F
 
 
 @compiled
-def take_numbers(data: Bytes, end: int, numbers: Numbers, owed: Bytes, owing: int) -> tuple[int, int, int]:
-    """And so is every answer, which we thank for."""
-    answers = at = 0
-    while end - at >= 4:
-        if number_at(data, at) == NO:
-            return REFUSED, at, owing
-        numbers[answers] = number_at(data, at)
-        put_number(owed, owing, THANKS)
-        answers, at, owing = answers + 1, at + 4, owing + 4
-    return answers, at, owing
+def write_ids(
+    out: ByteArray, offset: int, _: ByteArray, bodies: ByteArray, first: int, count: int, first_body: int, __: int
+) -> int:
+    """Encode each request as its ID."""
+    for request_id in range(first, first + count):
+        put_uint32(out, offset, request_id)
+        offset += 4
+    return offset
+
+
+@compiled
+def parse_ids(
+    data: ByteArray, end: int, request_ids: IntArray, control: ByteArray, control_len: int
+) -> tuple[int, int, int]:
+    """Parse each reply as a request ID, and queue an acknowledgment for it."""
+    reply_count = offset = 0
+    while end - offset >= 4:
+        if read_uint32(data, offset) == ERROR_MARKER:
+            return ERROR_REPLY, offset, control_len
+        request_ids[reply_count] = read_uint32(data, offset)
+        put_uint32(control, control_len, ACK_MARKER)
+        reply_count, offset, control_len = reply_count + 1, offset + 4, control_len + 4
+    return reply_count, offset, control_len
 
 
 class EchoSession(Session):
-    """Talks to an `Echo`."""
+    """A session with an `EchoServer`."""
 
-    wire = Wire(write_numbers, take_numbers)
+    codec = Codec(write_ids, parse_ids)
 
-    def greet(self) -> None:
+    def finish_handshake(self) -> None:
         assert self.receive() == b"!"
 
-    def refusal(self, data: bytes) -> LoadError:
-        return LoadError(f"the echo says {data!r}")
+    def decode_error(self, data: bytes) -> LoadError:
+        return LoadError(f"the server sent {data!r}")
 
 
-class Echo:
-    """Listens, and gives back what it gets, until it has had enough."""
+class EchoServer:
+    """A server that echoes requests, and optionally disconnects after a number of replies."""
 
     def __init__(self) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.threads: list[threading.Thread] = []
-        self.heard: list[bytes] = []
-        self.answers_max: int | None = None
-        self.last_word = b""
+        self.received: list[bytes] = []
+        self.replies_max: int | None = None
+        self.final_message = b""
 
     def dial(self) -> Session:
-        session = EchoSession(self.listener.getsockname(), 5.0, ragged([b"?"]), 0)
-        end, _ = self.listener.accept()
-        thread = threading.Thread(target=self._serve, args=(end,))
+        session = EchoSession(self.listener.getsockname(), 5.0, pack_ragged([b"?"]), 0)
+        connection, _ = self.listener.accept()
+        thread = threading.Thread(target=self._serve, args=(connection,))
         thread.start()
         self.threads.append(thread)
         return session
 
-    def _serve(self, end: socket.socket) -> None:
-        answered = 0
-        with end:
-            end.sendall(b"!")
-            while data := end.recv(4096):  # always whole numbers, few as there are at a time
-                self.heard.append(data)
+    def _serve(self, connection: socket.socket) -> None:
+        reply_count = 0
+        with connection:
+            connection.sendall(b"!")
+            while data := connection.recv(4096):  # The writes are small enough that an ID is never split across reads.
+                self.received.append(data)
                 data = data.replace(b"++++", b"")
-                if self.answers_max is not None and answered + len(data) // 4 > self.answers_max:
-                    end.sendall(self.last_word)
+                if self.replies_max is not None and reply_count + len(data) // 4 > self.replies_max:
+                    connection.sendall(self.final_message)
                     return
-                end.sendall(data)
-                answered += len(data) // 4
+                connection.sendall(data)
+                reply_count += len(data) // 4
 
 
 @pytest.fixture
-def echo() -> Iterator[Echo]:
-    """An echo whose threads end with their connections."""
-    made = Echo()
-    yield made
-    made.listener.close()
-    for thread in made.threads:
+def echo() -> Iterator[EchoServer]:
+    """Yield an echo server, and check that its threads exit afterward."""
+    server = EchoServer()
+    yield server
+    server.listener.close()
+    for thread in server.threads:
         thread.join(5)
         assert not thread.is_alive()
 
 
-def numbers(*values: int) -> bytes:
-    """As they travel."""
+def encode_ids(*values: int) -> bytes:
+    """Encode values as big-endian 32-bit integers."""
     return b"".join(value.to_bytes(4, "big") for value in values)
 
 
-def test_a_load_keeps_so_many_requests_open_and_waits_for_all(echo: Echo) -> None:
-    moments: list[str] = []
+def test_load_keeps_requests_in_flight_and_waits_for_all_replies(echo: EchoServer) -> None:
+    callbacks: list[str] = []
     sample = run_load(
-        echo.dial, 1, 4, 0.02, at_start=lambda: moments.append("start"), at_end=lambda: moments.append("end")
+        echo.dial, 1, 4, 0.02, on_start=lambda: callbacks.append("start"), on_end=lambda: callbacks.append("end")
     )
-    assert moments == ["start", "end"]
+    assert callbacks == ["start", "end"]
     assert sample.commands == len(sample.rtts_s) >= 4
     assert sample.seconds >= 0.02
     assert all(0 < rtt <= sample.seconds for rtt in sample.rtts_s)
-    asked = b"".join(echo.heard).replace(b"++++", b"")
-    assert asked == numbers(*range(sample.commands)), "every request once, in order"
-    assert echo.heard[0] == numbers(0, 1, 2, 3), "four at once, and then one for each answer"
+    requests = b"".join(echo.received).replace(b"++++", b"")
+    assert requests == encode_ids(*range(sample.commands)), "each request is sent once, in order"
+    assert echo.received[0] == encode_ids(0, 1, 2, 3), "the first write fills the pipeline"
 
 
-def test_what_is_owed_goes_with_the_next_request(echo: Echo) -> None:
+def test_control_frames_are_sent_with_next_request(echo: EchoServer) -> None:
     run_load(echo.dial, 1, 1, 0.01)
-    assert echo.heard == [numbers(0), *(numbers(THANKS, number) for number in range(1, len(echo.heard)))]
+    assert echo.received == [
+        encode_ids(0),
+        *(encode_ids(ACK_MARKER, request_id) for request_id in range(1, len(echo.received))),
+    ]
 
 
-def test_several_connections_share_the_loop(echo: Echo) -> None:
-    assert run_load(echo.dial, 3, 2, 0.01).commands == len(b"".join(echo.heard).replace(b"++++", b"")) // 4
+def test_replies_are_counted_across_connections(echo: EchoServer) -> None:
+    assert run_load(echo.dial, 3, 2, 0.01).commands == len(b"".join(echo.received).replace(b"++++", b"")) // 4
 
 
 @pytest.mark.parametrize(
-    ("last_word", "problem"),
+    ("final_message", "problem"),
     [
-        pytest.param(b"", "closed a connection, 1 requests are open", id="hangs up"),
-        pytest.param(b"nonono", "the echo says b'nonono'", id="refuses"),
+        pytest.param(b"", r"closed a connection \(requests in flight: 1\)", id="disconnect"),
+        pytest.param(b"nonono", "the server sent b'nonono'", id="error reply"),
     ],
 )
-def test_a_load_that_is_not_served_is_an_error(echo: Echo, last_word: bytes, problem: str) -> None:
-    echo.answers_max, echo.last_word = 10, last_word
+def test_server_failure_raises_load_error(echo: EchoServer, final_message: bytes, problem: str) -> None:
+    echo.replies_max, echo.final_message = 10, final_message
     with pytest.raises(LoadError, match=problem):
         run_load(echo.dial, 1, 1, 60.0)
 
 
-def test_patience_ends() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        session = EchoSession(silent.getsockname(), 5.0, ragged([b"?"]), 0)
-        with pytest.raises(LoadError, match=r"no answer for 0\.01 s, 1 requests are open"):
-            session.ask(0.01)
+def test_request_times_out() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as unresponsive_server:
+        session = EchoSession(unresponsive_server.getsockname(), 5.0, pack_ragged([b"?"]), 0)
+        with pytest.raises(LoadError, match=r"no reply for 0\.01 s \(requests in flight: 1\)"):
+            session.round_trip(0.01)
         session.close()
 
 
 @pytest.mark.parametrize(
-    ("answered_at", "expected"),
+    ("reply_times", "expected"),
     [
-        pytest.param([1.0, 2.0, 3.5, 3.6], 1.5, id="from the last answer before the death to the first one after it"),
-        pytest.param([1.0, 2.0, 2.1, 5.1, 5.2], 3.0, id="an answer that was under way does not end the gap"),
-        pytest.param([0.1, 1.9, 2.3, 2.4], 0.4, id="waits before the death do not count"),
-        pytest.param([1.5], 8.5, id="nobody answers any more: until the end"),
-        pytest.param([], 8.0, id="nobody ever answered: from the death to the end"),
+        pytest.param([1.0, 2.0, 3.5, 3.6], 1.5, id="gap spans the crash"),
+        pytest.param([1.0, 2.0, 2.1, 5.1, 5.2], 3.0, id="in-flight reply does not end the gap"),
+        pytest.param([0.1, 1.9, 2.3, 2.4], 0.4, id="gaps before the crash are ignored"),
+        pytest.param([1.5], 8.5, id="no reply after the crash"),
+        pytest.param([], 8.0, id="no replies at all"),
     ],
 )
-def test_gap(answered_at: list[float], expected: float) -> None:
-    assert gap_s(answered_at, died_at=2.0, ended_at=10.0) == pytest.approx(expected)
+def test_longest_gap(reply_times: list[float], expected: float) -> None:
+    assert find_longest_gap(reply_times, killed_at=2.0, ended_at=10.0) == pytest.approx(expected)
 
 
-def test_usage_of_a_process_that_does_not_live_is_an_error() -> None:
+def test_usage_of_missing_process_raises() -> None:
     with pytest.raises(OSError):
-        usage_of([2**22 + 1])  # above the highest process id that Linux gives
+        read_usage([2**22 + 1])  # Above the maximum PID on Linux.
 
 
-def test_usage_of_nobody_is_nothing() -> None:
-    assert usage_of([]) == (0, 0, 0)
+def test_usage_of_no_processes_is_zero() -> None:
+    assert read_usage([]) == (0, 0, 0)

@@ -1,17 +1,24 @@
-"""Tables from results, and which systems are taken."""
+"""Tests for benchmark tables and system selection."""
 
 import click
 import msgspec
 import pytest
 
-from benchmarks.compare import chosen
+from benchmarks.compare import select_systems
 from benchmarks.load import Load
-from benchmarks.measure import Measurement, Outage, Results, Subject, Turn
-from benchmarks.report import load_sheet, markdown, ratio_sheet, sheets, turn_sheet, value_sheet
+from benchmarks.measure import Measurement, Outage, Results, SystemInfo, SystemRun
+from benchmarks.report import (
+    build_load_table,
+    build_ratio_table,
+    build_system_table,
+    build_tables,
+    build_value_size_table,
+    render_markdown,
+)
 from benchmarks.systems.etcd import Etcd
 
 
-def run(system: str, load: Load, throughput: float, server_us: float = 10.0) -> Measurement:
+def make_measurement(system: str, load: Load, throughput: float, server_us: float = 10.0) -> Measurement:
     return Measurement(
         system=system,
         load=load,
@@ -28,28 +35,32 @@ def run(system: str, load: Load, throughput: float, server_us: float = 10.0) -> 
 
 @pytest.fixture
 def results() -> Results:
-    """Two systems, two loads, two sizes of values for the one that has them."""
-    small, many, large = Load(64, 1), Load(8, 32), Load(64, 1, 4096)
+    """Return results for two systems and two workloads, with a second value size for etcd."""
+    small, pipelined, large = Load(64, 1), Load(8, 32), Load(64, 1, 4096)
     return Results(
-        setting=["a machine"],
-        subjects=[
-            Subject("ours", "Paxos-Twisted", "1", ["default"], "paxosnode"),
-            Subject("etcd", "etcd", "3", ["default"], "etcd --name n1"),
+        environment=["a machine"],
+        systems=[
+            SystemInfo("ours", "Paxos-Twisted", "1", ["default"], "paxosnode"),
+            SystemInfo("etcd", "etcd", "3", ["default"], "etcd --name n1"),
         ],
         measurements=[
-            *(run("ours", small, 300, 20), run("ours", small, 100, 40), run("ours", small, 200, 30)),
-            *(run("etcd", small, 50, 60), run("etcd", small, 50, 60)),
-            run("ours", many, 1000),
-            run("etcd", large, 7),
+            *(
+                make_measurement("ours", small, 300, 20),
+                make_measurement("ours", small, 100, 40),
+                make_measurement("ours", small, 200, 30),
+            ),
+            *(make_measurement("etcd", small, 50, 60), make_measurement("etcd", small, 50, 60)),
+            make_measurement("ours", pipelined, 1000),
+            make_measurement("etcd", large, 7),
         ],
         outages=[Outage("etcd", 1300), Outage("etcd", 1500)],
-        turns=[Turn("ours", 1.0, 30.0), Turn("etcd", 2.0, 400.0)],
-        notes=["Skipped: ZooKeeper is not here."],
+        runs=[SystemRun("ours", 1.0, 30.0), SystemRun("etcd", 2.0, 400.0)],
+        notes=["Skipped: ZooKeeper is not installed."],
     )
 
 
-def test_loads_are_medians_with_spread_and_leave_large_values_out(results: Results) -> None:
-    rows = [row[:3] for row in load_sheet(results).rows]
+def test_load_table_shows_median_and_spread_for_small_values(results: Results) -> None:
+    rows = [row[:3] for row in build_load_table(results).rows]
     assert rows == [
         ("64 × 1", "Paxos-Twisted", "200 ±100"),
         ("64 × 1", "etcd", "50.0"),
@@ -57,8 +68,8 @@ def test_loads_are_medians_with_spread_and_leave_large_values_out(results: Resul
     ]
 
 
-def test_value_sizes_stand_beside_the_bank_which_has_none(results: Results) -> None:
-    rows = [row[:4] for row in value_sheet(results).rows]
+def test_value_size_table_includes_bank_for_reference(results: Results) -> None:
+    rows = [row[:4] for row in build_value_size_table(results).rows]
     assert rows == [
         ("64 × 1", "16", "etcd", "50.0"),
         ("64 × 1", "4096", "etcd", "7.00"),
@@ -66,40 +77,40 @@ def test_value_sizes_stand_beside_the_bank_which_has_none(results: Results) -> N
     ]
 
 
-def test_ratios_are_ours_by_theirs_and_missing_where_they_were_not_measured(results: Results) -> None:
-    assert ratio_sheet(results).rows == [("64 × 1", "4.00× · 0.50× · 1.00× · 1.00×"), ("8 × 32", "–")]
+def test_ratio_table_marks_missing_measurements(results: Results) -> None:
+    assert build_ratio_table(results).rows == [("64 × 1", "4.00× · 0.50× · 1.00× · 1.00×"), ("8 × 32", "–")]
 
 
-def test_gaps_show_the_worst_and_their_number(results: Results) -> None:
-    assert turn_sheet(results).rows == [
+def test_system_table_shows_worst_gap_and_kill_count(results: Results) -> None:
+    assert build_system_table(results).rows == [
         ("Paxos-Twisted", "–", "–", "0", "1.00", "30.0"),
         ("etcd", "1,400 ±100", "1,500", "2", "2.00", "400"),
     ]
 
 
-def test_the_page_says_versions_settings_commands_and_what_is_missing(results: Results) -> None:
-    page = markdown(results)
-    for sentence in ("a machine", "etcd 3: default", "etcd, node 1: etcd --name n1", "ZooKeeper is not here."):
-        assert sentence in page
-    tables = [line for line in page.splitlines() if line.startswith("|")]
-    assert len({line.count("|") for line in tables}) == len({len(sheet.columns) for sheet in sheets(results)})
+def test_markdown_includes_environment_and_notes(results: Results) -> None:
+    document = render_markdown(results)
+    for expected in ("a machine", "etcd 3: default", "etcd, node 1: etcd --name n1", "ZooKeeper is not installed."):
+        assert expected in document
+    tables = [line for line in document.splitlines() if line.startswith("|")]
+    assert len({line.count("|") for line in tables}) == len({len(table.columns) for table in build_tables(results)})
 
 
-def test_no_results_are_no_tables() -> None:
-    assert sheets(Results(setting=[])) == []
+def test_empty_results_produce_no_tables() -> None:
+    assert build_tables(Results(environment=[])) == []
 
 
-def test_results_come_back_from_a_file(results: Results) -> None:
+def test_results_round_trip_through_json(results: Results) -> None:
     assert msgspec.json.decode(msgspec.json.encode(results), type=Results) == results
 
 
-def test_a_system_that_is_not_installed_is_skipped_with_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Etcd, "missing", classmethod(lambda cls: "etcd is not here"))
-    systems, notes = chosen("ours,etcd")
+def test_unavailable_system_is_skipped_with_note(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Etcd, "unavailable_reason", classmethod(lambda cls: "etcd is not installed"))
+    systems, notes = select_systems("ours,etcd")
     assert [system.name for system in systems] == ["ours"]
-    assert notes == ["Skipped: etcd is not here"]
+    assert notes == ["Skipped: etcd is not installed"]
 
 
-def test_an_unknown_system_is_a_mistake_in_the_command() -> None:
+def test_unknown_system_is_usage_error() -> None:
     with pytest.raises(click.BadParameter, match="raft"):
-        chosen("ours,raft")
+        select_systems("ours,raft")

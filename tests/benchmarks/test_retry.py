@@ -1,32 +1,34 @@
-"""A change of leader ends a load, and not the whole benchmark."""
+"""Tests for retrying failed measurements."""
 
 import pytest
 
 from benchmarks.load import LoadError
-from benchmarks.retry import TIMES_MAX, once_more_if_broken_off
+from benchmarks.retry import ATTEMPTS_MAX, retry_on_load_error
 
 
-class Load:
-    """Is broken off so many times."""
+class FlakyMeasurement:
+    """A measurement that fails a given number of times before it succeeds."""
 
     def __init__(self, failures: int) -> None:
         self.failures = failures
-        self.times = 0
+        self.attempts = 0
 
     def __call__(self) -> str:
-        self.times += 1
-        if self.times <= self.failures:
-            raise LoadError(f"refusal {self.times}")
+        self.attempts += 1
+        if self.attempts <= self.failures:
+            raise LoadError(f"failure {self.attempts}")
         return "measured"
 
 
-def test_it_is_measured_again_and_said(capsys: pytest.CaptureFixture[str]) -> None:
-    assert once_more_if_broken_off(Load(2)) == "measured"
-    assert capsys.readouterr().err.splitlines() == [f"broken off, once more: refusal {time}" for time in (1, 2)]
+def test_failed_measurement_is_reported_and_retried(capsys: pytest.CaptureFixture[str]) -> None:
+    assert retry_on_load_error(FlakyMeasurement(2)) == "measured"
+    assert capsys.readouterr().err.splitlines() == [
+        f"measurement failed, retrying: failure {attempt}" for attempt in (1, 2)
+    ]
 
 
-def test_a_cluster_that_bears_no_load_is_given_up() -> None:
-    load = Load(TIMES_MAX)
-    with pytest.raises(LoadError, match=f"refusal {TIMES_MAX}"):
-        once_more_if_broken_off(load)
-    assert load.times == TIMES_MAX
+def test_error_is_raised_after_last_attempt() -> None:
+    load = FlakyMeasurement(ATTEMPTS_MAX)
+    with pytest.raises(LoadError, match=f"failure {ATTEMPTS_MAX}"):
+        retry_on_load_error(load)
+    assert load.attempts == ATTEMPTS_MAX

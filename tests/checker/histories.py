@@ -1,4 +1,4 @@
-"""Histories for the checker's tests: written by hand, drawn from true runs, and judged by a slow, obvious checker."""
+"""Test helpers that build, generate and mutate bank histories, and a brute-force reference checker."""
 
 import random
 from collections.abc import Mapping, Sequence
@@ -21,48 +21,55 @@ BankHistory = History[BankOp, BankResult]
 KINDS = (BALANCE, DEPOSIT, WITHDRAW, TRANSFER)
 
 Row = tuple[str, str, int, int]
-"""Operation, end, time of the call, time of the end. "deposit 1 5", "5"; "transfer 1 2 5", "0 5"; refused: "refused 3"
-(the balance); "unknown", "fail", or "open" for an operation that nobody ever heard of again."""
+"""An operation as `(request, outcome, invocation time, completion time)`.
+
+A request looks like "deposit 1 5" or "transfer 1 2 5". The outcome is the resulting balances ("5", "0 5"), a rejection
+with the balance ("rejected 3"), "unknown", "fail", or "open" for an operation that never completes.
+"""
 
 
-def history(*rows: Row) -> BankHistory:
-    """A history of one client per row: row i is request 1 of client i."""
-    made = BankHistory()
+def build_history(*rows: Row) -> BankHistory:
+    """Build a history in which row i is request 1 of client i."""
+    history = BankHistory()
     events = []
-    for client, (text, end, call, stop) in enumerate(rows):
-        events.append((call, 1, client, text, end))
-        if end != "open":
-            events.append((stop, 0, client, text, end))
-    for time, is_call, client, text, end in sorted(events):
-        op = _op(text)
+    for client, (text, outcome, call, stop) in enumerate(rows):
+        events.append((call, 1, client, text, outcome))
+        if outcome != "open":
+            events.append((stop, 0, client, text, outcome))
+    for time, is_call, client, text, outcome in sorted(events):
+        op = _parse_op(text)
         if is_call:
-            made.invoke(client, client, 1, op, time)
-        elif end == "fail":
-            made.fail(client, client, 1, "overloaded", time)
-        elif end == "unknown":
-            made.unknown(client, client, 1, "timeout", time)
+            history.invoke(client, client, 1, op, time)
+        elif outcome == "fail":
+            history.fail(client, client, 1, "overloaded", time)
+        elif outcome == "unknown":
+            history.unknown(client, client, 1, "timeout", time)
         else:
-            made.ok(client, client, 1, _result(op, end), time)
-    return made
+            history.ok(client, client, 1, _parse_result(op, outcome), time)
+    return history
 
 
 def brute_force(history: BankHistory, start: Mapping[int, int] | None = None) -> bool:
-    """Try every choice among the unknown operations, in every order that time allows. For tiny histories only.
+    """Decide linearizability by trying every subset of unknown operations in every order that real time allows.
 
-    `start`: what the accounts hold at the beginning, nothing by default.
+    Args:
+        history: The history, which must be very small.
+        start: The initial balances. Accounts are empty by default.
     """
     balances = start or {}
     operations = history.operations
-    place = {event: at for at, event in enumerate(history.events())}
-    answered = frozenset(i for i, operation in enumerate(operations) if operation.outcome == "ok")
+    positions = {event: position for position, event in enumerate(history.events())}
+    completed = frozenset(i for i, operation in enumerate(operations) if operation.outcome == "ok")
     candidates = [i for i, operation in enumerate(operations) if operation.outcome != "fail"]
-    before = {i: {j for j in answered if place[~j] < place[i]} for i in candidates}
+    predecessors = {i: {j for j in completed if positions[~j] < positions[i]} for i in candidates}
 
     def extend(order: tuple[int, ...]) -> bool:
-        if answered <= set(order):
+        if completed <= set(order):
             return True
         return any(
-            before[i] <= set(order) and _is_true(operations, (*order, i), balances) and extend((*order, i))
+            predecessors[i] <= set(order)
+            and _is_legal_sequence(operations, (*order, i), balances)
+            and extend((*order, i))
             for i in candidates
             if i not in order
         )
@@ -70,7 +77,7 @@ def brute_force(history: BankHistory, start: Mapping[int, int] | None = None) ->
     return extend(())
 
 
-def _is_true(
+def _is_legal_sequence(
     operations: Sequence[Operation[BankOp, BankResult]], order: Sequence[int], start: Mapping[int, int]
 ) -> bool:
     bank = Bank()
@@ -83,7 +90,7 @@ def _is_true(
     return True
 
 
-def run(
+def generate_history(
     rng: random.Random,
     *,
     operations: int,
@@ -95,62 +102,62 @@ def run(
     outstanding: int = 1,
     kinds: Sequence[int] = KINDS,
 ) -> BankHistory:
-    """A history of a true bank: each operation takes effect at one instant between its call and its answer.
+    """Generate a linearizable history by applying each operation to a real bank while it is in flight.
 
-    `unknown` and `fail` are shares of the operations. An unknown one takes effect before the client gives up, at any
-    time later, or never.
+    `unknown` and `fail` are the fractions of operations with those outcomes. An unknown operation takes effect
+    immediately, later or never.
     """
     bank = Bank()
     history = BankHistory()
     time = 0
     seqs = [0] * processes
     idle = [process for process in range(processes) for _ in range(outstanding)]
-    called: list[Operation[BankOp, BankResult]] = []
+    invoked: list[Operation[BankOp, BankResult]] = []
     applied: list[tuple[Operation[BankOp, BankResult], BankResult]] = []
-    late: list[BankOp] = []
-    left = operations
-    while left or called or applied:
+    delayed: list[BankOp] = []
+    remaining = operations
+    while remaining or invoked or applied:
         time += rng.randrange(3)
         choice = rng.randrange(3)
-        if choice == 0 and idle and left:
-            left -= 1
+        if choice == 0 and idle and remaining:
+            remaining -= 1
             process = idle.pop(rng.randrange(len(idle)))
             seqs[process] += 1
             op = BankOp(
                 rng.choice(kinds), rng.randrange(accounts), rng.randrange(amount_max + 1), rng.randrange(accounts)
             )
-            called.append(history.invoke(process, 1000 + process, seqs[process], op, time))
-        elif choice == 1 and called:
-            operation = called.pop(rng.randrange(len(called)))
-            draw = rng.random()
-            if draw >= fail + unknown:
+            invoked.append(history.invoke(process, 1000 + process, seqs[process], op, time))
+        elif choice == 1 and invoked:
+            operation = invoked.pop(rng.randrange(len(invoked)))
+            roll = rng.random()
+            if roll >= fail + unknown:
                 applied.append((operation, bank.apply(operation.op, operation.client)))
                 continue
-            if draw < fail:
+            if roll < fail:
                 history.fail(operation.process, operation.client, operation.seq, "overloaded", time)
             else:
                 history.unknown(operation.process, operation.client, operation.seq, "timeout", time)
-                fate = rng.randrange(3)
-                if fate == 0:
+                timing = rng.randrange(3)
+                if timing == 0:
                     bank.apply(operation.op, operation.client)
-                elif fate == 1:
-                    late.append(operation.op)
+                elif timing == 1:
+                    delayed.append(operation.op)
             idle.append(operation.process)
         elif choice == 2 and applied:
             operation, result = applied.pop(rng.randrange(len(applied)))
             history.ok(operation.process, operation.client, operation.seq, result, time)
             idle.append(operation.process)
-        if late and rng.random() < 0.1:
-            bank.apply(late.pop(rng.randrange(len(late))), 0)
+        if delayed and rng.random() < 0.1:
+            bank.apply(delayed.pop(rng.randrange(len(delayed))), 0)
     return history
 
 
 def mutate(rng: random.Random, history: BankHistory) -> bool:
-    """Falsify the balance in one answer. Returns False when there is none."""
-    answered = [operation for operation in history.operations if operation.result is not None]
-    if not answered:
+    """Corrupt the balance in one random result. Return False if the history has no results."""
+    completed = [operation for operation in history.operations if operation.result is not None]
+    if not completed:
         return False
-    operation = rng.choice(answered)
+    operation = rng.choice(completed)
     result = operation.result
     assert result is not None
     balance = rng.choice([b for b in range(result.balance - 2, result.balance + 3) if b >= 0 and b != result.balance])
@@ -158,7 +165,7 @@ def mutate(rng: random.Random, history: BankHistory) -> bool:
     return True
 
 
-def _op(text: str) -> BankOp:
+def _parse_op(text: str) -> BankOp:
     kind, *numbers = text.split()
     account, *rest = map(int, numbers)
     if kind == "transfer":
@@ -167,12 +174,12 @@ def _op(text: str) -> BankOp:
     return BankOp(KIND_NAMES.index(kind), account, *rest)
 
 
-def _result(op: BankOp, end: str) -> BankResult:
-    words = end.split()
-    if words[0] == "refused":
+def _parse_result(op: BankOp, outcome: str) -> BankResult:
+    tokens = outcome.split()
+    if tokens[0] == "rejected":
         bank = Bank()
-        bank.apply(BankOp(DEPOSIT, op.account, int(words[1])), 0)
+        bank.apply(BankOp(DEPOSIT, op.account, int(tokens[1])), 0)
         result = bank.apply(op, 0)
         assert result.error is not None
         return result
-    return BankResult(op.account, int(words[0]), None, int(words[1]) if len(words) > 1 else None)
+    return BankResult(op.account, int(tokens[0]), None, int(tokens[1]) if len(tokens) > 1 else None)

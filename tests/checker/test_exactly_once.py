@@ -1,32 +1,34 @@
-"""The cheap check: answers must fit their requests."""
+"""Tests for the validation of individual results."""
 
 import pytest
 
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
 from paxos_twisted.apps.model import Operation
-from paxos_twisted.checker.exactly_once import check_answers
+from paxos_twisted.checker.exactly_once import check_results
 
-ANSWERS = [
-    ("another account", BankOp(BALANCE, 1), BankResult(2, 5), "answered for account 2: that is the answer to another"),
-    ("a negative balance", BankOp(BALANCE, 1), BankResult(1, -5), "no bank can answer that"),
-    ("less than was paid in", BankOp(DEPOSIT, 1, 5), BankResult(1, 4), "no bank can answer that"),
-    ("a refused enquiry", BankOp(BALANCE, 1), BankResult(1, 4, "closed"), "no bank can answer that"),
-    ("an enquiry with two balances", BankOp(BALANCE, 1), BankResult(1, 4, None, 5), "no bank can answer that"),
-    ("a transfer without a balance", BankOp(3, 1, 5, 2), BankResult(1, None), "no bank can answer that"),
-    ("a refusal with enough funds", BankOp(2, 1, 5), BankResult(1, 7, "funds"), "no bank can answer that"),
+INVALID_RESULTS = [
+    ("wrong account", BankOp(BALANCE, 1), BankResult(2, 5), "account 2: the result belongs to a different request"),
+    ("a negative balance", BankOp(BALANCE, 1), BankResult(1, -5), "impossible in any state"),
+    ("balance below the deposit", BankOp(DEPOSIT, 1, 5), BankResult(1, 4), "impossible in any state"),
+    ("a rejected balance query", BankOp(BALANCE, 1), BankResult(1, 4, "closed"), "impossible in any state"),
+    ("a query with two balances", BankOp(BALANCE, 1), BankResult(1, 4, None, 5), "impossible in any state"),
+    ("a transfer without a balance", BankOp(3, 1, 5, 2), BankResult(1, None), "impossible in any state"),
+    ("a rejection despite sufficient funds", BankOp(2, 1, 5), BankResult(1, 7, "funds"), "impossible in any state"),
 ]
 
 
-@pytest.mark.parametrize(("op", "result", "want"), [pytest.param(*case, id=name) for name, *case in ANSWERS])
-def test_answers_that_do_not_fit_the_request(op: BankOp, result: BankResult, want: str) -> None:
-    (finding,) = check_answers([Operation(0, 5, 1, op, 0, "ok", 1, result)], BankModel())
+@pytest.mark.parametrize(
+    ("op", "result", "expected"), [pytest.param(*case, id=name) for name, *case in INVALID_RESULTS]
+)
+def test_impossible_result_is_reported(op: BankOp, result: BankResult, expected: str) -> None:
+    (finding,) = check_results([Operation(0, 5, 1, op, 0, "ok", 1, result)], BankModel())
     assert finding.startswith("request 1 of client 5, ")
-    assert want in finding
+    assert expected in finding
 
 
 def test_findings_are_bounded() -> None:
-    findings = check_answers(
+    findings = check_results(
         [Operation(0, 5, i, BankOp(BALANCE, 1), 0, "ok", 1, BankResult(2, 5)) for i in range(50)], BankModel()
     )
     assert len(findings) == 21

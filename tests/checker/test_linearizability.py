@@ -1,4 +1,4 @@
-"""The checker against histories whose verdict is known, and against one that tries everything."""
+"""Tests of the linearizability checker against known verdicts and a brute-force reference."""
 
 import random
 import time
@@ -11,45 +11,49 @@ from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, BankOp, BankResult
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.linearizability import LAZY, WIDER, check_linearizable
-from paxos_twisted.checker.search import COMPLETE, Budget, Level, Search, Task
+from paxos_twisted.checker.search import COMPLETE, Budget, Search, SearchLimits, Task
 from paxos_twisted.checker.verdict import Outcome, Verdict
-from tests.checker.histories import BankHistory, Row, brute_force, history, mutate, run
+from tests.checker.histories import BankHistory, Row, brute_force, build_history, generate_history, mutate
 
 SEEDS = st.integers(0, 2**32 - 1)
-"""A run is too long for hypothesis to draw each of its choices."""
+"""Seeds for generated histories, which involve too many choices for Hypothesis to draw individually."""
 
 OK, VIOLATION, UNKNOWN = Outcome.OK, Outcome.VIOLATION, Outcome.UNKNOWN
 
 
-def check(made: BankHistory, budget: int = 1_000_000) -> Verdict[BankOp, BankResult]:
-    return check_linearizable(BankModel(), made, budget)
+def check(history: BankHistory, budget: int = 1_000_000) -> Verdict[BankOp, BankResult]:
+    return check_linearizable(BankModel(), history, budget)
 
 
-TABLE: list[tuple[str, Outcome, list[Row]]] = [
-    ("nothing happened", OK, []),
+CASES: list[tuple[str, Outcome, list[Row]]] = [
+    ("empty history", OK, []),
     ("one deposit, then its balance", OK, [("deposit 1 5", "5", 0, 1), ("balance 1", "5", 2, 3)]),
     ("a new account is empty", OK, [("balance 1", "0", 0, 1)]),
-    ("a balance from nowhere", VIOLATION, [("balance 1", "5", 0, 1)]),
-    ("stale read: an answered deposit is not seen", VIOLATION, [("deposit 1 5", "5", 0, 1), ("balance 1", "0", 2, 3)]),
+    ("balance without a deposit", VIOLATION, [("balance 1", "5", 0, 1)]),
+    (
+        "stale read: an acknowledged deposit is not seen",
+        VIOLATION,
+        [("deposit 1 5", "5", 0, 1), ("balance 1", "0", 2, 3)],
+    ),
     ("a read that overlaps a deposit may miss it", OK, [("deposit 1 5", "5", 0, 3), ("balance 1", "0", 1, 2)]),
     ("a read that overlaps a deposit may see it", OK, [("deposit 1 5", "5", 0, 3), ("balance 1", "5", 1, 2)]),
     (
-        "once seen, a deposit stays seen, also before its answer",
+        "a deposit stays visible once read, even while in flight",
         VIOLATION,
         [("deposit 1 5", "5", 0, 9), ("balance 1", "5", 1, 2), ("balance 1", "0", 3, 4)],
     ),
     (
-        "lost update: two deposits to an empty account are both answered 5",
+        "lost update: two deposits to an empty account both return 5",
         VIOLATION,
         [("deposit 1 5", "5", 0, 3), ("deposit 1 5", "5", 1, 2)],
     ),
     (
-        "two overlapping deposits, answered in the other order",
+        "overlapping deposits take effect in reverse order",
         OK,
         [("deposit 1 5", "12", 0, 2), ("deposit 1 7", "7", 1, 3)],
     ),
     (
-        "reorder: the second deposit was called after the first was answered, but came before it",
+        "reorder: sequential deposits take effect in reverse order",
         VIOLATION,
         [("deposit 1 5", "12", 0, 1), ("deposit 1 7", "7", 2, 3)],
     ),
@@ -59,12 +63,12 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
         [("deposit 1 5", "5", 0, 1), ("balance 1", "10", 2, 3)],
     ),
     (
-        "double apply seen by the answer to its repetition",
+        "double apply: visible in the reply to a retry",
         VIOLATION,
         [("deposit 1 5", "10", 0, 1)],
     ),
     (
-        "an unknown deposit was applied before it was given up",
+        "an unknown deposit is applied before the timeout",
         OK,
         [("deposit 1 5", "unknown", 0, 1), ("balance 1", "5", 2, 3)],
     ),
@@ -79,7 +83,7 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
         [("deposit 1 5", "unknown", 0, 1), ("balance 1", "0", 2, 3), ("balance 1", "0", 4, 5)],
     ),
     (
-        "an unknown deposit cannot be taken back",
+        "an unknown deposit cannot be undone",
         VIOLATION,
         [("deposit 1 5", "unknown", 0, 1), ("balance 1", "5", 2, 3), ("balance 1", "0", 4, 5)],
     ),
@@ -93,9 +97,9 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
         VIOLATION,
         [("balance 1", "5", 0, 1), ("deposit 1 5", "unknown", 2, 3)],
     ),
-    ("an operation without an end is unknown", OK, [("deposit 1 5", "open", 0, 0), ("balance 1", "5", 2, 3)]),
+    ("an operation that never completes is unknown", OK, [("deposit 1 5", "open", 0, 0), ("balance 1", "5", 2, 3)]),
     (
-        "of three unknown deposits two were applied",
+        "two of three unknown deposits are applied first",
         OK,
         [
             ("deposit 1 5", "unknown", 0, 1),
@@ -106,12 +110,12 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
         ],
     ),
     (
-        "no choice among unknown deposits gives this balance",
+        "no subset of the unknown deposits yields the balance",
         VIOLATION,
         [("deposit 1 5", "unknown", 0, 1), ("deposit 1 7", "unknown", 0, 1), ("balance 1", "13", 2, 3)],
     ),
     (
-        "an unknown withdrawal needs the money of an unknown deposit",
+        "an unknown withdrawal depends on an unknown deposit",
         OK,
         [("withdraw 1 5", "unknown", 0, 1), ("deposit 1 7", "unknown", 0, 1), ("balance 1", "2", 2, 3)],
     ),
@@ -121,7 +125,7 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
         [("deposit 1 3", "3", 0, 1), ("withdraw 1 5", "unknown", 2, 3), ("balance 1", "0", 4, 5)],
     ),
     (
-        "an unknown transfer brings the money of another unknown transfer",
+        "an unknown transfer depends on another unknown transfer",
         OK,
         [
             ("deposit 3 5", "5", 0, 1),
@@ -135,14 +139,14 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
     ("a failed deposit is not seen", OK, [("deposit 1 5", "fail", 0, 1), ("balance 1", "0", 2, 3)]),
     ("a failed deposit was applied", VIOLATION, [("deposit 1 5", "fail", 0, 1), ("balance 1", "5", 2, 3)]),
     (
-        "a refusal for lack of funds is an answer",
+        "insufficient funds is a valid result",
         OK,
-        [("deposit 1 5", "5", 0, 1), ("withdraw 1 7", "refused 5", 2, 3), ("withdraw 1 5", "0", 4, 5)],
+        [("deposit 1 5", "5", 0, 1), ("withdraw 1 7", "rejected 5", 2, 3), ("withdraw 1 5", "0", 4, 5)],
     ),
     (
-        "a refusal that names an old balance",
+        "a rejection reports a stale balance",
         VIOLATION,
-        [("deposit 1 5", "5", 0, 1), ("withdraw 1 7", "refused 0", 2, 3)],
+        [("deposit 1 5", "5", 0, 1), ("withdraw 1 7", "rejected 0", 2, 3)],
     ),
     (
         "a transfer moves money",
@@ -155,7 +159,7 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
         ],
     ),
     (
-        "half a transfer: the money left one account and did not arrive",
+        "partial transfer: debit without credit",
         VIOLATION,
         [
             ("deposit 1 5", "5", 0, 1),
@@ -165,7 +169,7 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
         ],
     ),
     (
-        "torn transfer: the second account has the money before the first has lost it",
+        "torn transfer: the credit is visible before the debit",
         VIOLATION,
         [
             ("deposit 1 5", "5", 0, 1),
@@ -191,61 +195,63 @@ TABLE: list[tuple[str, Outcome, list[Row]]] = [
         [("deposit 1 5", "5", 0, 1), ("transfer 1 1 5", "5 5", 2, 3), ("balance 1", "5", 4, 5)],
     ),
     (
-        "an answer for an account that was emptied by an overlapping transfer",
+        "a withdrawal is rejected because of an overlapping transfer",
         OK,
         [
             ("deposit 1 5", "5", 0, 1),
-            ("withdraw 1 5", "refused 0", 2, 5),
+            ("withdraw 1 5", "rejected 0", 2, 5),
             ("transfer 1 2 5", "0 5", 3, 4),
         ],
     ),
 ]
 
 
-@pytest.mark.parametrize(("want", "rows"), [pytest.param(want, rows, id=name) for name, want, rows in TABLE])
-def test_hand_made_histories(want: Outcome, rows: list[Row]) -> None:
-    made = history(*rows)
-    assert brute_force(made) == (want is OK)
-    assert check(made).outcome is want
+@pytest.mark.parametrize(
+    ("expected", "rows"), [pytest.param(expected, rows, id=name) for name, expected, rows in CASES]
+)
+def test_handwritten_histories(expected: Outcome, rows: list[Row]) -> None:
+    history = build_history(*rows)
+    assert brute_force(history) == (expected is OK)
+    assert check(history).outcome is expected
 
 
 class TestExplanation:
-    def test_a_violation_names_the_answer_the_situation_and_what_was_open(self) -> None:
-        made = history(
+    def test_explanation_lists_response_state_and_concurrent_operations(self) -> None:
+        history = build_history(
             ("deposit 1 5", "5", 0, 1_000_000),
             ("deposit 1 7", "unknown", 0, 2_000_000),
             ("deposit 1 9", "fail", 0, 2_000_000),
             ("balance 1", "14", 3_000_000, 4_000_000),
         )
-        assert explain(check(made), made, BankModel()) == [
-            "No order of the operations explains this answer:",
+        assert explain(check(history), history, BankModel()) == [
+            "No linearization explains this response:",
             "    balance 1 -> balance 14 [request 1 of client 3, from 3.000 ms to 4.000 ms]",
-            "Took effect before it, the last ones:",
+            "Most recent operations linearized before it:",
             "    deposit 1 5 -> balance 5 [request 1 of client 0, from 0.000 ms to 1.000 ms]",
-            "The situation then:",
-            "    account 1 holds 5",
-            "Open at that time, but no choice among them leads to the answer:",
+            "State at that point:",
+            "    account 1 has balance 5",
+            "Concurrent operations (no combination of them produces the response):",
             "    deposit 1 7 -> unknown: timeout [request 1 of client 1, from 0.000 ms to 2.000 ms]",
-            "Reported as failed, so certainly not applied:",
+            "Failed operations (reported as not applied):",
             "    deposit 1 9 -> fail: overloaded [request 1 of client 2, from 0.000 ms to 2.000 ms]",
-            "The rest of the history is not needed to see this.",
+            "The violation does not depend on the rest of the history.",
         ]
 
-    def test_accounts_that_are_not_needed_are_left_out(self) -> None:
-        made = history(
+    def test_counterexample_omits_irrelevant_accounts(self) -> None:
+        history = build_history(
             ("deposit 1 5", "5", 0, 1),
             ("transfer 1 2 1", "4 1", 2, 3),
             ("transfer 2 3 1", "0 1", 4, 9),
             ("transfer 1 3 1", "3 1", 4, 9),
             ("balance 3", "3", 5, 6),
         )
-        violation = check(made).violation
+        violation = check(history).violation
         assert violation is not None
         assert violation.keys == (3,)
-        assert violation.restricted
+        assert violation.is_projection
 
-    def test_several_possible_situations_are_told_apart(self) -> None:
-        made = history(
+    def test_violation_is_found_across_ambiguous_configurations(self) -> None:
+        history = build_history(
             ("deposit 1 9", "9", 0, 1),
             ("transfer 1 2 5", "unknown", 2, 3),
             ("transfer 1 3 5", "unknown", 2, 3),
@@ -253,89 +259,91 @@ class TestExplanation:
             ("balance 2", "5", 6, 7),
             ("balance 3", "5", 8, 9),
         )
-        verdict = check(made)
+        verdict = check(history)
         assert verdict.outcome is VIOLATION
         assert verdict.violation is not None
         assert verdict.violation.operation.client == 5
 
-    def test_nothing_is_said_of_a_history_that_is_ok(self) -> None:
-        made = history(("balance 1", "0", 0, 1))
-        assert explain(check(made), made, BankModel()) == []
+    def test_valid_history_has_no_explanation(self) -> None:
+        history = build_history(("balance 1", "0", 0, 1))
+        assert explain(check(history), history, BankModel()) == []
 
 
 class TestBudget:
-    def test_a_budget_that_does_not_suffice_gives_unknown_and_says_so(self) -> None:
-        made = run(random.Random(1), operations=50, processes=4, accounts=2, amount_max=9)
-        verdict = check(made, 20)
+    def test_exhausted_budget_is_inconclusive(self) -> None:
+        history = generate_history(random.Random(1), operations=50, processes=4, accounts=2, amount_max=9)
+        verdict = check(history, 20)
         assert verdict.outcome is UNKNOWN
         assert verdict.steps <= 20
-        assert "larger budget" in explain(verdict, made, BankModel())[-1]
+        assert "higher limit" in explain(verdict, history, BankModel())[-1]
 
-    def test_a_sum_of_many_unknown_amounts_is_out_of_reach_and_never_guessed(self) -> None:
+    def test_intractable_subset_sum_is_inconclusive(self) -> None:
         rng = random.Random(1)
         rows: list[Row] = [(f"deposit 1 {rng.randrange(10_000)}", "open", 0, 0) for _ in range(30)]
-        made = history(*rows, ("balance 1", "71234", 2, 3))
-        verdict = check(made, 400_000)
+        history = build_history(*rows, ("balance 1", "71234", 2, 3))
+        verdict = check(history, 400_000)
         assert verdict.outcome is UNKNOWN
-        text = "\n".join(explain(verdict, made, BankModel()))
-        assert "not every choice among them was tried" in text
+        text = "\n".join(explain(verdict, history, BankModel()))
+        assert "not all combinations were tried" in text
 
-    def test_the_same_history_takes_the_same_steps(self) -> None:
-        made = run(random.Random(5), operations=300, processes=8, accounts=3, amount_max=9, unknown=0.1)
-        assert check(made) == check(made)
+    def test_step_count_is_deterministic(self) -> None:
+        history = generate_history(random.Random(5), operations=300, processes=8, accounts=3, amount_max=9, unknown=0.1)
+        assert check(history) == check(history)
 
 
-class TestUsedCluster:
-    """The accounts may hold anything when the history begins."""
+class TestUnknownInitialState:
+    """Histories whose accounts can start with any balance."""
 
     @pytest.mark.parametrize(
-        ("want", "rows"),
+        ("expected", "rows"),
         [
-            pytest.param(OK, [("balance 1", "5", 0, 1), ("deposit 1 1", "6", 2, 3)], id="the first balance is taken"),
-            pytest.param(VIOLATION, [("balance 1", "5", 0, 1), ("balance 1", "6", 2, 3)], id="the second one counts"),
+            pytest.param(OK, [("balance 1", "5", 0, 1), ("deposit 1 1", "6", 2, 3)], id="first read sets the balance"),
+            pytest.param(VIOLATION, [("balance 1", "5", 0, 1), ("balance 1", "6", 2, 3)], id="second read must match"),
             pytest.param(
                 OK,
                 [("transfer 1 2 5", "2 9", 0, 1), ("balance 1", "2", 2, 3), ("balance 2", "9", 2, 3)],
-                id="a transfer shows both",
+                id="transfer reveals both balances",
             ),
             pytest.param(
                 OK,
                 [("transfer 1 2 5", "open", 0, 1), ("balance 2", "0", 2, 3), ("balance 2", "5", 4, 5)],
-                id="an account that nobody has seen can pay",
+                id="unobserved account can fund a transfer",
             ),
             pytest.param(
                 VIOLATION,
                 [("transfer 1 2 5", "open", 0, 1), ("balance 2", "0", 2, 3), ("balance 2", "6", 4, 5)],
-                id="but only the amount",
+                id="transfer credits only its amount",
             ),
             pytest.param(
                 VIOLATION,
                 [("deposit 1 5", "4", 0, 1)],
-                id="no account holds less than was just paid in",
+                id="balance cannot be below the deposit",
             ),
         ],
     )
-    def test_first_balances_come_as_they_are(self, want: Outcome, rows: list[Row]) -> None:
-        assert check_linearizable(BankModel(fresh=False), history(*rows)).outcome is want
+    def test_initial_balances_are_inferred(self, expected: Outcome, rows: list[Row]) -> None:
+        assert check_linearizable(BankModel(fresh=False), build_history(*rows)).outcome is expected
 
     @given(SEEDS)
     @settings(max_examples=50)
-    def test_the_end_of_a_true_run_is_ok(self, seed: int) -> None:
-        made = run(random.Random(seed), operations=60, processes=4, accounts=3, amount_max=5, unknown=0.1)
-        first = made.operations[len(made.operations) // 2].call
+    def test_suffix_of_valid_history_is_valid(self, seed: int) -> None:
+        history = generate_history(
+            random.Random(seed), operations=60, processes=4, accounts=3, amount_max=5, unknown=0.1
+        )
+        cutoff = history.operations[len(history.operations) // 2].call
         tail = BankHistory()
-        # Requests of before that were still open have an unknown effect on the end: they are part of it, unanswered.
-        for operation in made.operations:
-            if operation.outcome != "ok" or operation.end is None or operation.end >= first:
+        # Earlier requests that are still in flight can affect the suffix, so include them without responses.
+        for operation in history.operations:
+            if operation.outcome != "ok" or operation.end is None or operation.end >= cutoff:
                 tail.invoke(operation.process, operation.client, operation.seq, operation.op, operation.call)
-        for operation in made.operations:
-            if operation.result is not None and operation.call >= first:
+        for operation in history.operations:
+            if operation.result is not None and operation.call >= cutoff:
                 assert operation.end is not None
                 tail.ok(operation.process, operation.client, operation.seq, operation.result, operation.end)
         assert check_linearizable(BankModel(fresh=False), tail).outcome is OK
 
 
-TINY = st.fixed_dictionaries(
+SMALL_SHAPES = st.fixed_dictionaries(
     {
         "operations": st.integers(2, 7),
         "processes": st.integers(1, 4),
@@ -351,84 +359,86 @@ TINY = st.fixed_dictionaries(
 
 @st.composite
 def any_row(draw: st.DrawFn, accounts: int) -> Row:
-    """Any operation on accounts from 1 on with any end, also one that no bank would give."""
+    """Generate an arbitrary operation and outcome, including outcomes that a correct bank cannot produce."""
     account, to, amount = draw(st.integers(1, accounts)), draw(st.integers(1, accounts)), draw(st.integers(1, 2))
     kind = draw(st.sampled_from(["balance", "deposit", "withdraw", "transfer"]))
     text = {"balance": f"balance {account}", "transfer": f"transfer {account} {to} {amount}"}.get(
         kind, f"{kind} {account} {amount}"
     )
-    ends = ["unknown", "fail", "open"]
+    outcomes = ["unknown", "fail", "open"]
     if kind == "transfer":
-        ends += [f"{balance} {balance_to}" for balance in range(3) for balance_to in range(4)]
+        outcomes += [f"{balance} {balance_to}" for balance in range(3) for balance_to in range(4)]
     else:
-        ends += [str(balance) for balance in range(4)]
+        outcomes += [str(balance) for balance in range(4)]
     if kind in ("withdraw", "transfer"):
-        ends += [f"refused {balance}" for balance in range(amount)]
+        outcomes += [f"rejected {balance}" for balance in range(amount)]
     call = draw(st.integers(0, 9))
-    return text, draw(st.sampled_from(ends)), call, call + draw(st.integers(1, 9))
+    return text, draw(st.sampled_from(outcomes)), call, call + draw(st.integers(1, 9))
 
 
 class TestAgainstBruteForce:
     @given(st.lists(any_row(2), max_size=4))
     @settings(max_examples=200)
-    def test_verdicts_agree_when_the_accounts_may_hold_anything_at_first(self, rows: list[Row]) -> None:
-        made = history(*rows)
-        truth = any(brute_force(made, {1: one, 2: two}) for one in range(9) for two in range(9))
-        assert check_linearizable(BankModel(fresh=False), made).outcome is (OK if truth else VIOLATION)
+    def test_verdicts_agree_with_unknown_initial_state(self, rows: list[Row]) -> None:
+        history = build_history(*rows)
+        is_linearizable = any(
+            brute_force(history, {1: balance_1, 2: balance_2}) for balance_1 in range(9) for balance_2 in range(9)
+        )
+        assert check_linearizable(BankModel(fresh=False), history).outcome is (OK if is_linearizable else VIOLATION)
 
     @given(st.lists(any_row(3), max_size=6))
     @settings(max_examples=300)
-    def test_verdicts_agree_on_any_tiny_history(self, rows: list[Row]) -> None:
-        made = history(*rows)
-        assert check(made).outcome is (OK if brute_force(made) else VIOLATION)
+    def test_verdicts_agree_on_arbitrary_small_histories(self, rows: list[Row]) -> None:
+        history = build_history(*rows)
+        assert check(history).outcome is (OK if brute_force(history) else VIOLATION)
 
-    @given(TINY, SEEDS, st.integers(0, 2))
+    @given(SMALL_SHAPES, SEEDS, st.integers(0, 2))
     @settings(max_examples=300)
-    def test_verdicts_agree_on_tiny_runs(self, shape: dict[str, int], seed: int, wrong: int) -> None:
+    def test_verdicts_agree_on_mutated_histories(self, shape: dict[str, int], seed: int, mutations: int) -> None:
         rng = random.Random(seed)
-        made = run(rng, **shape)  # type: ignore[arg-type]
-        for _ in range(wrong):
-            mutate(rng, made)
-        truth = brute_force(made)
-        assert truth or wrong
-        assert check(made).outcome is (OK if truth else VIOLATION)
+        history = generate_history(rng, **shape)  # type: ignore[arg-type]
+        for _ in range(mutations):
+            mutate(rng, history)
+        is_linearizable = brute_force(history)
+        assert is_linearizable or mutations
+        assert check(history).outcome is (OK if is_linearizable else VIOLATION)
 
     @pytest.mark.parametrize(
-        "level",
+        "limits",
         [
-            pytest.param(Level(0, 0, 9, 3), id="hardly anything is tried"),
-            pytest.param(Level(1, 1, 20, 2), id="little is tried"),
+            pytest.param(SearchLimits(0, 0, 9, 3), id="minimal limits"),
+            pytest.param(SearchLimits(1, 1, 20, 2), id="low limits"),
             pytest.param(LAZY, id="lazy"),
             pytest.param(WIDER, id="wider"),
             pytest.param(COMPLETE, id="complete"),
         ],
     )
-    @given(TINY, SEEDS, st.booleans())
+    @given(SMALL_SHAPES, SEEDS, st.booleans())
     @settings(max_examples=100)
-    def test_no_level_of_the_search_says_more_than_it_knows(
-        self, level: Level, shape: dict[str, int], seed: int, wrong: bool
+    def test_search_is_sound_under_all_limits(
+        self, limits: SearchLimits, shape: dict[str, int], seed: int, is_mutated: bool
     ) -> None:
         rng = random.Random(seed)
-        made = run(rng, **shape)  # type: ignore[arg-type]
-        if wrong:
-            mutate(rng, made)
-        tasks = [Task(operation.op, operation.result, i) for i, operation in enumerate(made.operations)]
-        dead = Search(BankModel(), tasks, Budget(10**6), level).run(made.events())
-        if dead is None:
-            assert brute_force(made)
-        elif not dead.cut:
-            assert not brute_force(made)
+        history = generate_history(rng, **shape)  # type: ignore[arg-type]
+        if is_mutated:
+            mutate(rng, history)
+        tasks = [Task(operation.op, operation.result, i) for i, operation in enumerate(history.operations)]
+        dead_end = Search(BankModel(), tasks, Budget(10**6), limits).run(history.events())
+        if dead_end is None:
+            assert brute_force(history)
+        elif not dead_end.pruned:
+            assert not brute_force(history)
         else:
-            assert level is not COMPLETE
+            assert limits is not COMPLETE
 
 
-class TestTrueRuns:
+class TestGeneratedHistories:
     @given(SEEDS, st.integers(1, 8), st.integers(1, 20), st.sampled_from([3, 10_000]))
     @settings(max_examples=60)
-    def test_a_true_run_with_delays_and_unknown_ends_is_ok(
+    def test_valid_history_with_unknown_outcomes_passes(
         self, seed: int, processes: int, accounts: int, amount_max: int
     ) -> None:
-        made = run(
+        history = generate_history(
             random.Random(seed),
             operations=120,
             processes=processes,
@@ -437,38 +447,42 @@ class TestTrueRuns:
             unknown=0.05,
             fail=0.05,
         )
-        assert check(made).outcome is OK
+        assert check(history).outcome is OK
 
-    def test_most_falsified_runs_are_violations(self) -> None:
+    def test_most_mutated_histories_are_violations(self) -> None:
         rng = random.Random(11)
         outcomes = []
         for _ in range(50):
-            made = run(rng, operations=120, processes=5, accounts=6, amount_max=1000, unknown=0.05)
-            assert mutate(rng, made)
-            outcomes.append(check(made).outcome)
+            history = generate_history(rng, operations=120, processes=5, accounts=6, amount_max=1000, unknown=0.05)
+            assert mutate(rng, history)
+            outcomes.append(check(history).outcome)
         assert outcomes.count(VIOLATION) >= 45
         assert UNKNOWN not in outcomes
 
-    def test_a_deposit_that_was_applied_twice_after_a_crash_is_found_among_unknown_ones(self) -> None:
+    def test_duplicate_deposit_is_detected_among_unknown_operations(self) -> None:
         rng = random.Random(12)
-        made = run(rng, operations=400, processes=8, accounts=20, amount_max=1000, unknown=0.1)
-        time = made.operations[-1].call + 10**6
-        made.invoke(90, 90, 1, BankOp(BALANCE, 3), time)
-        made.ok(90, 90, 1, BankResult(3, 0), time + 1)
-        made.invoke(90, 90, 2, BankOp(DEPOSIT, 3, 1234567), time + 2)
-        made.ok(90, 90, 2, BankResult(3, 2 * 1234567), time + 3)
-        assert check(made).outcome is VIOLATION
+        history = generate_history(rng, operations=400, processes=8, accounts=20, amount_max=1000, unknown=0.1)
+        time = history.operations[-1].call + 10**6
+        history.invoke(90, 90, 1, BankOp(BALANCE, 3), time)
+        history.ok(90, 90, 1, BankResult(3, 0), time + 1)
+        history.invoke(90, 90, 2, BankOp(DEPOSIT, 3, 1234567), time + 2)
+        history.ok(90, 90, 2, BankResult(3, 2 * 1234567), time + 3)
+        assert check(history).outcome is VIOLATION
 
-    def test_all_money_of_one_bank_moves_between_two_accounts_under_64_clients(self) -> None:
+    def test_high_contention_history_passes(self) -> None:
         rng = random.Random(13)
-        made = run(rng, operations=1500, processes=64, accounts=2, amount_max=50, kinds=(DEPOSIT, TRANSFER))
-        assert any(operation.op.kind == TRANSFER for operation in made.operations)
-        assert check(made).outcome is OK
+        history = generate_history(
+            rng, operations=1500, processes=64, accounts=2, amount_max=50, kinds=(DEPOSIT, TRANSFER)
+        )
+        assert any(operation.op.kind == TRANSFER for operation in history.operations)
+        assert check(history).outcome is OK
 
     def test_ten_thousand_operations_take_about_one_step_each(self) -> None:
-        made = run(random.Random(7), operations=10_000, processes=16, accounts=1001, amount_max=10_000, unknown=0.01)
+        history = generate_history(
+            random.Random(7), operations=10_000, processes=16, accounts=1001, amount_max=10_000, unknown=0.01
+        )
         start = time.perf_counter()
-        verdict = check(made)
+        verdict = check(history)
         seconds = time.perf_counter() - start
         print(f"10000 operations of 16 processes: {verdict.steps} steps, {seconds:.2f} s")
         assert verdict.outcome is OK

@@ -1,4 +1,4 @@
-"""paxosctl without a cluster: configurations are made and checked, first starts prepared, mistakes named."""
+"""Tests for `paxosctl` behavior that needs no running cluster."""
 
 import json
 from pathlib import Path
@@ -6,147 +6,147 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos_twisted.admin.admin_client import NodeApi
+from paxos_twisted.admin.admin_client import AdminClient
 from paxos_twisted.cli.main import cli
 from paxos_twisted.config.config import load, parse
 from paxos_twisted_lab.commands.main import cli as cluster_cli
 
 
-def call(*words: object, env: dict[str, str | None] | None = None) -> Result:
+def invoke(*args: object, env: dict[str, str | None] | None = None) -> Result:
     """Run paxosctl in this process."""
-    nothing: dict[str, str | None] = {"PAXOS_CONFIG": None, "PAXOS_OUTPUT": None}
-    return CliRunner().invoke(cli, [str(word) for word in words], env=nothing | (env or {}))
+    unset: dict[str, str | None] = {"PAXOS_CONFIG": None, "PAXOS_OUTPUT": None}
+    return CliRunner().invoke(cli, [str(arg) for arg in args], env=unset | (env or {}))
 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Path:
-    """A configuration with certificates, as `config make --out` writes it."""
+    """Generate a configuration and its certificates."""
     path = tmp_path / "cluster.yml"
-    assert call("config", "make", "--out", path).exit_code == 0
+    assert invoke("config", "generate", "--out", path).exit_code == 0
     return path
 
 
-def test_a_made_configuration_is_printed_and_passes_the_check(tmp_path: Path) -> None:
-    made = call("config", "make", "-f", 2, "--cluster", "five", "--profile", "lab")
+def test_generated_config_passes_validation(tmp_path: Path) -> None:
+    generated = invoke("config", "generate", "-f", 2, "--cluster", "five", "--profile", "lab")
     path = tmp_path / "c.yml"
-    path.write_text(made.stdout)
+    path.write_text(generated.stdout)
     assert len(load(path).members) == 5
-    checked = call("config", "check", path)
-    assert checked.exit_code == 0
-    assert "ok: 5 nodes of cluster five, 2 of them may fail (multipaxos, bank, profile lab" in checked.stdout
+    result = invoke("config", "check", path)
+    assert result.exit_code == 0
+    assert "ok: 5 nodes in cluster five, failure tolerance 2 (multipaxos, bank, profile lab" in result.stdout
 
 
-def test_a_made_configuration_has_a_node_on_each_machine() -> None:
-    made = call("config", "make", "--hosts", "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5")
-    assert [str(node.address) for node in parse(made.stdout).nodes] == [f"10.0.0.{n}:730{n}" for n in range(1, 6)]
-    assert call("config", "make", "--hosts", "10.0.0.1,10.0.0.2", "-f", 1).exit_code == 2
+def test_generate_assigns_one_node_per_host() -> None:
+    generated = invoke("config", "generate", "--hosts", "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5")
+    assert [str(node.address) for node in parse(generated.stdout).nodes] == [f"10.0.0.{n}:730{n}" for n in range(1, 6)]
+    assert invoke("config", "generate", "--hosts", "10.0.0.1,10.0.0.2", "-f", 1).exit_code == 2
 
 
-def test_a_configuration_is_not_overwritten(config: Path) -> None:
+def test_generate_does_not_overwrite(config: Path) -> None:
     before = config.read_bytes()
-    again = call("config", "make", "--out", config)
-    assert again.exit_code == 1
-    assert "exists" in again.stderr
+    result = invoke("config", "generate", "--out", config)
+    assert result.exit_code == 1
+    assert "exists" in result.stderr
     assert config.read_bytes() == before
 
 
-def test_the_effective_configuration_can_be_read_back(config: Path) -> None:
-    text = call("config", "check", config, "--effective").stdout
+def test_effective_config_round_trips(config: Path) -> None:
+    text = invoke("config", "check", config, "--effective").stdout
     (config.parent / "effective.yml").write_text(text)
     assert load(config.parent / "effective.yml").shared == load(config).shared
 
 
-def test_a_configuration_is_checked_as_if_it_stood_elsewhere(config: Path, tmp_path: Path) -> None:
-    elsewhere = tmp_path / "new" / "validated.tmp"
-    elsewhere.parent.mkdir()
-    elsewhere.write_bytes(config.read_bytes())
-    assert call("config", "check", elsewhere, "--as", config).exit_code == 0
+def test_check_accepts_alternate_path(config: Path, tmp_path: Path) -> None:
+    temp_path = tmp_path / "new" / "validated.tmp"
+    temp_path.parent.mkdir()
+    temp_path.write_bytes(config.read_bytes())
+    assert invoke("config", "check", temp_path, "--as", config).exit_code == 0
 
 
-def test_every_mistake_is_named_with_its_line(config: Path) -> None:
+def test_check_reports_all_errors_with_locations(config: Path) -> None:
     config.write_text(config.read_text().replace("profile: default", "profle: default").replace("id: 3", "id: 2"))
-    checked = call("config", "check", config)
-    assert checked.exit_code == 2
-    assert checked.stdout == ""
-    problems = checked.stderr.splitlines()
+    result = invoke("config", "check", config)
+    assert result.exit_code == 2
+    assert result.stdout == ""
+    problems = result.stderr.splitlines()
     assert any("profle" in line and 'did you mean "profile"' in line for line in problems)
     assert any("nodes[2]" in line for line in problems)
     assert all(line.startswith(f"{config}:") for line in problems)
 
 
-def test_mistakes_for_programs(config: Path) -> None:
+def test_check_reports_errors_as_json(config: Path) -> None:
     config.write_text("cluster: x\n")
-    checked = call("config", "check", config, "--output", "json")
-    assert checked.exit_code == 2
-    report = json.loads(checked.stdout)
+    result = invoke("config", "check", config, "--output", "json")
+    assert result.exit_code == 2
+    report = json.loads(result.stdout)
     assert report["ok"] is False
     assert report["problems"]
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "text"),
+    ("args", "code", "text"),
     [
         pytest.param(["status"], 2, "no cluster.yml found", id="no configuration"),
-        pytest.param(["-c", "/nowhere.yml", "status"], 2, "/nowhere.yml: cannot be read", id="one that is not there"),
-        pytest.param(["-c", "CONFIG", "metrics", "9"], 2, "There is no node '9'; there are 1, 2, 3", id="unknown node"),
-        pytest.param(["-c", "CONFIG", "metrics", "all"], 2, "of one node", id="metrics of all"),
+        pytest.param(["-c", "/nowhere.yml", "status"], 2, "/nowhere.yml: cannot be read", id="missing file"),
+        pytest.param(["-c", "CONFIG", "metrics", "9"], 2, "Unknown node '9'; expected 1, 2, 3", id="unknown node"),
+        pytest.param(["-c", "CONFIG", "metrics", "all"], 2, "a single node", id="metrics of all"),
         pytest.param(["-c", "CONFIG", "fault", "1", "set"], 2, "at least one RULE", id="a fault without a rule"),
         pytest.param(["-c", "CONFIG", "fault", "1", "clear", "x"], 2, "take none", id="clearing with a rule"),
         pytest.param(
-            ["-c", "CONFIG", "--timeout", "5", "status"], 2, "is not a duration", id="a time without its unit"
+            ["-c", "CONFIG", "--timeout", "5", "status"], 2, "is not a duration", id="duration without a unit"
         ),
-        pytest.param(["config", "make", "-f", "9"], 2, "range", id="a cluster that is too large"),
+        pytest.param(["config", "generate", "-f", "9"], 2, "range", id="a cluster that is too large"),
     ],
 )
-def test_wrong_command_lines_are_explained(
-    config: Path, monkeypatch: pytest.MonkeyPatch, words: list[str], code: int, text: str
+def test_invalid_arguments_produce_usage_error(
+    config: Path, monkeypatch: pytest.MonkeyPatch, args: list[str], code: int, text: str
 ) -> None:
     monkeypatch.chdir("/")
-    done = call(*[str(config) if word == "CONFIG" else word for word in words])
-    assert done.exit_code == code
-    assert text in done.stderr
-    assert done.stdout == ""
+    result = invoke(*[str(config) if arg == "CONFIG" else arg for arg in args])
+    assert result.exit_code == code
+    assert text in result.stderr
+    assert result.stdout == ""
 
 
-@pytest.mark.parametrize("form", ["option", "environment", "folder", "of paxoscluster up"])
-def test_the_configuration_is_found(config: Path, monkeypatch: pytest.MonkeyPatch, form: str) -> None:
-    monkeypatch.chdir(config.parent if form == "folder" else "/")
-    if form == "of paxoscluster up":
+@pytest.mark.parametrize("source", ["option", "environment", "directory", "local cluster"])
+def test_config_is_discovered(config: Path, monkeypatch: pytest.MonkeyPatch, source: str) -> None:
+    monkeypatch.chdir(config.parent if source == "directory" else "/")
+    if source == "local cluster":
         monkeypatch.setenv("PAXOS_CLUSTER_DIR", str(config.parent))
-    words = ["-c", config] if form == "option" else []
-    env: dict[str, str | None] = {"PAXOS_CONFIG": str(config)} if form == "environment" else {}
-    done = call(*words, "leader", env=env)
-    assert done.exit_code == 4  # it was found, but nobody runs
-    assert "nobody leads" in done.stderr
+    args = ["-c", config] if source == "option" else []
+    env: dict[str, str | None] = {"PAXOS_CONFIG": str(config)} if source == "environment" else {}
+    result = invoke(*args, "leader", env=env)
+    assert result.exit_code == 4  # The configuration was found, but no node is running.
+    assert "no leader found" in result.stderr
 
 
-def test_an_engine_without_leaders_has_none_to_show_or_to_kill(tmp_path: Path) -> None:
+def test_leader_commands_fail_with_leaderless_engine(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yml"
-    call("config", "make", "--engine", "epaxos", "--out", path)
-    shown = call("-c", path, "leader")
-    assert (shown.exit_code, shown.stderr) == (1, "with engine epaxos nobody leads: every node serves\n")
-    killed = CliRunner().invoke(cluster_cli, ["kill", "leader", "--dir", str(tmp_path)])
-    assert killed.exit_code == 2
-    assert "name a node: 1, 2, 3" in killed.stderr
+    invoke("config", "generate", "--engine", "epaxos", "--out", path)
+    result = invoke("-c", path, "leader")
+    assert (result.exit_code, result.stderr) == (1, "engine epaxos has no leader; every node serves clients\n")
+    kill_result = CliRunner().invoke(cluster_cli, ["kill", "leader", "--dir", str(tmp_path)])
+    assert kill_result.exit_code == 2
+    assert "specify a node: 1, 2, 3" in kill_result.stderr
 
 
-def test_a_cluster_that_does_not_run_is_shown_and_judged_as_such(config: Path) -> None:
-    # At the usual address somebody's cluster may run just now.
+def test_stopped_cluster_is_reported_as_unreachable(config: Path) -> None:
+    # Another cluster may be running on the default address.
     config.write_text(config.read_text().replace("127.0.0.1", "127.77.0.1"))
-    shown = call("-c", config, "status")
-    assert shown.exit_code == 4
-    assert shown.stdout.count("nobody listens there") == 3
-    judged = call("-c", config, "--output", "json", "verify", "--wait", "100ms")
-    assert judged.exit_code == 4
-    assert json.loads(judged.stdout)["verdict"] == "unknown"
-    ordered = call("-c", config, "snapshot", "2")
-    assert ordered.exit_code == 1
-    assert "nobody listens there" in ordered.stdout
+    result = invoke("-c", config, "status")
+    assert result.exit_code == 4
+    assert result.stdout.count("connection refused") == 3
+    verify_result = invoke("-c", config, "--output", "json", "verify", "--wait", "100ms")
+    assert verify_result.exit_code == 4
+    assert json.loads(verify_result.stdout)["verdict"] == "unknown"
+    snapshot_result = invoke("-c", config, "snapshot", "2")
+    assert snapshot_result.exit_code == 1
+    assert "connection refused" in snapshot_result.stdout
 
 
-def test_a_node_is_not_asked_to_log_itself_out(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """cluster.yml may still name it, and the thief at its address would say that it is done."""
-    asked: list[int] = []
-    monkeypatch.setattr(NodeApi, "order", lambda api, *order: asked.append(api.node))
-    assert call("-c", config, "users", "log-out", "node-1").exit_code == 0
-    assert asked == [2]
+def test_revocation_is_not_sent_to_the_revoked_node(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An attacker at that node's address could falsely acknowledge the revocation."""
+    contacted: list[int] = []
+    monkeypatch.setattr(AdminClient, "post", lambda api, *args: contacted.append(api.node))
+    assert invoke("-c", config, "user", "revoke-credentials", "node-1").exit_code == 0
+    assert contacted == [2]

@@ -1,21 +1,21 @@
-"""docs/wire.md lists the messages as they are."""
+"""Tests for the generated wire protocol reference."""
 
 import pytest
 
-from paxos_twisted.cli.docgen import PAGE, groups, page, table
+from paxos_twisted.cli.docgen import DOC_PATH, message_groups, render_table, update_document
 from paxos_twisted.consensus.multipaxos.messages import Promise
 
 
-def test_page_is_current() -> None:
-    text = PAGE.read_text()
-    assert text == page(text), "type: python -m paxos_twisted.cli.docgen"
+def test_reference_is_up_to_date() -> None:
+    text = DOC_PATH.read_text()
+    assert text == update_document(text), "run: python -m paxos_twisted.cli.docgen"
 
 
-def test_fields_are_told_with_their_types() -> None:
-    line = table([Promise])[-1]
+def test_fields_are_listed_with_types() -> None:
+    line = render_table([Promise])[-1]
     assert "`votes` list of [slot: integer, vrnd: integer, vval: bytes, count: integer]; `first` integer" in line
 
 
-@pytest.mark.parametrize("name", groups())
-def test_no_two_messages_of_a_group_share_a_tag(name: str) -> None:
-    assert len(table(groups()[name])) == 2 + len(groups()[name])
+@pytest.mark.parametrize("name", message_groups())
+def test_tags_are_unique_within_group(name: str) -> None:
+    assert len(render_table(message_groups()[name])) == 2 + len(message_groups()[name])

@@ -1,5 +1,6 @@
-"""Changes of members, backups, archives and rescues, while nodes start, die, or are not what the file says."""
+"""Tests for membership, backup and recovery commands with starting, failed or misconfigured nodes."""
 
+import json
 from collections.abc import Mapping
 from io import BytesIO
 from pathlib import Path
@@ -11,24 +12,24 @@ from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
 from paxos_twisted.admin.admin_client import (
+    AdminClient,
     DiskStatus,
     LearnerStatus,
     MemberStatus,
-    NobodyListens,
-    NodeApi,
-    NodeRefused,
+    NodeNotListeningError,
+    NodeRejectedError,
     NodeStatus,
 )
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli import archive, backup_commands, main
-from paxos_twisted.cli.command_line import Settings
+from paxos_twisted.cli.command_line import GlobalOptions
 from paxos_twisted.cli.point_in_time import read_backup
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.backup import Head, stream
-from tests.admin.statuses import DEAD, status
+from paxos_twisted.storage.backup import BackupHeader, stream_backup
+from tests.admin.statuses import UNREACHABLE, make_status
 
 CAUGHT_UP = LearnerStatus(9, is_caught_up=True)
 
@@ -37,273 +38,308 @@ def member(node: int, port: int = 7100) -> MemberStatus:
     return MemberStatus(node, f"127.0.0.1:{port + node}", f"127.0.0.1:{port + 100 + node}", f"disk {node}")
 
 
-class Nodes:
-    """Stands in for the pages of all nodes. The file names nodes 1 to 3."""
+class FakeCluster:
+    """A fake admin API for all nodes. The configuration lists nodes 1 to 3."""
 
     def __init__(self, config: Path) -> None:
         self.config = config
-        self.at: dict[str, NodeStatus] = {}
-        self.orders: list[list[MemberStatus]] = []
-        self.dies_at: dict[str, list[int]] = {}
-        """Who dies when such an order is given."""
-        self.writing: list[int] = []
-        """Whose snapshot never ends."""
+        self.statuses: dict[str, NodeStatus] = {}
+        self.reconfigurations: list[list[MemberStatus]] = []
+        self.crash_on: dict[str, list[int]] = {}
+        """The nodes that crash when each admin endpoint is called."""
+        self.slow_snapshots: list[int] = []
+        """The nodes whose snapshot never completes."""
 
-    def run(self, *members: MemberStatus) -> None:
-        for one in members:
-            self.at[one.http] = status(one.node, identity=one.identity, members=list(members))
+    def add_members(self, *members: MemberStatus) -> None:
+        for entry in members:
+            self.statuses[entry.http] = make_status(entry.node, storage_id=entry.storage_id, members=list(members))
 
-    def learn(self, node: int, **more: Any) -> None:
-        usual = {"identity": f"disk {node}", "members": [member(1), member(node)], "learner": CAUGHT_UP, "ready": False}
-        self.at[member(node).http] = status(node, 0, **(usual | more))
+    def add_learner(self, node: int, **overrides: Any) -> None:
+        defaults = {
+            "storage_id": f"disk {node}",
+            "members": [member(1), member(node)],
+            "learner": CAUGHT_UP,
+            "ready": False,
+        }
+        self.statuses[member(node).http] = make_status(node, 0, **(defaults | overrides))
 
-    def start(self, node: int) -> None:
-        """It reads its log."""
-        self.at[member(node).http] = NodeStatus("test", node)
+    def add_starting_node(self, node: int) -> None:
+        """Add a node that is still replaying its log."""
+        self.statuses[member(node).http] = NodeStatus("test", node)
 
-    def status(self, api: NodeApi) -> NodeStatus:
-        if str(api.address) not in self.at:
-            raise DEAD
-        return self.at[str(api.address)]
+    def status(self, api: AdminClient) -> NodeStatus:
+        if str(api.address) not in self.statuses:
+            raise UNREACHABLE
+        return self.statuses[str(api.address)]
 
-    def order(self, api: NodeApi, name: str, body: Mapping[str, Any]) -> Any:
-        if str(api.address) not in self.at:
-            raise NobodyListens("nobody listens there")
-        self.at = {at: one for at, one in self.at.items() if one.node not in self.dies_at.get(name, ())}
+    def post(self, api: AdminClient, name: str, body: Mapping[str, Any]) -> Any:
+        if str(api.address) not in self.statuses:
+            raise NodeNotListeningError("connection refused")
+        self.statuses = {
+            address: entry for address, entry in self.statuses.items() if entry.node not in self.crash_on.get(name, ())
+        }
         if name == "members":
-            self.orders.append(body["members"])
-            entered = {"epoch": 1, "members": body["members"], "ready": True, "learner": None}
-            self.at = {at: replace(one, **entered) for at, one in self.at.items()}
-        return {"is_ready": api.node not in self.writing}
+            self.reconfigurations.append(body["members"])
+            new_epoch = {"epoch": 1, "members": body["members"], "ready": True, "learner": None}
+            self.statuses = {address: replace(entry, **new_epoch) for address, entry in self.statuses.items()}
+        return {"is_ready": api.node not in self.slow_snapshots}
 
-    def type(self, words: str) -> Result:
-        return CliRunner(env={"COLUMNS": "999"}).invoke(main.cli, [*words.split(), "--config", str(self.config)])
+    def invoke(self, args: str) -> Result:
+        return CliRunner(env={"COLUMNS": "999"}).invoke(main.cli, [*args.split(), "--config", str(self.config)])
 
-    def change(self, words: str) -> Result:
-        return self.type(f"members {words} --wait 1ms")
+    def change_members(self, args: str) -> Result:
+        return self.invoke(f"member {args} --wait 1ms")
 
 
 @pytest.fixture
-def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Nodes:
-    made = Nodes(tmp_path / "cluster.yml")
-    made.config.write_text(make_config(1, cluster="test", ports=[(7100 + node, 7200 + node) for node in (1, 2, 3)]))
-    monkeypatch.setattr(NodeApi, "status", lambda api: made.status(api))  # noqa: PLW0108 - it gets no `self` otherwise
-    monkeypatch.setattr(NodeApi, "order", lambda *given: made.order(*given))  # noqa: PLW0108
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
+    fake = FakeCluster(tmp_path / "cluster.yml")
+    fake.config.write_text(make_config(1, cluster="test", ports=[(7100 + node, 7200 + node) for node in (1, 2, 3)]))
+    # A bound method would not receive the client as an argument.
+    monkeypatch.setattr(AdminClient, "status", lambda api: fake.status(api))  # noqa: PLW0108
+    monkeypatch.setattr(AdminClient, "post", lambda *args: fake.post(*args))  # noqa: PLW0108
     monkeypatch.setattr("time.sleep", lambda _: None)
-    return made
+    return fake
 
 
-def test_a_member_that_reads_its_log_is_not_taken_for_a_new_node(nodes: Nodes) -> None:
-    nodes.run(member(1), member(2), member(3))
-    nodes.start(3)
-    assert "nothing to do" in nodes.change("set").stderr
-    assert not nodes.orders
+def test_starting_member_is_not_treated_as_new(cluster: FakeCluster) -> None:
+    cluster.add_members(member(1), member(2), member(3))
+    cluster.add_starting_node(3)
+    assert "nothing to do" in cluster.change_members("apply").stderr
+    assert not cluster.reconfigurations
 
 
-def test_a_new_node_that_starts_is_not_let_in_without_a_name(nodes: Nodes) -> None:
-    nodes.run(member(1))
-    nodes.learn(2)
-    nodes.start(3)
-    assert "node 3 is to become a member, but does not answer (it reads its log)" in nodes.change("add 2 3").stderr
-    assert not nodes.orders
+def test_json_output_reports_whether_membership_changed(cluster: FakeCluster) -> None:
+    cluster.add_members(member(1), member(2), member(3))
+    for changed in (True, False):
+        assert json.loads(cluster.invoke("member remove 2 3 --output json").stdout)["changed"] is changed
 
 
-def test_an_old_file_moves_nobody_back_and_hides_nobody(nodes: Nodes) -> None:
+def test_starting_node_cannot_be_added(cluster: FakeCluster) -> None:
+    cluster.add_members(member(1))
+    cluster.add_learner(2)
+    cluster.add_starting_node(3)
+    assert "cannot add node 3 because it is unreachable (replaying its log)" in cluster.change_members("add 2 3").stderr
+    assert not cluster.reconfigurations
+
+
+def test_stale_config_does_not_override_membership(cluster: FakeCluster) -> None:
     staying = [member(3, port=9000), member(4), member(5)]
-    nodes.run(member(1), member(2), *staying)
-    assert nodes.type("members").stdout.count("follower") == 4
-    assert nodes.type("members remove 1 2").exit_code == 0
-    assert nodes.orders == [staying]
+    cluster.add_members(member(1), member(2), *staying)
+    assert cluster.invoke("member list").stdout.count("follower") == 4
+    assert cluster.invoke("member remove 1 2").exit_code == 0
+    assert cluster.reconfigurations == [staying]
 
 
-def test_members_that_read_their_logs_are_not_said_to_have_moved(nodes: Nodes) -> None:
-    nodes.at[member(1).http] = status(1, ready=False, epoch=1, members=[member(2), member(3), member(4)])
-    nodes.start(2)
-    assert "None of these members answers" not in nodes.type("members").stdout
+def test_starting_members_do_not_trigger_stale_config_hint(cluster: FakeCluster) -> None:
+    cluster.statuses[member(1).http] = make_status(1, ready=False, epoch=1, members=[member(2), member(3), member(4)])
+    cluster.add_starting_node(2)
+    assert "None of these members is reachable" not in cluster.invoke("member list").stdout
 
 
-def test_members_are_followed_through_several_changes(nodes: Nodes) -> None:
-    nodes.at[member(1).http] = status(1, ready=False, epoch=1, members=[member(2), member(3), member(4)])
-    assert "They may have changed since" in nodes.type("members").stdout
+def test_discovery_follows_multiple_reconfigurations(cluster: FakeCluster) -> None:
+    cluster.statuses[member(1).http] = make_status(1, ready=False, epoch=1, members=[member(2), member(3), member(4)])
+    assert "The membership may have changed" in cluster.invoke("member list").stdout
     for node in 4, 5, 6:
         members = [member(4), member(5), member(6)]
-        nodes.at[member(node).http] = status(node, epoch=3, identity=f"disk {node}", members=members)
-    assert nodes.type("members").stdout.count("follower") == 3
+        cluster.statuses[member(node).http] = make_status(node, epoch=3, storage_id=f"disk {node}", members=members)
+    assert cluster.invoke("member list").stdout.count("follower") == 3
 
 
-@pytest.mark.parametrize("words", ["set", "replace 2 3", "upgrade"])
+@pytest.mark.parametrize("args", ["member apply", "member replace 2 3", "upgrade finalize"])
 @pytest.mark.parametrize("epoch", [0, 2])
-def test_a_node_that_has_begun_a_cluster_of_its_own_changes_nothing(nodes: Nodes, words: str, epoch: int) -> None:
-    nodes.run(member(1), member(2), member(4))
-    nodes.at = {at: replace(one, epoch=epoch) for at, one in nodes.at.items()}
-    nodes.at[member(3).http] = status(3, 1000, identity="disk 3", members=[member(3)])
-    done = nodes.change(words)
-    assert (done.exit_code, "two clusters of the same name" in done.stderr, nodes.orders) == (1, True, [])
-    assert "two clusters of the same name" in nodes.type("members").stdout
+def test_split_cluster_blocks_changes(cluster: FakeCluster, args: str, epoch: int) -> None:
+    cluster.add_members(member(1), member(2), member(4))
+    cluster.statuses = {address: replace(entry, epoch=epoch) for address, entry in cluster.statuses.items()}
+    cluster.statuses[member(3).http] = make_status(3, 1000, storage_id="disk 3", members=[member(3)])
+    result = cluster.invoke(f"{args} --wait 1ms")
+    assert (result.exit_code, "two clusters with the same name" in result.stderr, cluster.reconfigurations) == (
+        1,
+        True,
+        [],
+    )
+    assert "two clusters with the same name" in cluster.invoke("member list").stdout
 
 
-def test_new_nodes_that_know_only_each_other_are_said_to_have_taken_over_nothing(nodes: Nodes) -> None:
-    nodes.run(member(1), member(2), member(3))
-    assert "have taken over nothing" in nodes.change("set").stderr
+def test_apply_warns_that_bootstrapped_nodes_inherited_no_state(cluster: FakeCluster) -> None:
+    cluster.add_members(member(1), member(2), member(3))
+    assert "have not received state" in cluster.change_members("apply").stderr
 
 
-def test_two_lost_disks_of_three_need_a_rescue(nodes: Nodes) -> None:
+def test_majority_disk_loss_suggests_forced_recovery(cluster: FakeCluster) -> None:
     members = [member(1), member(2), member(3)]
-    nodes.at[member(3).http] = status(3, -1, ready=False, leader=-1, identity="disk 3", members=members)
+    cluster.statuses[member(3).http] = make_status(3, -1, ready=False, leader=-1, storage_id="disk 3", members=members)
     for node in 1, 2:
-        unknown = [replace(one, identity="") for one in members]
-        nodes.at[member(node).http] = status(node, -1, ready=False, leader=-1, identity="empty", members=unknown)
-    assert "type there: paxosctl rescue 3. Nothing was changed" in nodes.change("set").stderr
+        unknown = [replace(entry, storage_id="") for entry in members]
+        cluster.statuses[member(node).http] = make_status(
+            node, -1, ready=False, leader=-1, storage_id="empty", members=unknown
+        )
+    assert (
+        "run on its host: paxosctl force-new-cluster 3. Nothing was changed" in cluster.change_members("apply").stderr
+    )
 
 
 @pytest.mark.parametrize(
-    ("wrong", "why"),
+    ("overrides", "message"),
     [
         ({"disk": DiskStatus("full")}, "node 3: its disk is full"),
-        ({"members": [member(3)]}, "node 3: its file names no other node"),
-        ({"address": "127.0.0.1:9003"}, "node 3 has the address 127.0.0.1:9003 in its own file"),
+        ({"members": [member(3)]}, "node 3: its configuration lists no other nodes"),
+        ({"address": "127.0.0.1:9003"}, "node 3 has the address 127.0.0.1:9003 in its own configuration"),
         ({"cluster": "other"}, "it belongs to cluster other"),
     ],
 )
-def test_a_new_node_that_could_not_take_part_is_not_let_in(nodes: Nodes, wrong: dict[str, Any], why: str) -> None:
-    nodes.run(member(1))
-    nodes.learn(2)
-    nodes.learn(3, **wrong)
-    assert why in nodes.change("set").stderr
-    assert not nodes.orders
+def test_unusable_learner_is_not_added(cluster: FakeCluster, overrides: dict[str, Any], message: str) -> None:
+    cluster.add_members(member(1))
+    cluster.add_learner(2)
+    cluster.add_learner(3, **overrides)
+    assert message in cluster.change_members("apply").stderr
+    assert not cluster.reconfigurations
 
 
-def test_nothing_is_ordered_when_the_new_majority_has_died_during_the_preparations(nodes: Nodes) -> None:
-    nodes.run(member(1))
-    nodes.learn(2)
-    nodes.learn(3)
-    nodes.dies_at["prepare"] = [2, 3]
-    assert "of the new members only 1 answer" in nodes.change("set").stderr
-    assert not nodes.orders
+def test_change_is_not_submitted_if_new_quorum_fails_during_preparation(cluster: FakeCluster) -> None:
+    cluster.add_members(member(1))
+    cluster.add_learner(2)
+    cluster.add_learner(3)
+    cluster.crash_on["prepare"] = [2, 3]
+    assert "the new members would have no quorum (reachable: 1)" in cluster.change_members("apply").stderr
+    assert not cluster.reconfigurations
 
 
 @pytest.mark.parametrize(
-    ("engine", "size", "writing", "is_changed"),
+    ("engine", "size", "slow_snapshots", "is_changed"),
     [
-        pytest.param("multipaxos", 3, [3], True, id="not for a learner that comes later"),
-        pytest.param("multipaxos", 3, [2], False, id="so it is no substitute for a member"),
-        pytest.param("multipaxos", 5, [2], True, id="not for a minority"),
-        pytest.param("multipaxos", 5, [2, 4], False, id="for a majority"),
-        pytest.param("multipaxos", 5, [1], False, id="for the leader"),
-        pytest.param("primary-backup", 5, [2], False, id="for every backup of the first view"),
-        pytest.param("primary-backup", 5, [3], True, id="which has no learner in it"),
+        pytest.param("multipaxos", 3, [3], True, id="slow learner does not block"),
+        pytest.param("multipaxos", 3, [2], False, id="learner cannot replace a slow member"),
+        pytest.param("multipaxos", 5, [2], True, id="slow minority does not block"),
+        pytest.param("multipaxos", 5, [2, 4], False, id="slow quorum blocks"),
+        pytest.param("multipaxos", 5, [1], False, id="slow leader blocks"),
+        pytest.param("primary-backup", 5, [2], False, id="slow backup in the first view blocks"),
+        pytest.param("primary-backup", 5, [3], True, id="first view excludes learners"),
     ],
 )
-def test_a_change_waits_for_the_snapshots_of_those_that_clients_would_wait_for(
-    nodes: Nodes, engine: str, size: int, writing: list[int], is_changed: bool
+def test_change_waits_only_for_required_snapshots(
+    cluster: FakeCluster, engine: str, size: int, slow_snapshots: list[int], is_changed: bool
 ) -> None:
-    nodes.run(*map(member, range(1, size + 1)))
-    nodes.at = {at: replace(one, leader=1, engine=engine) for at, one in nodes.at.items()}
-    nodes.learn(3, identity="new disk")
-    nodes.writing = writing
-    done = nodes.change("replace 3 3")
-    assert (bool(nodes.orders), "has no recent snapshot" in done.stderr) == (is_changed, not is_changed), done.stderr
+    cluster.add_members(*map(member, range(1, size + 1)))
+    cluster.statuses = {address: replace(entry, leader=1, engine=engine) for address, entry in cluster.statuses.items()}
+    cluster.add_learner(3, storage_id="new disk")
+    cluster.slow_snapshots = slow_snapshots
+    result = cluster.change_members("replace 3 3")
+    assert (bool(cluster.reconfigurations), "has no recent snapshot" in result.stderr) == (
+        is_changed,
+        not is_changed,
+    ), result.stderr
 
 
-def test_a_node_that_dies_in_the_step_is_named(nodes: Nodes) -> None:
-    nodes.run(member(1))
-    nodes.learn(2)
-    nodes.learn(3)
-    nodes.dies_at["members"] = [3]
-    done = nodes.type("members set --wait 300ms")
-    assert (done.exit_code, done.stderr.startswith("the members have changed, but node 3: ")) == (4, True), done.stderr
+def test_node_failure_during_change_is_reported(cluster: FakeCluster) -> None:
+    cluster.add_members(member(1))
+    cluster.add_learner(2)
+    cluster.add_learner(3)
+    cluster.crash_on["members"] = [3]
+    result = cluster.invoke("member apply --wait 300ms")
+    assert (result.exit_code, result.stderr.startswith("the membership has changed, but node 3: ")) == (4, True), (
+        result.stderr
+    )
 
 
-def test_an_archive_does_not_forget_the_members_because_one_reads_its_log(nodes: Nodes, tmp_path: Path) -> None:
-    nodes.run(member(1), member(2), member(3))
-    nodes.start(1)
-    assert list(archive.Archive(Settings(), load(nodes.config), tmp_path, None)._look()) == [1, 2, 3]
+def test_archiver_keeps_membership_while_a_node_starts(cluster: FakeCluster, tmp_path: Path) -> None:
+    cluster.add_members(member(1), member(2), member(3))
+    cluster.add_starting_node(1)
+    assert list(archive.Archiver(GlobalOptions(), load(cluster.config), tmp_path, None)._refresh_members()) == [1, 2, 3]
 
 
-def test_without_a_majority_the_node_that_knows_most_is_backed_up(nodes: Nodes) -> None:
-    nodes.learn(1)
-    nodes.at[member(2).http] = status(2, 5, ready=False)
-    nodes.at[member(3).http] = status(3, 8, ready=False)
-    asked = backup_commands.least_busy(Settings().apis(load(nodes.config)))
-    assert asked is not None
-    assert asked.node == NodeId(3)
+def test_backup_without_quorum_uses_most_advanced_node(cluster: FakeCluster) -> None:
+    cluster.add_learner(1)
+    cluster.statuses[member(2).http] = make_status(2, 5, ready=False)
+    cluster.statuses[member(3).http] = make_status(3, 8, ready=False)
+    source = backup_commands.choose_backup_source(GlobalOptions().apis(load(cluster.config)))
+    assert source is not None
+    assert source.node == NodeId(3)
 
 
-def test_another_node_gives_the_backup_if_the_first_one_dies(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fetch(api: NodeApi, file: Path, is_stale: bool) -> Mock:
+def test_backup_fails_over_to_another_node(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def download_backup(api: AdminClient, file: Path, allow_stale: bool) -> Mock:
         if api.node == 2:
-            del nodes.at[str(api.address)]
-            raise DEAD
+            del cluster.statuses[str(api.address)]
+            raise UNREACHABLE
         file.touch()
-        return Mock(head=Mock(date_ms=0))
+        return Mock(header=Mock(wall_time_ms=0))
 
-    nodes.run(member(1), member(2), member(3))
-    monkeypatch.setattr(backup_commands, "fetch", fetch)
-    assert "from node 3" in nodes.type(f"backup {nodes.config.with_name('one.backup')}").stdout
+    cluster.add_members(member(1), member(2), member(3))
+    monkeypatch.setattr(backup_commands, "download_backup", download_backup)
+    assert "from node 3" in cluster.invoke(f"backup {cluster.config.with_name('one.backup')}").stdout
 
 
-def test_a_backup_with_an_old_file_comes_from_a_member(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fetch(api: NodeApi, file: Path, is_stale: bool) -> Mock:
+def test_backup_with_stale_config_discovers_current_member(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def download_backup(api: AdminClient, file: Path, allow_stale: bool) -> Mock:
         if api.node == 1:
-            raise NodeRefused("node 1 is no member any more", 403)
+            raise NodeRejectedError("node 1 is no longer a member", 403)
         file.touch()
-        return Mock(head=Mock(date_ms=0))
+        return Mock(header=Mock(wall_time_ms=0))
 
-    nodes.run(member(4))
-    nodes.at[member(1).http] = status(1, ready=False, epoch=1, members=[member(4)])
-    monkeypatch.setattr(backup_commands, "fetch", fetch)
-    assert "from node 4" in nodes.type(f"backup {nodes.config.with_name('one.backup')}").stdout
-
-
-def test_nothing_is_rescued_while_another_node_reads_its_log(nodes: Nodes) -> None:
-    nodes.start(1)
-    assert "node 1 reads its log" in nodes.type("rescue 3 --yes").stderr
+    cluster.add_members(member(4))
+    cluster.statuses[member(1).http] = make_status(1, ready=False, epoch=1, members=[member(4)])
+    monkeypatch.setattr(backup_commands, "download_backup", download_backup)
+    assert "from node 4" in cluster.invoke(f"backup {cluster.config.with_name('one.backup')}").stdout
 
 
-def test_a_cluster_of_one_needs_no_rescue(nodes: Nodes) -> None:
-    """As when the command is repeated."""
-    nodes.config.write_text(make_config(0, cluster="test"))
-    assert "node 1 is the only member" in nodes.type("rescue 1 --yes").stderr
+def test_forced_recovery_is_rejected_while_a_peer_starts(cluster: FakeCluster) -> None:
+    cluster.add_starting_node(1)
+    assert "node 1 is still replaying its log" in cluster.invoke("force-new-cluster 3 --yes").stderr
 
 
-def giver() -> Mock:
-    """A node that gives the backup of an empty bank."""
+def test_forced_recovery_is_rejected_for_single_member(cluster: FakeCluster) -> None:
+    """This happens when the command is run twice."""
+    cluster.config.write_text(make_config(0, cluster="test"))
+    assert "node 1 is the only member" in cluster.invoke("force-new-cluster 1 --yes").stderr
+
+
+def make_backup_source() -> Mock:
+    """Return a fake admin client that serves a backup of an empty bank."""
     state = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
-    whole = b"".join(stream(Head(NEWEST, "", "test", "multipaxos", "bank", state.applied, 0), state.photograph()))
-    return Mock(timeout_s=1, with_timeout=lambda _: Mock(long_order=lambda *_: BytesIO(whole)))
+    data = b"".join(
+        stream_backup(
+            BackupHeader(LATEST_FORMAT, "", "test", "multipaxos", "bank", state.applied, 0), state.begin_snapshot()
+        )
+    )
+    return Mock(timeout_s=1, with_timeout=lambda _: Mock(post_streaming=lambda *_: BytesIO(data)))
 
 
-def test_of_two_backups_with_one_name_the_second_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    def second(_: object = None) -> None:
+def test_concurrent_backup_to_same_path_is_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def attempt_second_backup(_: object = None) -> None:
         with pytest.raises(SystemExit):
-            backup_commands.fetch(giver(), file)
+            backup_commands.download_backup(make_backup_source(), file)
 
     file = tmp_path / "one.backup"
     (tmp_path / "one.backup.unfinished").write_bytes(b"left by kill -9" * 1000)
-    digest = backup_commands.fetch(giver(), file, meanwhile=second).digest
+    digest = backup_commands.download_backup(make_backup_source(), file, on_progress=attempt_second_backup).digest
     assert "is being written" in capsys.readouterr().err
-    second()
+    attempt_second_backup()
     assert "exists" in capsys.readouterr().err
     assert read_backup(file).digest == digest
     assert list(tmp_path.iterdir()) == [file]
 
 
-def test_a_backup_is_not_named_like_lines(nodes: Nodes, tmp_path: Path) -> None:
-    assert "`restore` would take it for lines" in nodes.type(f"backup {tmp_path}/a.jsonl").stderr
+def test_backup_rejects_jsonl_suffix(cluster: FakeCluster, tmp_path: Path) -> None:
+    assert "suffix is reserved for JSON Lines" in cluster.invoke(f"backup {tmp_path}/a.jsonl").stderr
 
 
-@pytest.mark.parametrize(("cut", "more"), [(8, b""), (1, b""), (8, bytes(8)), (0, b"more")])
-def test_a_backup_with_a_wrong_end_is_not_good(nodes: Nodes, tmp_path: Path, cut: int, more: bytes) -> None:
-    backup_commands.fetch(giver(), file := tmp_path / "one.backup")
-    file.write_bytes(file.read_bytes()[: -cut or None] + more)
-    assert "its end is damaged" in nodes.type(f"backup --verify {file}").stderr
+@pytest.mark.parametrize(("truncated_bytes", "suffix"), [(8, b""), (1, b""), (8, bytes(8)), (0, b"more")])
+def test_verify_detects_corrupt_trailer(
+    cluster: FakeCluster, tmp_path: Path, truncated_bytes: int, suffix: bytes
+) -> None:
+    backup_commands.download_backup(make_backup_source(), file := tmp_path / "one.backup")
+    file.write_bytes(file.read_bytes()[: -truncated_bytes or None] + suffix)
+    assert "the end of the file is corrupt" in cluster.invoke(f"backup --verify {file}").stderr
 
 
-def test_a_restore_makes_all_directories_or_none(nodes: Nodes, tmp_path: Path) -> None:
-    backup_commands.fetch(giver(), file := tmp_path / "one.backup")
+def test_restore_checks_all_directories_before_creating_any(cluster: FakeCluster, tmp_path: Path) -> None:
+    backup_commands.download_backup(make_backup_source(), file := tmp_path / "one.backup")
     (tmp_path / "data/2/lost+found").mkdir(parents=True)
-    (left := tmp_path / "data/2/node.db.new").touch()
-    assert "If a restore was broken off" in nodes.type(f"restore {file} all").stderr
+    (leftover := tmp_path / "data/2/node.db.new").touch()
+    assert "If an earlier restore was interrupted" in cluster.invoke(f"restore {file} all").stderr
     assert not (tmp_path / "data/1").exists()
-    left.unlink()
-    assert f"paxosnode --config {nodes.config} --node-id 2\n" in nodes.type(f"restore {file} all").stdout
+    leftover.unlink()
+    assert f"paxosnode --config {cluster.config} --node-id 2\n" in cluster.invoke(f"restore {file} all").stdout

@@ -1,15 +1,15 @@
-"""What tests of the client share."""
+"""Shared fixtures for the client tests."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from tests.client.harness import Stage
+from tests.client.harness import ClientHarness
 
 
 @pytest.fixture
-def stage() -> Iterator[Stage]:
-    """Three nodes that the test plays, and a client."""
-    stage = Stage()
-    yield stage
-    stage.end()
+def harness() -> Iterator[ClientHarness]:
+    """Provide a client pool with three fake nodes, and check for leaks afterward."""
+    harness = ClientHarness()
+    yield harness
+    harness.end()

@@ -1,4 +1,4 @@
-"""A stage on which a test plays the nodes, one message at a time, and a client pool acts. Virtual time, no sockets."""
+"""A harness that connects a real client pool to scripted nodes, using virtual time and no sockets."""
 
 from random import Random
 from types import SimpleNamespace
@@ -15,37 +15,36 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankRes
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.protocol.client import Answer, Bundle, NoLeader, Redirect
-from paxos_twisted.protocol.command import Command, Series
-from paxos_twisted.protocol.frames import FrameReader, frame
+from paxos_twisted.protocol.client import NoLeader, OpReply, Redirect, RequestBatch
+from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import Request
-from paxos_twisted_client.timeouts import Patience
+from paxos_twisted_client.timeouts import Timeouts
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(
-    Command[Bank.op_type] | Series[Bank.series_type] | Bundle[Bank.op_type] | ClientHello
+    Command[Bank.op_type] | OpBatch[Bank.op_batch_type] | RequestBatch[Bank.op_type] | ClientHello
 ).decode
 
 OP = BankOp(DEPOSIT, 17, 100)
-"""What tests ask for that do not care."""
+"""The default operation for tests in which the operation does not matter."""
 
 
-def frame_of(message: Any) -> bytes:
-    """A message as it travels."""
-    return frame(_encode(message))
+def encode_message(message: Any) -> bytes:
+    return encode_frame(_encode(message))
 
 
-class Wire(StringTransport):
-    """A transport that ends when it is told to, one turn later."""
+class FakeTransport(StringTransport):
+    """An in-memory transport that disconnects one reactor turn after it is closed."""
 
     def __init__(self, clock: Clock) -> None:
         super().__init__()
         self.clock = clock
         self.protocol: Any = None
         self.writes: list[bytes] = []
-        self.is_gone = False
+        self.is_closed = False
 
     def setTcpNoDelay(self, enabled: bool) -> None:
         self.no_delay = enabled
@@ -54,7 +53,7 @@ class Wire(StringTransport):
         self.keep_alive = enabled
 
     def write(self, data: bytes) -> None:
-        if not self.is_gone:
+        if not self.is_closed:
             self.writes.append(data)
 
     def loseConnection(self) -> None:
@@ -64,167 +63,169 @@ class Wire(StringTransport):
         self.clock.callLater(0, self.end, ConnectionAborted())
 
     def end(self, reason: Exception) -> None:
-        if not self.is_gone:
-            self.is_gone = True
+        if not self.is_closed:
+            self.is_closed = True
             self.protocol.connectionLost(Failure(reason))
 
 
-class Node:
-    """One node as the client sees it. `stage.nodes[i]` plays node i + 1."""
+class FakeNode:
+    """A node scripted by the test. `harness.nodes[i]` has node ID i + 1."""
 
-    def __init__(self, stage: "Stage", index: int) -> None:
-        self.stage = stage
+    def __init__(self, harness: "ClientHarness", index: int) -> None:
+        self.harness = harness
         self.node = NodeId(index + 1)
         self.address = Address("10.0.0.1", 7101 + index)
-        self.dials: list[tuple[Deferred[Any], Any]] = []  # not yet accepted
-        self.dialled = 0
-        self.wire: Wire | None = None
+        self.pending_dials: list[tuple[Deferred[Any], Any]] = []
+        self.dial_count = 0
+        self.transport: FakeTransport | None = None
         self.reader = FrameReader(1 << 20)
 
-    # What the client did.
+    # Inspection
 
     @property
-    def is_dialled(self) -> bool:
-        """Whether the client waits for us to accept."""
-        return bool(self.dials)
+    def has_pending_dial(self) -> bool:
+        """Whether a connection attempt is waiting to be accepted or refused."""
+        return bool(self.pending_dials)
 
     @property
     def is_connected(self) -> bool:
-        return self.wire is not None and not self.wire.is_gone
+        return self.transport is not None and not self.transport.is_closed
 
-    def hears(self) -> list[Any]:
-        """Everything that the client has sent since the last call."""
-        self.stage.clock.advance(0)
-        assert self.wire is not None
-        data = b"".join(self.wire.writes)
-        self.wire.writes.clear()
+    def read_messages(self) -> list[Any]:
+        """Return the messages that the client has sent since the last call, with request batches flattened."""
+        self.harness.clock.advance(0)
+        assert self.transport is not None
+        data = b"".join(self.transport.writes)
+        self.transport.writes.clear()
         messages = [_decode(payload) for payload in self.reader.feed(data)]
-        return [each for message in messages for each in (message.commands if type(message) is Bundle else (message,))]
+        return [
+            item for message in messages for item in (message.commands if type(message) is RequestBatch else (message,))
+        ]
 
-    def hears_requests(self) -> list[Command[Any]]:
-        """The same, without the hello."""
-        return [message for message in self.hears() if isinstance(message, Command)]
+    def read_commands(self) -> list[Command[Any]]:
+        """Consume the client's new messages and return only the commands."""
+        return [message for message in self.read_messages() if isinstance(message, Command)]
 
-    # What we do.
+    # Actions
 
-    def accept(self) -> "Node":
-        done, factory = self.dials.pop(0)
-        self.wire = Wire(self.stage.clock)
+    def accept(self) -> "FakeNode":
+        done, factory = self.pending_dials.pop(0)
+        self.transport = FakeTransport(self.harness.clock)
         self.reader = FrameReader(1 << 20)
-        protocol = self.wire.protocol = factory.buildProtocol(None)
-        protocol.makeConnection(self.wire)
+        protocol = self.transport.protocol = factory.buildProtocol(None)
+        protocol.makeConnection(self.transport)
         done.callback(protocol)
         return self
 
     def refuse(self) -> None:
-        self.dials.pop(0)[0].errback(Failure(ConnectionRefusedError()))
-        self.stage.clock.advance(0)
+        self.pending_dials.pop(0)[0].errback(Failure(ConnectionRefusedError()))
+        self.harness.clock.advance(0)
 
-    def say(self, *messages: Any) -> "Node":
-        """Send messages in one piece."""
-        return self.say_bytes(b"".join(map(frame_of, messages)))
+    def send(self, *messages: Any) -> "FakeNode":
+        """Deliver messages to the client in a single read."""
+        return self.send_bytes(b"".join(map(encode_message, messages)))
 
-    def say_bytes(self, data: bytes) -> "Node":
-        assert self.wire is not None
-        if not self.wire.is_gone:
-            self.wire.protocol.dataReceived(data)
-        self.stage.clock.advance(0)
+    def send_bytes(self, data: bytes) -> "FakeNode":
+        assert self.transport is not None
+        if not self.transport.is_closed:
+            self.transport.protocol.dataReceived(data)
+        self.harness.clock.advance(0)
         return self
 
-    def welcome(self, *words: Any, applied: int = -1, window: int = LIMITS.session_window) -> "Node":
-        """Accept, and welcome the client; `words` follow in the same piece."""
-        if self.dials:
+    def welcome(self, *extra_messages: Any, applied: int = -1, window: int = LIMITS.session_window) -> "FakeNode":
+        """Accept any pending dial and complete the handshake, delivering `extra_messages` in the same read."""
+        if self.pending_dials:
             self.accept()
-        return self.say(ClientWelcome(PROTOCOL_VERSION, "demo", self.node, applied, window), *words)
+        return self.send(ClientWelcome(PROTOCOL_VERSION, "demo", self.node, applied, window), *extra_messages)
 
-    def answer(self, command: Command[Any], balance: int = 7) -> "Node":
-        return self.say(Answer(command.client, command.seq, BankResult(command.op.account, balance)))
+    def send_result(self, command: Command[Any], balance: int = 7) -> "FakeNode":
+        return self.send(OpReply(command.client, command.seq, BankResult(command.op.account, balance)))
 
-    def redirect(self, command: Command[Any], to: "Node") -> "Node":
-        return self.say(self.redirection(to, command.client, command.seq))
+    def redirect(self, command: Command[Any], to: "FakeNode") -> "FakeNode":
+        return self.send(self.make_redirect(to, command.client, command.seq))
 
-    def redirection(self, to: "Node", client: Any = 0, seq: int = 0) -> Redirect:
+    def make_redirect(self, to: "FakeNode", client: Any = 0, seq: int = 0) -> Redirect:
         return Redirect(client, seq, to.node, str(to.address))
 
-    def no_leader(self, command: Command[Any], retry_after_ms: int = 0) -> "Node":
-        return self.say(NoLeader(command.client, command.seq, retry_after_ms, "an election runs"))
+    def send_no_leader(self, command: Command[Any], retry_after_ms: int = 0) -> "FakeNode":
+        return self.send(NoLeader(command.client, command.seq, retry_after_ms, "election in progress"))
 
     def close(self) -> None:
-        self._end(ConnectionDone())
+        self._disconnect(ConnectionDone())
 
     def reset(self) -> None:
-        self._end(ConnectionLost())
+        self._disconnect(ConnectionLost())
 
-    def _end(self, reason: Exception) -> None:
-        assert self.wire is not None
-        self.wire.end(reason)
-        self.stage.clock.advance(0)
+    def _disconnect(self, reason: Exception) -> None:
+        assert self.transport is not None
+        self.transport.end(reason)
+        self.harness.clock.advance(0)
 
-    # As an endpoint.
+    # Endpoint interface
 
     def connect(self, factory: Any) -> Deferred[Any]:
         done: Deferred[Any] = Deferred()
-        self.dials.append((done, factory))
-        self.dialled += 1
-        done.addErrback(self._cancelled)
+        self.pending_dials.append((done, factory))
+        self.dial_count += 1
+        done.addErrback(self._on_dial_failed)
         return done
 
-    def _cancelled(self, failure: Failure) -> Failure:
-        self.dials = [dial for dial in self.dials if not dial[0].called]
+    def _on_dial_failed(self, failure: Failure) -> Failure:
+        self.pending_dials = [dial for dial in self.pending_dials if not dial[0].called]
         return failure
 
 
-class Stage:
-    """A pool and its nodes."""
+class ClientHarness:
+    """A client pool, its fake nodes and their virtual clock."""
 
-    def __init__(self, nodes: int = 3, *, is_encrypted: bool = False, **patience: float) -> None:
+    def __init__(self, nodes: int = 3, *, is_encrypted: bool = False, **timeouts: float) -> None:
         self.clock = Clock()
-        self.nodes = [Node(self, index) for index in range(nodes)]
-        self.strangers: list[Address] = []
+        self.nodes = [FakeNode(self, index) for index in range(nodes)]
+        self.unknown_addresses: list[Address] = []
         self.pool = Pool(
             self.clock,
             [node.address for node in self.nodes],
             cluster="demo",
             application="bank",
-            patience=Patience(**patience),
+            timeouts=Timeouts(**timeouts),
             rng=Random(1),
             now_ns=lambda: round(self.clock.seconds() * 1e9),
-            endpoint=self._endpoint,
+            endpoint=self._get_endpoint,
             identity=cast(Any, SimpleNamespace(token="")) if is_encrypted else None,
         )
 
-    def _endpoint(self, address: Address) -> Any:
+    def _get_endpoint(self, address: Address) -> Any:
         for node in self.nodes:
             if node.address == address:
                 return node
-        self.strangers.append(address)
-        return Stranger()
+        self.unknown_addresses.append(address)
+        return RefusingEndpoint()
 
     def submit(self, session: Any, op: Any) -> Request:
         request: Request = session.submit(op, lambda request: None)
         self.clock.advance(0)
         return request
 
-    def session_at(self, node: Node) -> Any:
-        """A new session whose first request `node`, not yet connected, has answered."""
-        session = self.pool.session()
+    def establish_session(self, node: FakeNode) -> Any:
+        """Open a session and complete its first request on `node`, which must not be connected yet."""
+        session = self.pool.open_session()
         self.submit(session, OP)
         node.welcome()
-        node.answer(*node.hears_requests())
+        node.send_result(*node.read_commands())
         return session
 
-    def run(self, seconds: float, step: float = 0.001) -> None:
-        """Let time pass."""
+    def advance(self, seconds: float, step: float = 0.001) -> None:
+        """Advance the virtual clock by `seconds` in increments of `step`."""
         for _ in range(round(seconds / step)):
             self.clock.advance(step)
 
     @property
-    def dialled(self) -> list[Node]:
-        """The nodes that the client waits for."""
-        return [node for node in self.nodes if node.is_dialled]
+    def dialed_nodes(self) -> list[FakeNode]:
+        """The nodes that have a pending connection attempt."""
+        return [node for node in self.nodes if node.has_pending_dial]
 
     def end(self) -> None:
-        """Close the pool; nothing may be left behind."""
+        """Close the pool and assert that no connections or timers remain."""
         closed: list[None] = []
         self.pool.close().addCallback(closed.append)
         self.clock.advance(0)
@@ -233,8 +234,8 @@ class Stage:
         assert self.clock.getDelayedCalls() == []
 
 
-class Stranger:
-    """An address that nobody listens on."""
+class RefusingEndpoint:
+    """An endpoint that refuses every connection."""
 
     def connect(self, factory: Any) -> Deferred[Any]:
         failed: Deferred[Any] = Deferred()
@@ -242,30 +243,30 @@ class Stranger:
         return failed
 
 
-def reconnects(stage: Stage) -> dict[str, int]:
-    """Why connections were left, and how often."""
-    return {cause: count for cause, count in stage.pool.reconnects.items() if count}
+def count_reconnects(harness: ClientHarness) -> dict[str, int]:
+    """Return the pool's nonzero reconnect counts by cause."""
+    return {cause: count for cause, count in harness.pool.reconnects.items() if count}
 
 
-def never_reached(stage: Stage) -> None:
-    """Nobody listens at any node."""
-    for node in stage.nodes:
-        if node.is_dialled:
+def refuse_dials(harness: ClientHarness) -> None:
+    """Refuse the pending connection attempt at each node."""
+    for node in harness.nodes:
+        if node.has_pending_dial:
             node.refuse()
 
 
-def never_reached_but(stage: Stage, reached: Node) -> None:
-    """Nobody listens at the others."""
-    for node in stage.nodes:
-        if node.is_dialled and node is not reached:
+def refuse_dials_except(harness: ClientHarness, reachable: FakeNode) -> None:
+    """Refuse the pending connection attempt at each node other than `reachable`."""
+    for node in harness.nodes:
+        if node.has_pending_dial and node is not reachable:
             node.refuse()
 
 
-def redirected_forever(stage: Stage) -> None:
-    """Each node names the one before it."""
-    for index, node in enumerate(stage.nodes):
-        if node.is_dialled:
-            node.welcome(node.redirection(stage.nodes[index - 1]))
+def redirect_in_cycle(harness: ClientHarness) -> None:
+    """Make each node redirect the client to the previous node."""
+    for index, node in enumerate(harness.nodes):
+        if node.has_pending_dial:
+            node.welcome(node.make_redirect(harness.nodes[index - 1]))
         if node.is_connected:
-            for command in node.hears_requests():
-                node.redirect(command, stage.nodes[index - 1])
+            for command in node.read_commands():
+                node.redirect(command, harness.nodes[index - 1])

@@ -1,21 +1,21 @@
-"""A cluster of one process for tests: real wire, real sessions, real bank, no consensus.
+"""A single-process fake cluster with the real wire protocol, sessions and bank, but no consensus.
 
-Several ports share one replicated state, so that clients can be sent from one "node" to another. Each port has a mood:
+Each fake node is a port in front of one shared state. Its mode determines how it behaves::
 
-    lead       answers
-    follow     redirects to the leader, on connecting and on requests
-    lost       knows no leader
-    silent     welcomes, then never says a word
-    mute       accepts the connection and does not even welcome
-    down       does not listen, and has reset its connections
-    rejecting  refuses the handshake
-    babbling   sends bytes that are no frames
-    deaf       welcomes, then reads nothing more
-    resetting  welcomes, and answers the first request with RST
-    forgetful  applies requests and closes the connection instead of answering
+    lead          Apply requests and reply.
+    follow        Redirect to the leader, both on connecting and for each request.
+    no-leader     Report that no leader is known.
+    no-reply      Complete the handshake, then ignore requests.
+    no-handshake  Accept the connection and send nothing.
+    down          Reset all connections and stop listening.
+    rejecting     Reject the handshake.
+    garbage       Send bytes that are not valid frames.
+    no-read       Complete the handshake, then stop reading.
+    resetting     Complete the handshake, then reset the connection on the first request.
+    drop-reply    Apply a request, then close the connection without replying.
 
-Run it: prints {"ports": [...]} and obeys lines on stdin or in the fifo `--control`, e.g. "2 lead". "?" is answered with
-"done" when all lines before it are obeyed, "!" with the totals so far, and the end of stdin with the totals.
+The server prints {"ports": [...]} and reads commands such as "2 lead" from stdin and the `--control` FIFO. The command
+"?" prints "done" once all earlier commands have taken effect. The totals are printed on "!" and at the end of stdin.
 """
 
 import argparse
@@ -34,99 +34,98 @@ from twisted.internet.protocol import Factory, Protocol
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import CLIENT_FRAME_BYTES_MAX, LIMITS
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.protocol.client import Answer, Bundle, NoLeader, Redirect, Refused
+from paxos_twisted.protocol.client import NoLeader, OpReply, Redirect, RequestBatch, RequestRejected
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.protocol.frames import FrameReader, frame
-from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, Rejected
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, is_refusal
+from paxos_twisted.protocol.frames import FrameReader, encode_frame
+from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, HandshakeRejected
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, is_rejection
 
 _encode = msgspec.msgpack.Encoder().encode
-_hello = msgspec.msgpack.Decoder(ClientHello)
+_hello_decoder = msgspec.msgpack.Decoder(ClientHello)
 
 
-class OneCluster:
-    """The state, and the ports in front of it."""
+class FakeCluster:
+    """The shared state and the ports that serve it."""
 
     def __init__(self, reactor: Any, count: int, cluster: str = "local") -> None:
         self.reactor = reactor
         self.name = cluster
         self.bank = Bank()
         self.state = ReplicatedState(self.bank, 10_000_000)
-        self.decoder = msgspec.msgpack.Decoder(Command[Bank.op_type] | Bundle[Bank.op_type])
-        self.ports = [OnePort(self, index) for index in range(count)]
+        self.decoder = msgspec.msgpack.Decoder(Command[Bank.op_type] | RequestBatch[Bank.op_type])
+        self.ports = [FakeNodePort(self, index) for index in range(count)]
         self.hellos = 0
         self.requests = 0
 
     @property
-    def leader(self) -> "OnePort | None":
-        return next((port for port in self.ports if port.mood == "lead"), None)
+    def leader(self) -> "FakeNodePort | None":
+        return next((port for port in self.ports if port.mode == "lead"), None)
 
-    def obey(self, line: str) -> None:
-        """ "2 lead": set the mood of the second port. A new leader makes the old one follow."""
+    def handle_command(self, line: str) -> None:
+        """Execute a control command. Making a node the leader demotes the previous leader."""
         if line.strip() == "?":
             print("done", flush=True)
             return
         if line.strip() == "!":
-            self.tell()
+            self.print_totals()
             return
-        number, mood = line.split()
+        number, mode = line.split()
         port = self.ports[int(number) - 1]
-        if mood.isdigit():  # "1 500": it answers 500 requests in all, and then no more
-            port.requests_max = int(mood)
+        if mode.isdigit():  # "1 500": node 1 stops replying once the cluster has served 500 requests.
+            port.requests_max = int(mode)
             return
-        if mood == "lead" and self.leader is not None:
-            self.leader.mood = "follow"
-        port.set_mood(mood)
+        if mode == "lead" and self.leader is not None:
+            self.leader.mode = "follow"
+        port.set_mode(mode)
 
-    def tell(self) -> None:
-        """Print the totals."""
+    def print_totals(self) -> None:
         accounts = self.bank.accounts
         totals = {
             "hellos": self.hellos,
             "requests": self.requests,
             "commands": self.state.commands_applied,
-            "money": sum(sum(shard.values()) for shard in accounts.parts),
+            "money": sum(sum(shard.values()) for shard in accounts.shards),
         }
         print(json.dumps(totals), flush=True)
 
 
-class OnePort:
-    """One "node"."""
+class FakeNodePort:
+    """A listening port that acts as one node."""
 
-    def __init__(self, cluster: OneCluster, index: int) -> None:
+    def __init__(self, cluster: FakeCluster, index: int) -> None:
         self.cluster = cluster
         self.node = NodeId(index + 1)
-        self.mood = "lead" if index == 0 else "follow"
+        self.mode = "lead" if index == 0 else "follow"
         self.requests_max = sys.maxsize
-        self.connections: set[OneConnection] = set()
-        self.factory = Factory.forProtocol(lambda: OneConnection(self))
+        self.connections: set[FakeNodeProtocol] = set()
+        self.factory = Factory.forProtocol(lambda: FakeNodeProtocol(self))
         self.factory.noisy = False
-        self.listening: Any = cluster.reactor.listenTCP(0, self.factory, interface="127.0.0.1")
-        self.number: int = self.listening.getHost().port
+        self.listener: Any = cluster.reactor.listenTCP(0, self.factory, interface="127.0.0.1")
+        self.number: int = self.listener.getHost().port
 
     @property
     def address(self) -> str:
         return f"127.0.0.1:{self.number}"
 
-    def set_mood(self, mood: str) -> None:
-        if mood == "down":
-            self.listening.stopListening()
+    def set_mode(self, mode: str) -> None:
+        if mode == "down":
+            self.listener.stopListening()
             for connection in list(self.connections):
                 connection.reset()
-        elif self.mood == "down":
-            self.listening = self.cluster.reactor.listenTCP(self.number, self.factory, interface="127.0.0.1")
-        self.mood = mood
+        elif self.mode == "down":
+            self.listener = self.cluster.reactor.listenTCP(self.number, self.factory, interface="127.0.0.1")
+        self.mode = mode
 
 
-class OneConnection(Protocol):
-    """A client's connection."""
+class FakeNodeProtocol(Protocol):
+    """The server side of one client connection."""
 
     transport: Any
 
-    def __init__(self, port: OnePort) -> None:
+    def __init__(self, port: FakeNodePort) -> None:
         self.port = port
         self.reader = FrameReader(CLIENT_FRAME_BYTES_MAX)
-        self.is_welcome = False
+        self.is_handshake_done = False
 
     def connectionMade(self) -> None:
         self.port.connections.add(self)
@@ -136,106 +135,106 @@ class OneConnection(Protocol):
         self.port.connections.discard(self)
 
     def reset(self) -> None:
-        """RST instead of FIN."""
+        """Close the connection with a TCP RST."""
         self.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.transport.abortConnection()
 
-    def say(self, *messages: Any) -> None:
-        self.transport.write(b"".join(frame(_encode(message)) for message in messages))
+    def send(self, *messages: Any) -> None:
+        self.transport.write(b"".join(encode_frame(_encode(message)) for message in messages))
 
     def dataReceived(self, data: bytes) -> None:
         replies = [reply for payload in self.reader.feed(data) for reply in self.on_frame(payload)]
         if replies:
-            self.say(*replies)
+            self.send(*replies)
 
     def on_frame(self, payload: bytes) -> list[Any]:
-        cluster, mood = self.port.cluster, self.port.mood
-        if mood == "mute":
+        cluster, mode = self.port.cluster, self.port.mode
+        if mode == "no-handshake":
             return []
-        if mood == "babbling":
+        if mode == "garbage":
             self.transport.write(b"\xff" * 64)
             return []
-        if not self.is_welcome:
-            return self.on_hello(_hello.decode(payload))
-        if mood == "silent":
+        if not self.is_handshake_done:
+            return self.on_hello(_hello_decoder.decode(payload))
+        if mode == "no-reply":
             return []
-        if mood == "resetting":
+        if mode == "resetting":
             self.reset()
             return []
         request = cluster.decoder.decode(payload)
         return [
             reply
-            for command in (request.commands if type(request) is Bundle else (request,))
+            for command in (request.commands if type(request) is RequestBatch else (request,))
             for reply in self.on_command(command)
         ]
 
     def on_command(self, command: Command[Any]) -> list[Any]:
-        cluster, mood = self.port.cluster, self.port.mood
-        if mood in {"follow", "lost"}:
-            return [self.elsewhere(command.client, command.seq)]
+        cluster, mode = self.port.cluster, self.port.mode
+        if mode in {"follow", "no-leader"}:
+            return [self.make_not_leader_reply(command.client, command.seq)]
         if cluster.requests >= self.port.requests_max:
             return []
         cluster.requests += 1
         (result,) = cluster.state.apply(cluster.state.applied + 1, [command])
-        if mood == "forgetful":
+        if mode == "drop-reply":
             self.transport.loseConnection()
             return []
-        if is_refusal(result):
-            return [Refused(command.client, command.seq, result.reason, result.text)]
-        return [Answer(command.client, command.seq, result)]
+        if is_rejection(result):
+            return [RequestRejected(command.client, command.seq, result.reason, result.text)]
+        return [OpReply(command.client, command.seq, result)]
 
     def on_hello(self, hello: ClientHello) -> list[Any]:
         cluster = self.port.cluster
-        if self.port.mood == "rejecting" or hello.cluster != cluster.name:
-            self.say(Rejected("cluster", f"this is cluster {cluster.name!r}, not {hello.cluster!r}"))
+        if self.port.mode == "rejecting" or hello.cluster != cluster.name:
+            self.send(HandshakeRejected("cluster", f"this is cluster {cluster.name!r}, not {hello.cluster!r}"))
             self.transport.loseConnection()
             return []
-        self.is_welcome = True
+        self.is_handshake_done = True
         cluster.hellos += 1
-        if self.port.mood == "deaf":
+        if self.port.mode == "no-read":
             self.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             self.transport.pauseProducing()
         welcome = ClientWelcome(
             PROTOCOL_VERSION, cluster.name, self.port.node, cluster.state.applied, LIMITS.session_window
         )
-        if self.port.mood in {"follow", "lost"}:
-            return [welcome, self.elsewhere(hello.client, 0)]
+        if self.port.mode in {"follow", "no-leader"}:
+            return [welcome, self.make_not_leader_reply(hello.client, 0)]
         return [welcome]
 
-    def elsewhere(self, client: Any, seq: int) -> Redirect | NoLeader:
+    def make_not_leader_reply(self, client: Any, seq: int) -> Redirect | NoLeader:
         leader = self.port.cluster.leader
-        if self.port.mood == "lost" or leader is None:
+        if self.port.mode == "no-leader" or leader is None:
             return NoLeader(client, seq, 10, "no leader is known now")
         return Redirect(client, seq, leader.node, leader.address)
 
 
 def main() -> None:
-    """Run until stdin ends."""
+    """Serve until stdin is closed."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--nodes", type=int, default=1)
     parser.add_argument("--control")
     arguments = parser.parse_args()
     reactor: Any = global_reactor
-    cluster = OneCluster(reactor, arguments.nodes)
+    cluster = FakeCluster(reactor, arguments.nodes)
 
-    def read(file: Any, *, ends: bool) -> None:
+    def read(file: Any, *, stop_at_eof: bool) -> None:
         for line in file:
-            reactor.callFromThread(cluster.obey, line)
-        if ends:
+            reactor.callFromThread(cluster.handle_command, line)
+        if stop_at_eof:
             reactor.callFromThread(reactor.stop)
 
     def read_control() -> None:
         while True:
             with open(arguments.control, encoding="utf-8") as file:
-                read(file, ends=False)
+                read(file, stop_at_eof=False)
 
     if arguments.control:
         os.mkfifo(arguments.control)
         threading.Thread(target=read_control, daemon=True).start()
-    threading.Thread(target=read, args=(sys.stdin,), kwargs={"ends": True}, daemon=True).start()
+    threading.Thread(target=read, args=(sys.stdin,), kwargs={"stop_at_eof": True}, daemon=True).start()
     print(json.dumps({"ports": [port.number for port in cluster.ports]}), flush=True)
     reactor.run()
-    cluster.tell()
+    cluster.print_totals()
 
 
 if __name__ == "__main__":

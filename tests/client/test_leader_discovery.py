@@ -1,4 +1,4 @@
-"""Clients look for the leader: where they go next, how soon, and when they stay where they are."""
+"""Tests for leader discovery: redirects, backoff, standby connections and timeouts."""
 
 from itertools import pairwise
 from pathlib import Path
@@ -8,417 +8,419 @@ import pytest
 
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.common.limits import NODE_ID_MAX
-from paxos_twisted.common.principal import NODE, Who
+from paxos_twisted.common.principal import NODE, Principal
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import AT_LEADER, Answer, AnswerBundle, Members, NoLeader
-from paxos_twisted.security.ca import issue
+from paxos_twisted.protocol.client import LEADER_ONLY, MembershipUpdate, NoLeader, OpReply, ReplyBatch
+from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import Identity
 from paxos_twisted_client.connection import REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ
-from paxos_twisted_client.limits import HOPS_MAX, SPARE_S
+from paxos_twisted_client.limits import HOPS_MAX, STANDBY_DIAL_DELAY_S
 from paxos_twisted_client.session import Session
 from tests.client.harness import (
     OP,
-    Node,
-    Stage,
-    frame_of,
-    never_reached,
-    never_reached_but,
-    reconnects,
-    redirected_forever,
+    ClientHarness,
+    FakeNode,
+    count_reconnects,
+    encode_message,
+    redirect_in_cycle,
+    refuse_dials,
+    refuse_dials_except,
 )
 
 
-def test_nodes_that_redirect_in_circles_are_asked_with_growing_pauses(stage: Stage) -> None:
-    stage.submit(stage.pool.session(), OP)
+def test_redirect_loop_backs_off(harness: ClientHarness) -> None:
+    harness.submit(harness.pool.open_session(), OP)
     rounds: list[float] = []
-    asked = 0
-    while stage.clock.seconds() < 3:
-        before = sum(stage.pool.reconnects.values())
-        redirected_forever(stage)
-        redirected_forever(stage)
-        redirected_forever(stage)
-        now = sum(stage.pool.reconnects.values())
-        if now > before:
-            rounds.append(stage.clock.seconds())
-            asked = max(asked, now - before)
-        stage.clock.advance(0.001)
-    pauses = [later - earlier for earlier, later in pairwise(rounds)]
-    assert asked <= 3, "each node at most once in a round"
-    assert pauses[0] <= 0.011
-    assert all(pause <= 0.201 for pause in pauses)
-    assert all(pause >= 0.099 for pause in pauses[-5:])
-    assert [node.dialled for node in stage.nodes] == [1, 1, 1], "connections to nodes that redirect are kept"
+    max_per_round = 0
+    while harness.clock.seconds() < 3:
+        before = sum(harness.pool.reconnects.values())
+        redirect_in_cycle(harness)
+        redirect_in_cycle(harness)
+        redirect_in_cycle(harness)
+        after = sum(harness.pool.reconnects.values())
+        if after > before:
+            rounds.append(harness.clock.seconds())
+            max_per_round = max(max_per_round, after - before)
+        harness.clock.advance(0.001)
+    delays = [later - earlier for earlier, later in pairwise(rounds)]
+    assert max_per_round <= 3, "each node is tried at most once per round"
+    assert delays[0] <= 0.011
+    assert all(delay <= 0.201 for delay in delays)
+    assert all(delay >= 0.099 for delay in delays[-5:])
+    assert [node.dial_count for node in harness.nodes] == [1, 1, 1], "connections to nodes that redirect are kept"
 
 
-def test_redirects_to_ever_new_addresses_end_the_round(stage: Stage) -> None:
-    asked: list[Node] = []
+def test_round_ends_at_hop_limit(harness: ClientHarness) -> None:
+    tried: list[FakeNode] = []
 
     def endpoint(address: Any) -> Any:
-        node = Node(stage, len(asked))
+        node = FakeNode(harness, len(tried))
         node.address = address
-        asked.append(node)
+        tried.append(node)
         return node
 
-    stage.pool._endpoint = endpoint
-    stage.submit(stage.pool.session(), OP)
+    harness.pool._endpoint = endpoint
+    harness.submit(harness.pool.open_session(), OP)
     for rounds in range(1, 5):
-        while asked[-1].is_dialled:
-            asked[-1].welcome(asked[-1].redirection(Node(stage, len(asked))))
-        assert len(asked) == rounds * HOPS_MAX
-        assert sum(node.is_connected for node in asked) == HOPS_MAX
-        stage.run(1)
+        while tried[-1].has_pending_dial:
+            tried[-1].welcome(tried[-1].make_redirect(FakeNode(harness, len(tried))))
+        assert len(tried) == rounds * HOPS_MAX
+        assert sum(node.is_connected for node in tried) == HOPS_MAX
+        harness.advance(1)
 
 
-def test_a_new_member_that_has_led_is_asked_when_all_old_ones_are_gone(stage: Stage) -> None:
-    new = Node(stage, len(stage.nodes))
-    stage.nodes.append(new)
-    session = stage.pool.session()
-    stage.submit(session, OP)
-    old = stage.nodes[0].welcome(stage.nodes[0].redirection(new))
-    new.welcome().answer(*new.hears_requests())
+def test_discovered_leader_is_tried_when_seed_nodes_are_down(harness: ClientHarness) -> None:
+    new = FakeNode(harness, len(harness.nodes))
+    harness.nodes.append(new)
+    session = harness.pool.open_session()
+    harness.submit(session, OP)
+    old = harness.nodes[0].welcome(harness.nodes[0].make_redirect(new))
+    new.welcome().send_result(*new.read_commands())
     old.close()
     new.close()
-    stage.submit(session, OP)
-    never_reached_but(stage, new)
-    assert new.is_dialled
+    harness.submit(session, OP)
+    refuse_dials_except(harness, new)
+    assert new.has_pending_dial
 
 
-def test_a_removed_node_tells_where_the_members_are(stage: Stage) -> None:
-    stage.nodes += [dead := Node(stage, 3), new := Node(stage, 4)]
-    request = stage.submit(stage.pool.session(), OP)
-    members = Members((str(dead.address), str(new.address)))
-    stage.nodes[0].welcome(members, NoLeader(ClientId(0), 0, 10, "it is no member"))
+def test_member_addresses_are_learned_from_removed_node(harness: ClientHarness) -> None:
+    harness.nodes += [dead := FakeNode(harness, 3), new := FakeNode(harness, 4)]
+    request = harness.submit(harness.pool.open_session(), OP)
+    members = MembershipUpdate((str(dead.address), str(new.address)))
+    harness.nodes[0].welcome(members, NoLeader(ClientId(0), 0, 10, "not a member"))
     dead.refuse()
-    new.welcome().answer(*new.hears_requests())
+    new.welcome().send_result(*new.read_commands())
     assert request.result is not None
 
 
-def test_a_redirect_to_no_address_is_like_no_leader(stage: Stage) -> None:
-    first = stage.nodes[0]
-    stage.submit(stage.pool.session(), OP)
-    (command,) = first.welcome().hears_requests()
-    first.say(
-        first.redirection(stage.nodes[1], command.client, command.seq).__class__(
+def test_redirect_to_invalid_address_tries_next_node(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    harness.submit(harness.pool.open_session(), OP)
+    (command,) = first.welcome().read_commands()
+    first.send(
+        first.make_redirect(harness.nodes[1], command.client, command.seq).__class__(
             command.client, command.seq, first.node, "nowhere"
         )
     )
-    assert stage.dialled == [stage.nodes[1]]
-    assert "nowhere" in stage.pool.moves[-1].text
+    assert harness.dialed_nodes == [harness.nodes[1]]
+    assert "nowhere" in harness.pool.reconnect_events[-1].text
 
 
-def test_a_node_that_has_served_and_names_itself_is_asked_again(stage: Stage) -> None:
-    first = stage.nodes[0]
-    stage.submit(stage.session_at(first), OP)
-    (command,) = first.hears_requests()
+def test_self_redirect_from_leader_is_retried_in_place(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    harness.submit(harness.establish_session(first), OP)
+    (command,) = first.read_commands()
     first.redirect(command, first)
-    assert (first.hears_requests(), stage.dialled) == ([command], [])
+    assert (first.read_commands(), harness.dialed_nodes) == ([command], [])
 
 
-def test_retry_after_is_honoured(stage: Stage) -> None:
-    stage.submit(stage.pool.session(), OP)
-    first, second, third = stage.nodes
-    first.welcome(NoLeader(ClientId(0), 0, 300, "an election runs"))
-    second.welcome(NoLeader(ClientId(0), 0, 200, "an election runs"))
-    third.welcome(NoLeader(ClientId(0), 0, 100, "an election runs"))
-    stage.run(0.099)
-    assert third.hears_requests() == []
-    stage.run(0.003)
-    (command,) = third.hears_requests()
-    third.no_leader(command, 1000)
-    stage.run(0.09)
-    assert second.hears_requests() == []
-    stage.run(0.02)
-    assert second.hears_requests() == [command]
-    assert first.hears_requests() == []
+def test_retry_after_is_honored(harness: ClientHarness) -> None:
+    harness.submit(harness.pool.open_session(), OP)
+    first, second, third = harness.nodes
+    first.welcome(NoLeader(ClientId(0), 0, 300, "election in progress"))
+    second.welcome(NoLeader(ClientId(0), 0, 200, "election in progress"))
+    third.welcome(NoLeader(ClientId(0), 0, 100, "election in progress"))
+    harness.advance(0.099)
+    assert third.read_commands() == []
+    harness.advance(0.003)
+    (command,) = third.read_commands()
+    third.send_no_leader(command, 1000)
+    harness.advance(0.09)
+    assert second.read_commands() == []
+    harness.advance(0.02)
+    assert second.read_commands() == [command]
+    assert first.read_commands() == []
 
 
-def test_after_a_crash_the_other_nodes_are_asked_at_once_and_the_new_leader_found_in_time(stage: Stage) -> None:
-    """The leader dies; the others redirect to it for 60 ms, then elect the third."""
-    first, second, third = stage.nodes
-    session = stage.session_at(first)
-    request = stage.submit(session, OP)
+def test_new_leader_is_found_promptly_after_crash(harness: ClientHarness) -> None:
+    """The survivors redirect to the dead leader for 60 ms, then elect node 3."""
+    first, second, third = harness.nodes
+    session = harness.establish_session(first)
+    request = harness.submit(session, OP)
     first.reset()
-    assert stage.dialled == [second], "at the same moment"
-    asked_before_election = 0
+    assert harness.dialed_nodes == [second], "the next node is dialed immediately"
+    early_attempts = 0
     while request.outcome is None:
-        elected = stage.clock.seconds() >= 0.060
-        for node in stage.nodes:
+        elected = harness.clock.seconds() >= 0.060
+        for node in harness.nodes:
             if node is first:
-                if node.is_dialled:
+                if node.has_pending_dial:
                     node.refuse()
                 continue
-            words = [] if elected and node is third else [node.redirection(third if elected else first)]
-            if node.is_dialled:
-                node.welcome(*words)
+            hints = [] if elected and node is third else [node.make_redirect(third if elected else first)]
+            if node.has_pending_dial:
+                node.welcome(*hints)
             if node.is_connected:
-                for command in node.hears_requests():
+                for command in node.read_commands():
                     if elected and node is third:
-                        node.answer(command)
+                        node.send_result(command)
                     else:
-                        asked_before_election += 1
-                        node.say(node.redirection(third if elected else first, command.client, command.seq))
-        stage.clock.advance(0.0005)
-    assert stage.clock.seconds() < 0.100
-    assert asked_before_election < 20
-    assert second.dialled == third.dialled == 1
-    steps = stage.pool.steps_since(request.started_ns)
-    assert [step.what for step in steps[:5]] == ["dial", "welcome", "left", "dial", "welcome"]
-    assert {step.what for step in steps} == {"left", "dial", "welcome", "use", "pause", "resume"}
+                        early_attempts += 1
+                        node.send(node.make_redirect(third if elected else first, command.client, command.seq))
+        harness.clock.advance(0.0005)
+    assert harness.clock.seconds() < 0.100
+    assert early_attempts < 20
+    assert second.dial_count == third.dial_count == 1
+    steps = harness.pool.steps_since(request.started_ns)
+    assert [step.action for step in steps[:5]] == ["dial", "welcome", "left", "dial", "welcome"]
+    assert {step.action for step in steps} == {"left", "dial", "welcome", "use", "pause", "resume"}
     assert steps[-1].time_ns <= request.sent_ns, "the last step reached the leader"
-    assert stage.pool.steps_since(request.finished_ns + 1) == ()
+    assert harness.pool.steps_since(request.finished_ns + 1) == ()
 
 
-def test_a_redirect_to_a_node_that_was_just_silent_is_followed_only_after_a_while(stage: Stage) -> None:
-    first, second, third = stage.nodes
-    session = stage.session_at(first)
-    stage.submit(session, OP)
-    stage.run(1.001)
-    second.welcome(second.redirection(first))
-    assert stage.dialled == [third]
+def test_redirect_to_suspected_node_is_ignored_temporarily(harness: ClientHarness) -> None:
+    first, second, third = harness.nodes
+    session = harness.establish_session(first)
+    harness.submit(session, OP)
+    harness.advance(1.001)
+    second.welcome(second.make_redirect(first))
+    assert harness.dialed_nodes == [third]
     third.refuse()
-    assert stage.dialled == [first], "as the last one of its round, not because it was named"
+    assert harness.dialed_nodes == [first], "it is the last node in the round"
     first.refuse()
-    stage.run(0.020)
-    (command,) = second.hears_requests()
-    stage.run(0.985)  # almost too long for the second node
+    harness.advance(0.020)
+    (command,) = second.read_commands()
+    harness.advance(0.985)  # Just under the read timeout for node 2.
     second.redirect(command, first)
-    assert stage.dialled == [first], "it may be well again"
+    assert harness.dialed_nodes == [first], "the suspicion has expired"
 
 
-def test_a_leader_that_steps_down_is_not_asked_again_in_the_same_round(stage: Stage) -> None:
-    first, second, third = stage.nodes
-    session = stage.session_at(first)
-    stage.submit(session, OP)
-    first.no_leader(*first.hears_requests())
+def test_deposed_leader_is_not_retried_in_same_round(harness: ClientHarness) -> None:
+    first, second, third = harness.nodes
+    session = harness.establish_session(first)
+    harness.submit(session, OP)
+    first.send_no_leader(*first.read_commands())
     second.refuse()
     third.refuse()
-    assert first.hears_requests() == []
-    stage.run(0.011)
-    assert len(first.hears_requests()) == 1
+    assert first.read_commands() == []
+    harness.advance(0.011)
+    assert len(first.read_commands()) == 1
 
 
-def test_after_an_answer_the_next_trouble_begins_with_a_short_pause(stage: Stage) -> None:
-    first = stage.nodes[0]
-    session = stage.pool.session()
-    stage.submit(session, OP)
-    while stage.clock.seconds() < 3:
-        never_reached(stage)
-        stage.clock.advance(0.001)
-    while not first.is_dialled:
-        never_reached_but(stage, first)
-        stage.clock.advance(0.001)
+def test_result_resets_backoff(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    session = harness.pool.open_session()
+    harness.submit(session, OP)
+    while harness.clock.seconds() < 3:
+        refuse_dials(harness)
+        harness.clock.advance(0.001)
+    while not first.has_pending_dial:
+        refuse_dials_except(harness, first)
+        harness.clock.advance(0.001)
     first.welcome()
-    first.answer(*first.hears_requests())
-    stage.submit(session, OP)
-    first.no_leader(*first.hears_requests())
-    for node in stage.nodes:
-        if node.is_dialled:
+    first.send_result(*first.read_commands())
+    harness.submit(session, OP)
+    first.send_no_leader(*first.read_commands())
+    for node in harness.nodes:
+        if node.has_pending_dial:
             node.refuse()
-    never_reached(stage)
-    assert first.hears_requests() == []
-    stage.run(0.011)
-    assert len(first.hears_requests()) == 1
+    refuse_dials(harness)
+    assert first.read_commands() == []
+    harness.advance(0.011)
+    assert len(first.read_commands()) == 1
 
 
-def test_a_connection_with_requests_under_way_is_kept_until_they_are_answered(stage: Stage) -> None:
-    first, second, _ = stage.nodes
-    session = stage.pool.session()
-    requests = [stage.submit(session, OP) for _ in range(2)]
-    one, two = first.welcome().hears_requests()
-    first.redirect(one, second)
-    second.welcome().answer(one)
+def test_connection_with_requests_in_flight_stays_open(harness: ClientHarness) -> None:
+    first, second, _ = harness.nodes
+    session = harness.pool.open_session()
+    requests = [harness.submit(session, OP) for _ in range(2)]
+    first_command, second_command = first.welcome().read_commands()
+    first.redirect(first_command, second)
+    second.welcome().send_result(first_command)
     assert first.is_connected
-    first.answer(two)
+    first.send_result(second_command)
     assert [request.outcome for request in requests] == ["ok", "ok"]
     assert not any(request.in_doubt for request in requests)
 
 
-def test_the_leader_is_remembered_and_used_for_the_next_request(stage: Stage) -> None:
-    first, second, _ = stage.nodes
-    session = stage.pool.session()
-    stage.submit(session, OP)
-    first.welcome(first.redirection(second))
+def test_leader_connection_is_reused(harness: ClientHarness) -> None:
+    first, second, _ = harness.nodes
+    session = harness.pool.open_session()
+    harness.submit(session, OP)
+    first.welcome(first.make_redirect(second))
     second.welcome()
-    second.answer(*second.hears_requests())
-    assert not first.is_connected, "the connection to the follower was given up"
-    stage.submit(session, OP)
-    (command,) = second.hears_requests()
+    second.send_result(*second.read_commands())
+    assert not first.is_connected, "the connection to the follower was closed"
+    harness.submit(session, OP)
+    (command,) = second.read_commands()
     assert (command.seq, command.ack) == (2, 2)
-    second.answer(command)
-    assert reconnects(stage) == {REDIRECT: 1}
+    second.send_result(command)
+    assert count_reconnects(harness) == {REDIRECT: 1}
 
 
-def test_an_idle_client_notices_a_lost_connection_and_dials_only_when_needed(stage: Stage) -> None:
-    first, second, _ = stage.nodes
-    session = stage.session_at(first)
+def test_idle_client_reconnects_lazily(harness: ClientHarness) -> None:
+    first, second, _ = harness.nodes
+    session = harness.establish_session(first)
     first.close()
-    stage.run(1)
-    assert stage.dialled == []
-    stage.submit(session, OP)
-    assert stage.dialled == [second]
+    harness.advance(1)
+    assert harness.dialed_nodes == []
+    harness.submit(session, OP)
+    assert harness.dialed_nodes == [second]
 
 
-@pytest.mark.parametrize("is_ready", [True, False], ids=["already made", "being made"])
-def test_where_connections_are_encrypted_one_is_there_when_the_leader_dies(is_ready: bool) -> None:
-    stage = Stage(is_encrypted=True)
-    first, second, third = stage.nodes
-    session = stage.session_at(first)
-    assert stage.dialled == []
-    stage.run(SPARE_S)
-    assert stage.dialled == [second, third]
+@pytest.mark.parametrize("is_ready", [True, False], ids=["connected", "dialing"])
+def test_failover_uses_standby_tls_connection(is_ready: bool) -> None:
+    harness = ClientHarness(is_encrypted=True)
+    first, second, third = harness.nodes
+    session = harness.establish_session(first)
+    assert harness.dialed_nodes == []
+    harness.advance(STANDBY_DIAL_DELAY_S)
+    assert harness.dialed_nodes == [second, third]
     if is_ready:
-        second.welcome(second.redirection(first))
-        third.welcome(third.redirection(first))
-        assert len(second.hears() + third.hears()) == 2, "nothing but greetings"
-    request = stage.submit(session, OP)
-    assert stage.pool.reads_age_ms == 0
+        second.welcome(second.make_redirect(first))
+        third.welcome(third.make_redirect(first))
+        assert len(second.read_messages() + third.read_messages()) == 2, "only handshakes are sent"
+    request = harness.submit(session, OP)
+    assert harness.pool.read_staleness_ms == 0
     first.close()
-    assert (second.dialled, stage.pool.reads_age_ms) == (1, AT_LEADER)
+    assert (second.dial_count, harness.pool.read_staleness_ms) == (1, LEADER_ONLY)
     if not is_ready:
         second.welcome()
-    second.answer(*second.hears_requests())
+    second.send_result(*second.read_commands())
     assert request.outcome == "ok"
     assert third.is_connected is is_ready
-    stage.end()
+    harness.end()
 
 
-def with_names(folder: Path) -> tuple[Stage, Session]:
-    """A client that uses node 1, and has spare connections to the others. Each node has proved its name."""
-    issue(folder, "demo", {})
-    stage = Stage(is_encrypted=True)
-    stage.pool._identity = Identity(folder / "ca.crt")
-    session = stage.session_at(stage.nodes[0])
-    stage.run(SPARE_S)
-    for node in stage.nodes[1:]:
+def make_tls_harness(cert_dir: Path) -> tuple[ClientHarness, Session]:
+    """Create a client that uses node 1 and has standby connections to the others, all authenticated."""
+    issue_certificates(cert_dir, "demo", {})
+    harness = ClientHarness(is_encrypted=True)
+    harness.pool._identity = Identity(cert_dir / "ca.crt")
+    session = harness.establish_session(harness.nodes[0])
+    harness.advance(STANDBY_DIAL_DELAY_S)
+    for node in harness.nodes[1:]:
         node.welcome()
-    for node in stage.nodes:
-        cast(Any, node.wire).who = Who("demo", NODE, str(node.node))
-    return stage, session
+    for node in harness.nodes:
+        cast(Any, node.transport).principal = Principal("demo", NODE, str(node.node))
+    return harness, session
 
 
-def test_a_node_in_use_is_left_when_two_others_say_that_it_was_logged_out(tmp_path: Path) -> None:
-    stage, session = with_names(tmp_path)
-    thief, second, third = stage.nodes
-    request = stage.submit(session, OP)
+def test_node_is_dropped_when_two_others_report_revocation(tmp_path: Path) -> None:
+    harness, session = make_tls_harness(tmp_path)
+    compromised, second, third = harness.nodes
+    request = harness.submit(session, OP)
     for node in second, third:
-        node.say(Members((), revoked=(1,)))
-    assert not thief.is_connected
-    thief.refuse()  # as the handshake does from now on
-    second.answer(*second.hears_requests())
+        node.send(MembershipUpdate((), revoked=(1,)))
+    assert not compromised.is_connected
+    compromised.refuse()  # The TLS handshake would now fail.
+    second.send_result(*second.read_commands())
     assert request.outcome == "ok"
-    stage.end()
+    harness.end()
 
 
-def test_one_stolen_key_does_not_turn_a_client_against_the_true_nodes(tmp_path: Path) -> None:
-    stage, _ = with_names(tmp_path)
-    first, second, thief = stage.nodes
-    thief.say(*[Members((), revoked=(1, 2))] * 2)
+def test_single_node_cannot_revoke_others(tmp_path: Path) -> None:
+    harness, _ = make_tls_harness(tmp_path)
+    first, second, compromised = harness.nodes
+    compromised.send(*[MembershipUpdate((), revoked=(1, 2))] * 2)
     assert (first.is_connected, second.is_connected) == (True, True)
-    thief.say(Members((), revoked=(NODE_ID_MAX + 1,)))
-    assert not thief.is_connected, "else he could fill the client's memory with numbers"
-    stage.end()
+    compromised.send(MembershipUpdate((), revoked=(NODE_ID_MAX + 1,)))
+    assert not compromised.is_connected, "unbounded node IDs could exhaust the client's memory"
+    harness.end()
 
 
-def test_a_spare_connection_is_made_again_when_its_node_is_back() -> None:
-    stage = Stage(is_encrypted=True)
-    first, second, third = stage.nodes
-    stage.session_at(first)
-    stage.run(SPARE_S)
+def test_standby_connection_is_redialed_with_backoff() -> None:
+    harness = ClientHarness(is_encrypted=True)
+    first, second, third = harness.nodes
+    harness.establish_session(first)
+    harness.advance(STANDBY_DIAL_DELAY_S)
     for node in second, third:
-        node.welcome(node.redirection(first))
+        node.welcome(node.make_redirect(first))
 
-    def stay_away(seconds: float) -> int:
-        before = second.dialled
+    def count_dials_during_outage(seconds: float) -> int:
+        before = second.dial_count
         second.close()
         for _ in range(round(seconds / 0.01)):
-            stage.clock.advance(0.01)
-            never_reached(stage)
-        return second.dialled - before
+            harness.clock.advance(0.01)
+            refuse_dials(harness)
+        return second.dial_count - before
 
-    assert 10 < stay_away(60) < 80, "ever more rarely"
-    while not second.is_dialled:
-        stage.clock.advance(0.01)
-    second.welcome(second.redirection(first))
-    stage.run(100, 1)
-    assert (stay_away(0.2), third.dialled, stage.pool.trouble) == (1, 1, "")
-    stage.end()
+    assert 10 < count_dials_during_outage(60) < 80, "redials must back off"
+    while not second.has_pending_dial:
+        harness.clock.advance(0.01)
+    second.welcome(second.make_redirect(first))
+    harness.advance(100, 1)
+    assert (count_dials_during_outage(0.2), third.dial_count, harness.pool.last_error) == (1, 1, "")
+    harness.end()
 
 
-def test_an_idle_connection_is_not_left_for_its_silence(stage: Stage) -> None:
-    first = stage.nodes[0]
-    stage.session_at(first)
-    stage.run(20, 0.1)
+def test_idle_connection_does_not_time_out(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    harness.establish_session(first)
+    harness.advance(20, 0.1)
     assert first.is_connected
-    assert reconnects(stage) == {}
+    assert count_reconnects(harness) == {}
 
 
-@pytest.mark.parametrize("is_stuck", [False, True], ids=["that is read", "that takes no bytes"])
-def test_a_node_that_says_that_it_works_is_not_left_and_not_asked_again(stage: Stage, is_stuck: bool) -> None:
-    first = stage.nodes[0]
-    request = stage.submit(stage.pool.session(), OP)
-    (command,) = first.welcome().hears_requests()
-    if is_stuck:
-        first.wire.protocol.pauseProducing()
+@pytest.mark.parametrize("is_write_blocked", [False, True], ids=["writable", "write-blocked"])
+def test_busy_keepalive_prevents_timeout_and_resend(harness: ClientHarness, is_write_blocked: bool) -> None:
+    first = harness.nodes[0]
+    request = harness.submit(harness.pool.open_session(), OP)
+    (command,) = first.welcome().read_commands()
+    if is_write_blocked:
+        first.transport.protocol.pauseProducing()
     for _ in range(18):
-        stage.run(0.5, 0.01)
-        first.say(AnswerBundle(()))
-    assert first.hears_requests() == []
-    assert reconnects(stage) == {}
-    first.answer(command)
+        harness.advance(0.5, 0.01)
+        first.send(ReplyBatch(()))
+    assert first.read_commands() == []
+    assert count_reconnects(harness) == {}
+    first.send_result(command)
     assert request.outcome == "ok"
     assert request.attempts == 1
 
 
-def test_an_answer_that_waits_in_the_socket_while_we_were_stopped_counts(stage: Stage) -> None:
-    """Timers run before sockets are read: after a stop the silence must be confirmed in the next turn."""
-    first = stage.nodes[0]
-    request = stage.submit(stage.pool.session(), OP)
-    (command,) = first.welcome().hears_requests()
-    stage.clock.callLater(1.0, first.wire.protocol.dataReceived, frame_of(Answer(command.client, 1, BankResult(17, 7))))
-    stage.clock.advance(1.0)
+def test_reply_buffered_during_local_stall_prevents_timeout(harness: ClientHarness) -> None:
+    """Timers run before sockets are polled, so a timeout must be confirmed in the next reactor turn."""
+    first = harness.nodes[0]
+    request = harness.submit(harness.pool.open_session(), OP)
+    (command,) = first.welcome().read_commands()
+    harness.clock.callLater(
+        1.0, first.transport.protocol.dataReceived, encode_message(OpReply(command.client, 1, BankResult(17, 7)))
+    )
+    harness.clock.advance(1.0)
     assert request.outcome == "ok"
-    assert reconnects(stage) == {}
+    assert count_reconnects(harness) == {}
 
 
-def test_a_stall_of_ours_is_not_counted_against_a_node_that_we_dial(stage: Stage) -> None:
-    first = stage.nodes[0]
-    stage.submit(stage.pool.session(), OP)
+def test_local_stall_does_not_trigger_dial_timeout(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    harness.submit(harness.pool.open_session(), OP)
     first.accept()
-    stage.clock.advance(8.0)
-    stage.run(0.370)
+    harness.clock.advance(8.0)
+    harness.advance(0.370)
     assert first.is_connected, "the stall was one slice of four"
-    stage.run(0.010)
-    assert reconnects(stage) == {TIMEOUT_DIAL: 1}
+    harness.advance(0.010)
+    assert count_reconnects(harness) == {TIMEOUT_DIAL: 1}
 
 
-def test_a_stall_of_ours_is_not_counted_against_a_node_that_owes_an_answer(stage: Stage) -> None:
-    first = stage.nodes[0]
-    stage.submit(stage.pool.session(), OP)
+def test_local_stall_does_not_trigger_read_timeout(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    harness.submit(harness.pool.open_session(), OP)
     first.welcome()
-    stage.clock.advance(2.5)
-    stage.run(0.245)
-    assert first.is_connected, "it has a slice of time to answer"
-    stage.run(0.010)
-    assert reconnects(stage) == {TIMEOUT_READ: 1}
+    harness.clock.advance(2.5)
+    harness.advance(0.245)
+    assert first.is_connected, "the node gets one more slice to reply"
+    harness.advance(0.010)
+    assert count_reconnects(harness) == {TIMEOUT_READ: 1}
 
 
-def test_connect_looks_for_the_leader_without_a_request(stage: Stage) -> None:
-    first, second, _ = stage.nodes
+def test_connect_discovers_leader_without_request(harness: ClientHarness) -> None:
+    first, second, _ = harness.nodes
     done: list[None] = []
-    stage.pool.connect().addCallback(done.append)
-    first.welcome(first.redirection(second))
+    harness.pool.connect().addCallback(done.append)
+    first.welcome(first.make_redirect(second))
     assert done == []
     second.welcome()
     assert done == [None]
-    assert stage.pool.leader == "node 2 at 10.0.0.1:7102"
+    assert harness.pool.leader == "node 2 at 10.0.0.1:7102"
 
 
-def test_a_program_may_choose_the_node(stage: Stage) -> None:
-    first, _, third = stage.nodes
-    session = stage.session_at(first)
-    stage.submit(session, OP)
-    (command,) = first.hears_requests()
-    stage.pool.prefer(third.address)
-    stage.clock.advance(0)
+def test_switch_to_resends_requests_to_chosen_node(harness: ClientHarness) -> None:
+    first, _, third = harness.nodes
+    session = harness.establish_session(first)
+    harness.submit(session, OP)
+    (command,) = first.read_commands()
+    harness.pool.switch_to(third.address)
+    harness.clock.advance(0)
     assert not first.is_connected
-    assert third.welcome().hears_requests() == [command]
+    assert third.welcome().read_commands() == [command]

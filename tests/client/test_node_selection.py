@@ -1,19 +1,19 @@
-"""Where clients begin: the first node, all in turns, the nearest one; and that a failure moves them on."""
+"""Tests for the first, round-robin and nearest node selection strategies."""
 
 from collections import Counter
 
 import pytest
 from twisted.internet.defer import Deferred
 
-from paxos_twisted.apps.bank.cli import BANK
+from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.address import Address
 from paxos_twisted_client.cli.bench import Bench, BenchPlan
-from paxos_twisted_client.cli.report import bench_json
-from paxos_twisted_client.node_selection import PROBES, by_distance, starts
+from paxos_twisted_client.cli.report import build_json_report
+from paxos_twisted_client.node_selection import PROBE_COUNT, make_address_orders, sort_by_latency
 from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.timeouts import Patience
-from tests.client.harness import Stage
+from paxos_twisted_client.timeouts import Timeouts
+from tests.client.harness import ClientHarness
 
 A, B, C = (Address("10.0.0.1", 7101 + number) for number in range(3))
 
@@ -26,122 +26,127 @@ A, B, C = (Address("10.0.0.1", 7101 + number) for number in range(3))
         ("round-robin", [(A, B, C), (B, C, A), (C, A, B)]),
     ],
 )
-def test_the_orders_in_which_a_client_tries_the_nodes(target: str, orders: list[tuple[Address, ...]]) -> None:
-    assert starts(target, (A, B, C)) == orders
+def test_address_orders(target: str, orders: list[tuple[Address, ...]]) -> None:
+    assert make_address_orders(target, (A, B, C)) == orders
 
 
-class Leaderless:
-    """A stage on which every node answers, and a bench whose clients take the nodes in turns."""
+class LeaderlessBench:
+    """A benchmark against fake nodes that all accept requests."""
 
     def __init__(self, plan: BenchPlan) -> None:
-        self.stage = Stage()
-        now_ns = self.stage.pool.now_ns
+        self.harness = ClientHarness()
+        now_ns = self.harness.pool.now_ns
         pools = [
             Pool(
-                self.stage.clock,
+                self.harness.clock,
                 order,
                 cluster="demo",
                 application="bank",
                 now_ns=now_ns,
-                endpoint=self.stage._endpoint,
+                endpoint=self.harness._get_endpoint,
             )
             for _ in range(plan.clients)
-            for order in starts(plan.target, [node.address for node in self.stage.nodes])
+            for order in make_address_orders(plan.target, [node.address for node in self.harness.nodes])
         ]
-        self.bench = Bench(self.stage.clock, pools, plan, side=BANK)
+        self.bench = Bench(self.harness.clock, pools, plan, app_cli=BANK_CLI)
         self.served: Counter[int] = Counter()
         self.done: list[None] = []
         self.bench.finished.addCallback(self.done.append)
 
 
-def test_requests_go_to_the_nodes_in_turns_each_in_a_session_of_its_own() -> None:
-    played = Leaderless(BenchPlan(requests=30, target="round-robin", spread=3))
-    stage, bench = played.stage, played.bench
+def test_round_robin_uses_one_session_per_node() -> None:
+    scenario = LeaderlessBench(BenchPlan(requests=30, target="round-robin", pools_per_client=3))
+    harness, bench = scenario.harness, scenario.bench
     bench.start()
     sessions: dict[int, set[int]] = {}
     for _ in range(2000):
-        stage.clock.advance(0.001)
-        for node in stage.nodes:
-            if node.is_dialled:
+        harness.clock.advance(0.001)
+        for node in harness.nodes:
+            if node.has_pending_dial:
                 node.welcome()
-            for command in node.hears_requests() if node.is_connected else ():
-                played.served[node.node] += 1
+            for command in node.read_commands() if node.is_connected else ():
+                scenario.served[node.node] += 1
                 sessions.setdefault(node.node, set()).add(command.client)
-                node.answer(command)
-        if played.done:
+                node.send_result(command)
+        if scenario.done:
             break
-    assert played.served == {1: 10, 2: 10, 3: 10}
+    assert scenario.served == {1: 10, 2: 10, 3: 10}
     assert [len(clients) for clients in sessions.values()] == [1, 1, 1]
-    report = bench_json(bench)
+    report = build_json_report(bench)
     assert report["plan"]["target"] == "round-robin"
     assert len(set(report["clients"][0]["sessions"])) == 3
     assert report["together"]["answered"] == 30
 
 
-def test_a_session_whose_node_fails_moves_on_to_the_next_one() -> None:
-    stage = Stage()
-    order = starts("round-robin", [node.address for node in stage.nodes])[1]
+def test_session_fails_over_to_next_node() -> None:
+    harness = ClientHarness()
+    order = make_address_orders("round-robin", [node.address for node in harness.nodes])[1]
     pool = Pool(
-        stage.clock, order, cluster="demo", application="bank", now_ns=stage.pool.now_ns, endpoint=stage._endpoint
+        harness.clock,
+        order,
+        cluster="demo",
+        application="bank",
+        now_ns=harness.pool.now_ns,
+        endpoint=harness._get_endpoint,
     )
-    request = stage.submit(pool.session(), BankOp(BALANCE, 1))
-    second, third = stage.nodes[1], stage.nodes[2]
+    request = harness.submit(pool.open_session(), BankOp(BALANCE, 1))
+    second, third = harness.nodes[1], harness.nodes[2]
     second.refuse()
     third.welcome()
-    (command,) = third.hears_requests()
-    third.answer(command)
+    (command,) = third.read_commands()
+    third.send_result(command)
     assert request.outcome == "ok"
-    assert not stage.nodes[0].dialled
+    assert not harness.nodes[0].dial_count
 
 
-def test_the_nearest_node_is_the_one_that_welcomes_soonest() -> None:
-    stage = Stage()
-    found: list[tuple[Address, ...]] = []
-    waits = {1: 0.030, 2: 0.010, 3: 0.020}
-    running = Deferred.fromCoroutine(
-        by_distance(
-            stage.clock,
-            [node.address for node in stage.nodes],
+def test_nodes_are_sorted_by_handshake_latency() -> None:
+    harness = ClientHarness()
+    results: list[tuple[Address, ...]] = []
+    latencies_s = {1: 0.030, 2: 0.010, 3: 0.020}
+    probing = Deferred.fromCoroutine(
+        sort_by_latency(
+            harness.clock,
+            [node.address for node in harness.nodes],
             cluster="demo",
             application="bank",
-            patience=Patience(),
-            now_ns=stage.pool.now_ns,
-            endpoint=stage._endpoint,
+            timeouts=Timeouts(),
+            now_ns=harness.pool.now_ns,
+            endpoint=harness._get_endpoint,
         )
     )
-    running.addCallback(found.append)
-    dialled_at: dict[int, float] = {}
+    probing.addCallback(results.append)
+    dialed_at: dict[int, float] = {}
     for _ in range(300):
-        stage.clock.advance(0.001)
-        for node in stage.nodes:
-            if node.is_dialled:
-                since = dialled_at.setdefault(node.node, stage.clock.seconds())
-                if stage.clock.seconds() - since >= waits[node.node]:
-                    del dialled_at[node.node]
+        harness.clock.advance(0.001)
+        for node in harness.nodes:
+            if node.has_pending_dial:
+                since = dialed_at.setdefault(node.node, harness.clock.seconds())
+                if harness.clock.seconds() - since >= latencies_s[node.node]:
+                    del dialed_at[node.node]
                     node.welcome()
-    assert found == [tuple(stage.nodes[index].address for index in (1, 2, 0))]
-    assert [node.dialled for node in stage.nodes] == [PROBES] * 3
-    assert not stage.clock.getDelayedCalls()
+    assert results == [tuple(harness.nodes[index].address for index in (1, 2, 0))]
+    assert [node.dial_count for node in harness.nodes] == [PROBE_COUNT] * 3
+    assert not harness.clock.getDelayedCalls()
 
 
-def test_nodes_that_do_not_come_are_tried_last() -> None:
-    stage = Stage()
-    found: list[tuple[Address, ...]] = []
-    running = Deferred.fromCoroutine(
-        by_distance(
-            stage.clock,
-            [node.address for node in stage.nodes],
+def test_unreachable_nodes_sort_last() -> None:
+    harness = ClientHarness()
+    results: list[tuple[Address, ...]] = []
+    probing = Deferred.fromCoroutine(
+        sort_by_latency(
+            harness.clock,
+            [node.address for node in harness.nodes],
             cluster="demo",
             application="bank",
-            patience=Patience(),
-            now_ns=stage.pool.now_ns,
-            endpoint=stage._endpoint,
+            timeouts=Timeouts(),
+            now_ns=harness.pool.now_ns,
+            endpoint=harness._get_endpoint,
         )
     )
-    running.addCallback(found.append)
-    stage.nodes[0].refuse()
+    probing.addCallback(results.append)
+    harness.nodes[0].refuse()
     for _ in range(1000):
-        stage.clock.advance(0.001)
-        if stage.nodes[2].is_dialled:
-            stage.nodes[2].welcome()
-    assert found == [tuple(stage.nodes[index].address for index in (2, 0, 1))]
+        harness.clock.advance(0.001)
+        if harness.nodes[2].has_pending_dial:
+            harness.nodes[2].welcome()
+    assert results == [tuple(harness.nodes[index].address for index in (2, 0, 1))]

@@ -1,4 +1,4 @@
-"""Many requests of a session, and many sessions over one connection; batches wait for their turn."""
+"""Tests for pipelining, session multiplexing and operation batches."""
 
 from collections.abc import Callable
 from typing import Any
@@ -9,72 +9,72 @@ from twisted.logger import globalLogPublisher
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import Answer, Answers, NoLeader, Refused, Unknown
-from paxos_twisted.protocol.command import Series
+from paxos_twisted.protocol.client import NoLeader, OpBatchReply, OpReply, OutcomeUnknown, RequestRejected
+from paxos_twisted.protocol.command import OpBatch
 from paxos_twisted_client.connection import REDIRECT
 from paxos_twisted_client.limits import OUTSTANDING_MAX
 from paxos_twisted_client.session import WindowFullError
-from tests.client.harness import OP, Node, Stage, frame_of, reconnects
+from tests.client.harness import OP, ClientHarness, FakeNode, count_reconnects, encode_message
 
 
-def test_what_is_submitted_in_one_turn_leaves_in_one_write(stage: Stage) -> None:
-    first = stage.nodes[0]
-    session = stage.session_at(first)
+def test_requests_in_one_turn_are_coalesced(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    session = harness.establish_session(first)
     for _ in range(100):
         session.submit(OP, lambda request: None)
-    stage.clock.advance(0)
-    assert first.wire is not None
-    assert len(first.wire.writes) == 1
-    assert [command.seq for command in first.hears_requests()] == list(range(2, 102))
+    harness.clock.advance(0)
+    assert first.transport is not None
+    assert len(first.transport.writes) == 1
+    assert [command.seq for command in first.read_commands()] == list(range(2, 102))
 
 
-def test_what_callbacks_submit_while_answers_are_read_leaves_in_one_write(stage: Stage) -> None:
-    first = stage.nodes[0]
-    session = stage.pool.session()
-    again: Any = lambda request: session.submit(OP, lambda request: None)  # noqa: E731
+def test_requests_from_callbacks_are_coalesced(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    session = harness.pool.open_session()
+    submit_next: Any = lambda request: session.submit(OP, lambda request: None)  # noqa: E731
     for _ in range(3):
-        session.submit(OP, again)
+        session.submit(OP, submit_next)
     first.welcome()
-    heard = first.hears_requests()
-    timers = len(stage.clock.getDelayedCalls())
-    assert first.wire is not None
-    first.wire.protocol.dataReceived(
-        b"".join(frame_of(Answer(said.client, said.seq, BankResult(17, 1))) for said in heard)
+    received = first.read_commands()
+    timers = len(harness.clock.getDelayedCalls())
+    assert first.transport is not None
+    first.transport.protocol.dataReceived(
+        b"".join(encode_message(OpReply(command.client, command.seq, BankResult(17, 1))) for command in received)
     )
-    assert len(first.wire.writes) == 1, "at once"
-    assert len(stage.clock.getDelayedCalls()) <= timers + 1, "with no timer but the one that watches for silence"
-    assert [(said.seq, said.ack) for said in first.hears_requests()] == [(4, 2), (5, 3), (6, 4)]
+    assert len(first.transport.writes) == 1, "the requests are flushed immediately"
+    assert len(harness.clock.getDelayedCalls()) <= timers + 1, "only the read timer may be added"
+    assert [(command.seq, command.ack) for command in first.read_commands()] == [(4, 2), (5, 3), (6, 4)]
 
 
-def test_ack_is_the_lowest_request_that_has_not_ended(stage: Stage) -> None:
-    first = stage.nodes[0]
-    session = stage.pool.session()
+def test_ack_is_lowest_pending_seq(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    session = harness.pool.open_session()
     for _ in range(4):
-        stage.submit(session, OP)
-    one, two, three, four = first.welcome().hears_requests()
+        harness.submit(session, OP)
+    command_1, command_2, command_3, command_4 = first.welcome().read_commands()
     acks = []
-    for command in (three, two, one, four):
-        first.answer(command)
-        stage.submit(session, OP)
-        acks.append(first.hears_requests()[0].ack)
+    for command in (command_3, command_2, command_1, command_4):
+        first.send_result(command)
+        harness.submit(session, OP)
+        acks.append(first.read_commands()[0].ack)
     assert acks == [1, 1, 4, 5]
 
 
-def test_no_more_requests_are_sent_than_the_window_of_the_welcome_allows(stage: Stage) -> None:
-    first = stage.nodes[0]
-    session = stage.pool.session()
-    requests = [stage.submit(session, OP) for _ in range(10)]
-    sent = first.welcome(window=4).hears_requests()
+def test_window_limits_requests_in_flight(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    session = harness.pool.open_session()
+    requests = [harness.submit(session, OP) for _ in range(10)]
+    sent = first.welcome(window=4).read_commands()
     assert [command.seq for command in sent] == [1, 2, 3, 4]
-    first.answer(sent[1])
-    assert first.hears_requests() == [], "the oldest is unanswered: the window has not moved"
-    first.answer(sent[0])
-    assert [command.seq for command in first.hears_requests()] == [5, 6]
+    first.send_result(sent[1])
+    assert first.read_commands() == [], "the oldest is unanswered: the window has not moved"
+    first.send_result(sent[0])
+    assert [command.seq for command in first.read_commands()] == [5, 6]
     assert sum(request.outcome == "ok" for request in requests) == 2
 
 
-def test_submit_raises_beyond_the_limit(stage: Stage) -> None:
-    session = stage.pool.session()
+def test_submit_raises_when_window_is_full(harness: ClientHarness) -> None:
+    session = harness.pool.open_session()
     for _ in range(OUTSTANDING_MAX):
         session.submit(OP, lambda request: None)
     assert LIMITS.session_window >= OUTSTANDING_MAX
@@ -82,144 +82,144 @@ def test_submit_raises_beyond_the_limit(stage: Stage) -> None:
         session.submit(OP, lambda request: None)
 
 
-def test_sessions_share_one_connection_and_get_their_own_answers(stage: Stage) -> None:
-    first = stage.nodes[0]
-    sessions = [stage.pool.session() for _ in range(5)]
-    requests = [stage.submit(session, OP) for session in sessions]
-    sent = first.welcome().hears_requests()
-    assert first.dialled == 1
+def test_sessions_are_multiplexed_on_one_connection(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    sessions = [harness.pool.open_session() for _ in range(5)]
+    requests = [harness.submit(session, OP) for session in sessions]
+    sent = first.welcome().read_commands()
+    assert first.dial_count == 1
     assert [command.client for command in sent] == [session.client for session in sessions]
     for balance, command in reversed(list(enumerate(sent))):
-        first.answer(command, balance)
+        first.send_result(command, balance)
     assert [request.result.balance for request in requests] == list(range(5))
 
 
-def test_only_the_requests_that_a_node_sent_elsewhere_are_repeated_there(stage: Stage) -> None:
-    first, second, _ = stage.nodes
-    session = stage.pool.session()
-    requests = [stage.submit(session, OP) for _ in range(3)]
-    one, two, three = first.welcome().hears_requests()
-    first.redirect(one, second)
-    assert second.welcome().hears_requests() == [one]
-    first.answer(two)
-    first.redirect(three, second)
-    assert second.hears_requests() == [three]
-    second.answer(one).answer(three)
+def test_only_redirected_requests_are_resent(harness: ClientHarness) -> None:
+    first, second, _ = harness.nodes
+    session = harness.pool.open_session()
+    requests = [harness.submit(session, OP) for _ in range(3)]
+    command_1, command_2, command_3 = first.welcome().read_commands()
+    first.redirect(command_1, second)
+    assert second.welcome().read_commands() == [command_1]
+    first.send_result(command_2)
+    first.redirect(command_3, second)
+    assert second.read_commands() == [command_3]
+    second.send_result(command_1).send_result(command_3)
     assert [request.outcome for request in requests] == ["ok"] * 3
     assert not any(request.in_doubt for request in requests)
-    assert reconnects(stage) == {REDIRECT: 1}
+    assert count_reconnects(harness) == {REDIRECT: 1}
 
 
-def test_while_a_node_takes_no_bytes_requests_are_kept(stage: Stage) -> None:
-    first = stage.nodes[0]
-    session = stage.session_at(first)
-    assert first.wire is not None
-    first.wire.protocol.pauseProducing()
-    stage.submit(session, OP)
-    assert first.hears_requests() == []
-    first.wire.protocol.resumeProducing()
-    assert [command.seq for command in first.hears_requests()] == [2]
+def test_requests_are_queued_under_backpressure(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    session = harness.establish_session(first)
+    assert first.transport is not None
+    first.transport.protocol.pauseProducing()
+    harness.submit(session, OP)
+    assert first.read_commands() == []
+    first.transport.protocol.resumeProducing()
+    assert [command.seq for command in first.read_commands()] == [2]
 
 
-def test_a_callback_that_fails_disturbs_nobody(stage: Stage) -> None:
-    first = stage.nodes[0]
-    session = stage.pool.session()
+def test_failing_callback_is_isolated(harness: ClientHarness) -> None:
+    first = harness.nodes[0]
+    session = harness.pool.open_session()
     logged: list[Any] = []
     globalLogPublisher.addObserver(logged.append)
     try:
         session.submit(OP, lambda request: 1 / 0)
-        after = stage.submit(session, OP)
-        for command in first.welcome().hears_requests():
-            first.answer(command)
+        next_request = harness.submit(session, OP)
+        for command in first.welcome().read_commands():
+            first.send_result(command)
     finally:
         globalLogPublisher.removeObserver(logged.append)
-    assert after.outcome == "ok"
+    assert next_request.outcome == "ok"
     assert any("log_failure" in event for event in logged)
     assert first.is_connected
 
 
-def test_closing_ends_every_request() -> None:
-    stage = Stage()
-    session = stage.pool.session()
-    sent = stage.submit(session, OP)
-    stage.nodes[0].welcome()
-    kept = stage.submit(session, OP)
-    stage.nodes[0].hears()
-    never = stage.pool.session()
-    stage.end()
+def test_close_completes_all_requests() -> None:
+    harness = ClientHarness()
+    session = harness.pool.open_session()
+    sent = harness.submit(session, OP)
+    harness.nodes[0].welcome()
+    later = harness.submit(session, OP)
+    harness.nodes[0].read_messages()
+    idle_session = harness.pool.open_session()
+    harness.end()
     assert (sent.outcome, sent.reason) == ("unknown", "closed")
-    assert (kept.outcome, kept.reason) == ("unknown", "closed")
-    assert never.outstanding == 0
+    assert (later.outcome, later.reason) == ("unknown", "closed")
+    assert idle_session.outstanding == 0
 
 
 @pytest.mark.parametrize("accepted", [False, True])
-def test_closing_while_dialling_leaves_nothing_behind(accepted: bool) -> None:
-    stage = Stage()
-    request = stage.submit(stage.pool.session(), OP)
+def test_close_during_dial_leaks_nothing(accepted: bool) -> None:
+    harness = ClientHarness()
+    request = harness.submit(harness.pool.open_session(), OP)
     if accepted:
-        stage.nodes[0].accept()
-    stage.end()
+        harness.nodes[0].accept()
+    harness.end()
     assert (request.outcome, request.reason) == ("refused", "closed")
 
 
-def test_a_series_waits_for_the_older_requests_of_its_session_and_the_next_one_for_it() -> None:
-    stage = Stage()
-    node = stage.nodes[0]
-    session = stage.pool.session()
-    single = stage.submit(session, OP)
-    first, second = stage.submit(session, (OP, OP)), stage.submit(session, (OP,))
+def test_batch_waits_for_earlier_requests() -> None:
+    harness = ClientHarness()
+    node = harness.nodes[0]
+    session = harness.pool.open_session()
+    single = harness.submit(session, OP)
+    first, second = harness.submit(session, (OP, OP)), harness.submit(session, (OP,))
     node.welcome()
-    (command,) = node.hears_requests()
+    (command,) = node.read_commands()
     assert command.seq == single.seq
-    node.answer(command)
-    (series,) = (message for message in node.hears() if isinstance(message, Series))
-    assert (series.seq, series.ack, len(series.ops)) == (first.seq, first.seq, 2)
-    node.say(Answers(series.client, series.seq, (1, 2)))
+    node.send_result(command)
+    (batch,) = (message for message in node.read_messages() if isinstance(message, OpBatch))
+    assert (batch.seq, batch.ack, len(batch.ops)) == (first.seq, first.seq, 2)
+    node.send(OpBatchReply(batch.client, batch.seq, (1, 2)))
     assert first.result == (BankResult(17, 1), BankResult(17, 2))
-    (series,) = (message for message in node.hears() if isinstance(message, Series))
-    assert (series.seq, series.ack) == (second.seq, second.seq)
+    (batch,) = (message for message in node.read_messages() if isinstance(message, OpBatch))
+    assert (batch.seq, batch.ack) == (second.seq, second.seq)
 
 
-def test_an_answer_that_is_not_about_the_whole_series_ends_nothing(stage: Stage) -> None:
-    first, second, _ = stage.nodes
-    request = stage.submit(stage.pool.session(), (OP, OP))
+def test_incomplete_batch_reply_causes_retry(harness: ClientHarness) -> None:
+    first, second, _ = harness.nodes
+    request = harness.submit(harness.pool.open_session(), (OP, OP))
     first.welcome()
-    (series,) = (message for message in first.hears() if isinstance(message, Series))
-    first.say(Answers(series.client, series.seq, (1,)))
+    (batch,) = (message for message in first.read_messages() if isinstance(message, OpBatch))
+    first.send(OpBatchReply(batch.client, batch.seq, (1,)))
     assert not first.is_connected
-    assert "1 results for 2 operations" in stage.pool.trouble
+    assert "1 results for 2 operations" in harness.pool.last_error
     second.welcome()
-    (again,) = (message for message in second.hears() if isinstance(message, Series))
-    second.say(Answers(again.client, again.seq, (1, 2)))
+    (resent,) = (message for message in second.read_messages() if isinstance(message, OpBatch))
+    second.send(OpBatchReply(resent.client, resent.seq, (1, 2)))
     assert request.result == (BankResult(17, 1), BankResult(17, 2))
 
 
-SENT_BACK: dict[str, Callable[[Node, Series[Any]], Node]] = {
-    "redirect": lambda node, series: node.say(node.redirection(node, series.client, series.seq)),
-    "no leader": lambda node, series: node.say(NoLeader(series.client, series.seq, 0, "an election runs")),
-    "unknown": lambda node, series: node.say(Unknown(series.client, series.seq, "no longer leads")),
-    "overloaded": lambda node, series: node.say(Refused(series.client, series.seq, "overloaded", "later")),
-    "lost on the way": lambda node, series: node,
+RETRY_TRIGGERS: dict[str, Callable[[FakeNode, OpBatch[Any]], FakeNode]] = {
+    "redirect": lambda node, batch: node.send(node.make_redirect(node, batch.client, batch.seq)),
+    "no leader": lambda node, batch: node.send(NoLeader(batch.client, batch.seq, 0, "election in progress")),
+    "unknown": lambda node, batch: node.send(OutcomeUnknown(batch.client, batch.seq, "no longer leads")),
+    "overloaded": lambda node, batch: node.send(RequestRejected(batch.client, batch.seq, "overloaded", "later")),
+    "lost": lambda node, batch: node,
 }
 
 
-@pytest.mark.parametrize("send_back", SENT_BACK.values(), ids=SENT_BACK)
-def test_a_series_that_comes_back_is_repeated_although_younger_ones_wait_for_it(
-    send_back: Callable[[Node, Series[Any]], Node],
+@pytest.mark.parametrize("trigger_retry", RETRY_TRIGGERS.values(), ids=RETRY_TRIGGERS)
+def test_batch_is_retried_before_later_batches(
+    trigger_retry: Callable[[FakeNode, OpBatch[Any]], FakeNode],
 ) -> None:
-    stage = Stage(nodes=1, read_s=0.1)
-    node = stage.nodes[0]
-    session = stage.pool.session()
-    requests = [stage.submit(session, (OP,)) for _ in range(3)]
+    harness = ClientHarness(nodes=1, read_s=0.1)
+    node = harness.nodes[0]
+    session = harness.pool.open_session()
+    requests = [harness.submit(session, (OP,)) for _ in range(3)]
     node.welcome()
-    (series,) = (message for message in node.hears() if isinstance(message, Series))
-    send_back(node, series)
+    (batch,) = (message for message in node.read_messages() if isinstance(message, OpBatch))
+    trigger_retry(node, batch)
     for _ in range(10):
-        stage.run(0.05)
-        node.say(Answer(ClientId(1), 1, BankResult(17, 1)))  # somebody else's: the node is not silent
+        harness.advance(0.05)
+        node.send(OpReply(ClientId(1), 1, BankResult(17, 1)))  # A reply to another client prevents a read timeout.
     for request in requests:
-        again = next(message for message in node.hears() if isinstance(message, Series))
-        assert again.seq == request.seq
-        node.say(Answers(again.client, again.seq, (1,)))
+        resent = next(message for message in node.read_messages() if isinstance(message, OpBatch))
+        assert resent.seq == request.seq
+        node.send(OpBatchReply(resent.client, resent.seq, (1,)))
         assert request.outcome == "ok"
-    stage.end()
+    harness.end()

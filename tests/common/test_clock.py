@@ -1,4 +1,4 @@
-"""Durations are measured on the monotonic clock: in nodes, clients, tools, playbooks' helpers and benchmarks."""
+"""Tests that all production code, tools and benchmarks measure durations on the monotonic clock."""
 
 import ast
 import os
@@ -10,59 +10,59 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.common.clock import to_wall_time_ns
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafana", "prometheus", "docs")
+SOURCE_DIRS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafana", "prometheus", "docs")
 
-DATES = {
-    ("paxos_twisted/common/clock.py", "time.time_ns"): "turns moments into dates",
-    ("paxos_twisted/common/clock.py", "twisted.internet.reactor"): "gives it a monotonic clock",
-    ("paxos_twisted/server/service.py", "time.time_ns"): "dates of events",
+ALLOWED_USES = {
+    ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
+    ("paxos_twisted/common/clock.py", "twisted.internet.reactor"): "installs the monotonic clock",
+    ("paxos_twisted/server/service.py", "time.time_ns"): "event timestamps",
     (
         "paxos_twisted/server/web/admin_api.py",
         "time.time_ns",
-    ): "when a backup was taken, and when certificates were taken back",
-    ("paxos_twisted/storage/member_cache.py", "time.time_ns"): "when a node became a member",
-    ("paxos_twisted/server/web/authorization.py", "time.time_ns"): "when an order was given",
-    ("paxos_twisted/cli/user_commands.py", "time.gmtime"): "the same, for people",
+    ): "backup and revocation timestamps",
+    ("paxos_twisted/storage/member_cache.py", "time.time_ns"): "member join times",
+    ("paxos_twisted/server/web/authorization.py", "time.time_ns"): "audit log timestamps",
+    ("paxos_twisted/cli/user_commands.py", "time.gmtime"): "displays audit timestamps",
     (
         "paxos_twisted/cli/user_commands.py",
         "time.time",
-    ): "when a token ends; what date it is where certificates are made",
-    ("paxos_twisted/server/clients/authentication.py", "time.time"): "whether it has ended",
-    ("paxos_twisted/server/assemble.py", "time.time_ns"): "dates for applications that have any",
-    ("paxos_twisted/security/ca.py", "time.time_ns"): "when certificates begin and end",
-    ("paxos_twisted/security/ca.py", "datetime.now"): "whether they end soon",
-    ("paxos_twisted/security/identity.py", "time.time"): "whether a certificate has ended",
-    ("paxos_twisted/security/identity.py", "time.gmtime"): "the day on which it ends",
-    ("paxos_twisted/cli/certificate_commands.py", "datetime.now"): "the same, for people",
-    ("paxos_twisted/cli/archive.py", "time.time_ns"): "when something was archived",
-    ("paxos_twisted/cli/archive.py", "time.gmtime"): "the names of its files",
+    ): "token expiry and the CA host's time",
+    ("paxos_twisted/server/clients/authentication.py", "time.time"): "token expiry",
+    ("paxos_twisted/server/assemble.py", "time.time_ns"): "application timestamps",
+    ("paxos_twisted/security/ca.py", "time.time_ns"): "certificate validity periods",
+    ("paxos_twisted/security/ca.py", "datetime.now"): "certificate renewal",
+    ("paxos_twisted/security/identity.py", "time.time"): "certificate expiry",
+    ("paxos_twisted/security/identity.py", "time.gmtime"): "displays expiry dates",
+    ("paxos_twisted/cli/certificate_commands.py", "datetime.now"): "displays remaining validity",
+    ("paxos_twisted/cli/archive.py", "time.time_ns"): "archive timestamps",
+    ("paxos_twisted/cli/archive.py", "time.gmtime"): "archive file names",
     (
         "paxos_twisted/cli/force_new_cluster.py",
         "time.gmtime",
-    ): "when a cluster was rescued, and what it had stored last",
-    ("paxos_twisted/storage/sqlite_store.py", "time.time_ns"): "when the last record was written, for a rescue",
-    ("paxos_twisted/server/web/http.py", "time.time_ns"): "/clock: what time it is here",
-    ("paxos_twisted/observability/logs.py", "time.time"): "the date of a line",
-    ("paxos_twisted/observability/registry.py", "time.time"): "when the machine was started",
-    ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time"): "sets a clock ahead",
-    ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time_ns"): "the same",
-    ("ansible/library/paxos_facts.py", "time.time"): "compares the machines' dates",
+    ): "displays recovery and last write times",
+    ("paxos_twisted/storage/sqlite_store.py", "time.time_ns"): "last write time, for forced recovery",
+    ("paxos_twisted/server/web/http.py", "time.time_ns"): "the /clock endpoint",
+    ("paxos_twisted/observability/logs.py", "time.time"): "log timestamps",
+    ("paxos_twisted/observability/registry.py", "time.time"): "host boot time",
+    ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time"): "injects clock skew",
+    ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time_ns"): "injects clock skew",
+    ("ansible/library/paxos_facts.py", "time.time"): "compares the hosts' clocks",
 }
-"""Where a date is meant, and why. Nobody subtracts these from each other to see how long something took."""
+"""Permitted uses of the wall clock, with the reason for each. None of them measures a duration."""
 
-WALL = {
+WALL_CLOCK_APIS = {
     *("time.time", "time.time_ns", "time.ctime", "time.gmtime"),
     *("datetime.now", "datetime.utcnow", "datetime.today", "date.today", "runtime.seconds"),
-    "twisted.internet.reactor",  # its timers follow the wall clock until `monotonic_reactor` has seen it
-    *("task.cooperate", "task.Cooperator", "click.progressbar"),  # measure their turns and rates by it
+    "twisted.internet.reactor",  # Its timers use the wall clock until `monotonic_reactor` patches it.
+    *("task.cooperate", "task.Cooperator", "click.progressbar"),  # These use the wall clock internally.
 }
 
 
-def uses(tree: ast.AST) -> Iterator[str]:
-    """Everything of WALL that a module names."""
+def iter_dotted_names(tree: ast.AST) -> Iterator[str]:
+    """Yield the dotted names that a module imports or accesses."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             yield f"{node.value.id}.{node.attr}"
@@ -74,29 +74,29 @@ def uses(tree: ast.AST) -> Iterator[str]:
                 yield f"{(node.module or '').rpartition('.')[2]}.{name.name}"
 
 
-def test_no_duration_is_measured_on_the_wall_clock() -> None:
-    found = {
+def test_wall_clock_is_used_only_where_allowed() -> None:
+    actual_uses = {
         (str(file.relative_to(ROOT)), name)
-        for folder in FOLDERS
-        for file in (ROOT / folder).rglob("*.py")
-        for name in uses(ast.parse(file.read_text()))
-        if name in WALL
+        for directory in SOURCE_DIRS
+        for file in (ROOT / directory).rglob("*.py")
+        for name in iter_dotted_names(ast.parse(file.read_text()))
+        if name in WALL_CLOCK_APIS
     }
-    assert found - DATES.keys() == set(), (
-        "measure by time.monotonic; paxos_twisted/common/clock.py has a reactor and dates"
+    assert actual_uses - ALLOWED_USES.keys() == set(), (
+        "use time.monotonic or the helpers in paxos_twisted/common/clock.py"
     )
-    assert DATES.keys() - found == set(), "these are no more"
+    assert ALLOWED_USES.keys() - actual_uses == set(), "remove these stale allowlist entries"
 
 
-@pytest.mark.parametrize("kind", ["epollreactor", "asyncioreactor"])
-def test_timers_of_every_reactor_fire_when_the_wall_clock_is_set_back(kind: str) -> None:
+@pytest.mark.parametrize("reactor_module", ["epollreactor", "asyncioreactor"])
+def test_reactor_timers_fire_after_wall_clock_steps_back(reactor_module: str) -> None:
     code = f"""
 import time
 real, back_s = time.time, [0]
 time.time = lambda: real() - back_s[0]
-from twisted.internet import {kind}
+from twisted.internet import {reactor_module}
 from paxos_twisted.common.clock import monotonic_reactor
-reactor = monotonic_reactor({kind}.install)
+reactor = monotonic_reactor({reactor_module}.install)
 assert monotonic_reactor() is reactor
 reactor.callLater(0.1, reactor.stop)
 reactor.callLater(0, back_s.__setitem__, 0, 3600)
@@ -106,9 +106,9 @@ reactor.run()
     assert subprocess.run([sys.executable, "-c", code], env=environment, timeout=30, check=False).returncode == 0
 
 
-def test_moments_keep_their_distance_as_dates(monkeypatch: pytest.MonkeyPatch) -> None:
-    moment = time.monotonic_ns()
-    assert abs(date_ns(moment) - time.time_ns()) < 1e9
+def test_wall_time_conversion_preserves_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_ns = time.monotonic_ns()
+    assert abs(to_wall_time_ns(now_ns) - time.time_ns()) < 1e9
     monkeypatch.setattr(time, "monotonic_ns", lambda: 50)
     monkeypatch.setattr(time, "time_ns", lambda: 1000)
-    assert (date_ns(40), date_ns(50)) == (990, 1000)
+    assert (to_wall_time_ns(40), to_wall_time_ns(50)) == (990, 1000)

@@ -62,7 +62,7 @@ class TestWithoutLinuxFeatures:
             import subprocess
             from paxos_twisted_client import connect
 
-            with connect(timeout_s=120) as kv:
+            with connect(timeout=120) as kv:
                 kv.put("greeting", "hello")
                 subprocess.run([{str(PAXOSCLUSTER)!r}, "kill", "leader"], check=True)
                 assert kv.get("greeting") == b"hello"
@@ -83,11 +83,15 @@ class TestWithoutLinuxFeatures:
         run_python(tmp_path, code)
 
     def test_descriptor_budget_fits_select(self, tmp_path: Path) -> None:
-        run_python(tmp_path, "from paxos_twisted.common.process import allow_files; assert allow_files(5000) == 1024")
+        run_python(
+            tmp_path, "from paxos_twisted.common.process import raise_fd_limit; assert raise_fd_limit(5000) == 1024"
+        )
 
     def test_ports_are_allocated_without_state_directory(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv("XDG_STATE_HOME", os.devnull)
-        run_python(tmp_path, "from paxos_twisted_lab.local.ports import free_ports; assert len(free_ports(2)) == 2")
+        run_python(
+            tmp_path, "from paxos_twisted_lab.local.ports import allocate_ports; assert len(allocate_ports(2)) == 2"
+        )
 
 
 @pytest.mark.parametrize("mode", ["ab", "r+b"])
@@ -141,8 +145,8 @@ def test_database_connections_use_fullfsync(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(sqlite3, "connect", connect)
     path = tmp_path / "node.db"
     database.create(path, b"", b"")
-    database.note(path, "name", b"")
-    database.make_whole(path)
+    database.write_meta(path, "name", b"")
+    database.checkpoint_file(path)
     database.connect(path).close()
     assert settings == [1, 1, 1, 1]
 

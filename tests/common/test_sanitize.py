@@ -1,4 +1,4 @@
-"""Hostile text, fed through everything that prints some: it is shown, and steers nothing."""
+"""Tests that every output path escapes untrusted text."""
 
 import io
 import json
@@ -19,26 +19,26 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.logger import Logger
 
-from paxos_twisted.apps.auction.cli import AuctionSide
-from paxos_twisted.apps.bank.cli import BANK
-from paxos_twisted.apps.chat.cli import ChatSide
-from paxos_twisted.apps.cli import ClientSide
-from paxos_twisted.apps.kv.cli import KV
+from paxos_twisted.apps.auction.cli import AuctionCli
+from paxos_twisted.apps.bank.cli import BANK_CLI
+from paxos_twisted.apps.chat.cli import ChatCli
+from paxos_twisted.apps.cli import AppCli
+from paxos_twisted.apps.kv.cli import KV_CLI
 from paxos_twisted.apps.kv.state_machine import Delete
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.check_history import check_history_command
 from paxos_twisted.cli.main import cli
-from paxos_twisted.common.sanitize import on_page, printed, shown, visible
-from paxos_twisted.common.stdio import _Printer
+from paxos_twisted.common.sanitize import escape_control_chars, escape_html, escape_terminal_output, quote_value
+from paxos_twisted.common.stdio import _SanitizingWriter
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.config.config import make_config
 from paxos_twisted.observability.applied_log import AppliedLog, read_applied
-from paxos_twisted.observability.logs import Lines, observer
+from paxos_twisted.observability.logs import LogFormatter, make_log_observer
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.server.web.http import as_json as json_page
-from paxos_twisted.server.web.http import sentence as http_sentence
+from paxos_twisted.server.web.http import json_response as json_page
+from paxos_twisted.server.web.http import text_response as http_sentence
 from paxos_twisted_client.cli.auction_screen import Countdown
-from paxos_twisted_client.renewing_session import sentence
+from paxos_twisted_client.renewing_session import format_outcome
 from paxos_twisted_client.session import REFUSED, Request
 
 ROOT = Path(__file__).parents[2]
@@ -46,149 +46,164 @@ ROOT = Path(__file__).parents[2]
 HOSTILE = "\x1b]0;owned\x07\x1b[2J\x9b31m\nforged line\r\t\x7f\u202etxt\u2066\u200b\u2028\u2029\ufeff\u3164end"
 
 
-def assert_tame(text: str, keep: str = "\n") -> None:
-    """Nothing in it steers, and nobody's text has made a line of its own."""
-    wrong = {letter for letter in text if unicodedata.category(letter)[0] == "C" or letter in "\u2028\u2029\u3164"}
-    assert wrong <= set(keep)
+def assert_escaped(text: str, keep: str = "\n") -> None:
+    """Assert that `text` has no control characters other than `keep`, and no forged line."""
+    control_chars = {char for char in text if unicodedata.category(char)[0] == "C" or char in "\u2028\u2029\u3164"}
+    assert control_chars <= set(keep)
     assert not any(line.startswith("forged") for line in text.splitlines())
 
 
-def test_visible_text_says_what_was_hidden() -> None:
-    assert visible("naïve 日本\u3000👍 [bold] \\x") == "naïve 日本\u3000👍 [bold] \\x"
-    assert visible("a\nb\x1b[0m\x7f\x9b\u202e\U000e0001") == r"a\nb\u001b[0m\u007f\u009b\u202e\udb40\udc01"
-    assert visible("a\nb\r", keep="\n") == "a\nb\\r"
-    assert on_page("<b>\u202e") == r"&lt;b&gt;\u202e"
-    assert shown(HOSTILE).startswith('"\\u001b]0;owned')
+def test_control_characters_are_escaped() -> None:
+    assert escape_control_chars("naïve 日本\u3000👍 [bold] \\x") == "naïve 日本\u3000👍 [bold] \\x"
+    assert escape_control_chars("a\nb\x1b[0m\x7f\x9b\u202e\U000e0001") == r"a\nb\u001b[0m\u007f\u009b\u202e\udb40\udc01"
+    assert escape_control_chars("a\nb\r", keep="\n") == "a\nb\\r"
+    assert escape_html("<b>\u202e") == r"&lt;b&gt;\u202e"
+    assert quote_value(HOSTILE).startswith('"\\u001b]0;owned')
 
 
 @given(st.text())
-def test_visible_text_is_one_line_and_stays_as_it_is(text: str) -> None:
-    once = visible(text)
-    assert len(once.splitlines()) <= 1
-    assert visible(once) == once
+def test_escaping_yields_one_line_and_is_idempotent(text: str) -> None:
+    escaped = escape_control_chars(text)
+    assert len(escaped.splitlines()) <= 1
+    assert escape_control_chars(escaped) == escaped
 
 
-@given(st.recursive(st.text() | st.integers(), lambda each: st.lists(each) | st.dictionaries(st.text(), each)))
-def test_json_stays_the_same_json(value: object) -> None:
+@given(st.recursive(st.text() | st.integers(), lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner)))
+def test_escaping_preserves_json_value(value: object) -> None:
     for text in json.dumps(value, indent=1, ensure_ascii=False), msgspec.json.encode(["\x7f\x9b\u202e"]).decode():
-        assert json.loads(visible(text, keep="\n")) == json.loads(text)
+        assert json.loads(escape_control_chars(text, keep="\n")) == json.loads(text)
 
 
-def test_programs_keep_their_own_colours_and_nothing_else() -> None:
-    own = "\x1b[1;31mred\x1b[0m\x1b[2K\x1b[?25l\x1b[1A\r\n"
-    assert printed(own) == own
-    assert printed(HOSTILE).startswith("\\u001b]0;owned\\u0007\x1b[2J\\u009b31m\n")
+def test_terminal_output_preserves_only_csi_sequences() -> None:
+    styled = "\x1b[1;31mred\x1b[0m\x1b[2K\x1b[?25l\x1b[1A\r\n"
+    assert escape_terminal_output(styled) == styled
+    assert escape_terminal_output(HOSTILE).startswith("\\u001b]0;owned\\u0007\x1b[2J\\u009b31m\n")
     written = io.BytesIO()
-    stream = _Printer(written, encoding="utf-8")
+    stream = _SanitizingWriter(written, encoding="utf-8")
     print(HOSTILE[:14], file=stream, flush=True)
     assert written.getvalue() == b"\\u001b]0;owned\\u0007\x1b[2J\n"
 
 
-def test_no_program_reads_brackets_as_colours() -> None:
-    """Else rich would leave out what stands in them: the host of [fd00::2]:7101."""
+def test_rich_markup_is_disabled_everywhere() -> None:
+    """With markup enabled, Rich would drop the bracketed host in [fd00::2]:7101."""
     for path in [*ROOT.glob("paxos_twisted/**/*.py"), *ROOT.glob("client/**/*.py"), *ROOT.glob("lab/**/*.py")]:
-        for made in re.finditer(r"\b(Console|TextColumn)\((\s*.*)", path.read_text()):
-            assert "markup=False" in made[2], f"{path.relative_to(ROOT)}: {made[0]}"
+        for match in re.finditer(r"\b(Console|TextColumn)\((\s*.*)", path.read_text()):
+            assert "markup=False" in match[2], f"{path.relative_to(ROOT)}: {match[0]}"
 
 
-# Clients: every operation with every answer
+# Clients: every combination of operation and result
 
 
-def hostile(kind: Any) -> Any:
-    """A value of a type, with hostile text wherever it has text."""
-    origin, arguments = get_origin(kind), get_args(kind)
+def make_hostile(value_type: Any) -> Any:
+    """Build a value of the given type with `HOSTILE` in every string field."""
+    origin, arguments = get_origin(value_type), get_args(value_type)
     if origin is typing.Annotated:
-        return hostile(arguments[0])
+        return make_hostile(arguments[0])
     if origin is Literal:
         return arguments[0]
     if origin in (typing.Union, types.UnionType):
-        return hostile(arguments[0])
+        return make_hostile(arguments[0])
     if origin is tuple:
-        return (hostile(arguments[0]),) if arguments[-1] is ... else tuple(map(hostile, arguments))
-    if issubclass(kind, msgspec.Struct):
-        return kind(**{name: hostile(each) for name, each in typing.get_type_hints(kind, include_extras=True).items()})
-    return {str: HOSTILE, bytes: HOSTILE.encode(), int: 1, bool: True, type(None): None}[kind]
+        return (make_hostile(arguments[0]),) if arguments[-1] is ... else tuple(map(make_hostile, arguments))
+    if issubclass(value_type, msgspec.Struct):
+        return value_type(
+            **{
+                name: make_hostile(inner)
+                for name, inner in typing.get_type_hints(value_type, include_extras=True).items()
+            }
+        )
+    return {str: HOSTILE, bytes: HOSTILE.encode(), int: 1, bool: True, type(None): None}[value_type]
 
 
-def members(kind: Any) -> tuple[Any, ...]:
-    return get_args(kind) if get_origin(kind) in (typing.Union, types.UnionType) else (kind,)
+def union_members(value_type: Any) -> tuple[Any, ...]:
+    return get_args(value_type) if get_origin(value_type) in (typing.Union, types.UnionType) else (value_type,)
 
 
-@pytest.mark.parametrize("side", [BANK, KV, ChatSide(), AuctionSide()], ids=lambda side: side.application)
-def test_clients_show_answers_and_do_not_obey_them(side: ClientSide) -> None:
-    application = APPLICATIONS[side.application].state_machine()
-    said = 0
-    for op in map(hostile, members(application.op_type)):
-        for result in map(hostile, members(application.result_type)):
+@pytest.mark.parametrize(
+    "app_cli", [BANK_CLI, KV_CLI, ChatCli(), AuctionCli()], ids=lambda app_cli: app_cli.application
+)
+def test_client_output_is_escaped(app_cli: AppCli) -> None:
+    application = APPLICATIONS[app_cli.application].state_machine()
+    formatted_count = 0
+    for op in map(make_hostile, union_members(application.op_type)):
+        for result in map(make_hostile, union_members(application.result_type)):
             try:
-                texts = [side.say(op, result), side.note(op, result)]
-            except (AssertionError, AttributeError):  # no answer to that
+                texts = [app_cli.format_result(op, result), app_cli.format_note(op, result)]
+            except (AssertionError, AttributeError):  # This operation cannot produce this result.
                 continue
-            said += 1
+            formatted_count += 1
             for text in texts:
-                assert_tame(text, keep="\n\t")
+                assert_escaped(text, keep="\n\t")
         request = Request(1, 1, op, 0, lambda _: None)
         request.outcome = REFUSED
-        request.text = visible(HOSTILE)  # as the session notes it
-        assert_tame(sentence(side, request))
-    assert said >= len(members(application.result_type))
+        request.text = escape_control_chars(HOSTILE)  # The session escapes the text on receipt.
+        assert_escaped(format_outcome(app_cli, request))
+    assert formatted_count >= len(union_members(application.result_type))
 
 
-def test_the_bottom_line_of_an_auction_is_tame() -> None:
-    watch = Countdown(lambda: 0.0)
-    watch.on_status(hostile(members(APPLICATIONS["auction"].state_machine().result_type)[1]))
-    assert_tame(watch.sentence("ann"))
+def test_auction_status_line_is_escaped() -> None:
+    countdown = Countdown(lambda: 0.0)
+    countdown.on_status(make_hostile(union_members(APPLICATIONS["auction"].state_machine().result_type)[1]))
+    assert_escaped(countdown.format_status("ann"))
 
 
 # Nodes
 
 
-def test_logs_and_pages_of_a_node_are_tame() -> None:
+def test_node_logs_and_http_responses_are_escaped() -> None:
     for as_json in False, True:
         written: list[str] = []
-        log = Logger("test", observer=observer(Lines(1, as_json=as_json), written.append))
+        log = Logger("test", observer=make_log_observer(LogFormatter(1, as_json=as_json), written.append))
         log.warn("a peer says {text}", text=HOSTILE)
         try:
             raise ValueError(HOSTILE)
         except ValueError:
             log.failure(HOSTILE.replace("{", ""))
-        assert_tame("".join(written))
+        assert_escaped("".join(written))
         assert "owned" in written[0]
-    assert_tame(http_sentence(503, f"not ready: {HOSTILE}").body.decode())
-    assert_tame(json_page({"trouble": HOSTILE}).body.decode())
+    assert_escaped(http_sentence(503, f"not ready: {HOSTILE}").body.decode())
+    assert_escaped(json_page({"error": HOSTILE}).body.decode())
 
 
-def test_lines_about_what_was_applied_are_tame(tmp_path: Path) -> None:
+def test_applied_log_is_escaped(tmp_path: Path) -> None:
     log = AppliedLog(tmp_path / "applied")
     log.on_applied(Slot(0), [Command(ClientId(1), -1, 1, 1, Delete(HOSTILE))])
     log.output.finish()
-    assert_tame((tmp_path / "applied").read_text())
+    assert_escaped((tmp_path / "applied").read_text())
     assert read_applied(tmp_path / "applied")[Slot(0)]["op"]["key"] == HOSTILE
 
 
 # Tools
 
 
-class Impostor(BaseHTTPRequestHandler):
-    """Answers like a node, with hostile text wherever there is text."""
+class MaliciousNodeHandler(BaseHTTPRequestHandler):
+    """Fake node that returns `HOSTILE` in every string field."""
 
     code = 200
 
     def do_GET(self) -> None:
-        peer = {"up": False, "suspected": True, "trouble": HOSTILE}
-        happening = {"time_ns": 1, "event": HOSTILE, "peer": 1, "rnd": 1, "cause": HOSTILE}
-        pages: dict[str, Any] = {
+        peer = {"up": False, "suspected": True, "error": HOSTILE}
+        event = {"time_ns": 1, "event": HOSTILE, "peer": 1, "rnd": 1, "cause": HOSTILE}
+        responses: dict[str, Any] = {
             "/status": {
-                "cluster": HOSTILE, "node": self.server.server_port - BASE, "version": HOSTILE, "engine": HOSTILE,
-                "application": HOSTILE, "role": HOSTILE, "leader_address": HOSTILE, "peers": {"2": peer},
-                "disk": {"state": HOSTILE}, "state_hash": {"slot": 1, "digest": HOSTILE}, "faults": [HOSTILE],
+                "cluster": HOSTILE,
+                "node": self.server.server_port - PORT_OFFSET,
+                "version": HOSTILE,
+                "engine": HOSTILE,
+                "application": HOSTILE,
+                "role": HOSTILE,
+                "leader_address": HOSTILE,
+                "peers": {"2": peer},
+                "disk": {"state": HOSTILE},
+                "state_hash": {"slot": 1, "digest": HOSTILE},
+                "faults": [HOSTILE],
                 "findings": [HOSTILE],
             },
-            "/events": {"events": [happening, {**happening, "event": "leader", "peer": -1}]},
+            "/events": {"events": [event, {**event, "event": "leader", "peer": -1}]},
             "/clock": {"unix_ns": 1},
-        }  # fmt: skip
-        page = pages.get(self.path)
-        body = HOSTILE.encode() if page is None else json.dumps(page, ensure_ascii=False).encode()
+        }
+        response = responses.get(self.path)
+        body = HOSTILE.encode() if response is None else json.dumps(response, ensure_ascii=False).encode()
         self.send_response(self.code)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -203,23 +218,23 @@ class Impostor(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Nothing."""
+        """Suppress request logging."""
 
 
-BASE = 0
+PORT_OFFSET = 0
 
 
 @pytest.fixture
-def impostors(tmp_path: Path) -> Iterator[Path]:
-    """The configuration of a cluster whose first node is one."""
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Impostor)
+def malicious_config(tmp_path: Path) -> Iterator[Path]:
+    """Start a malicious node and yield the path of a configuration that points to it."""
+    server = ThreadingHTTPServer(("127.0.0.1", 0), MaliciousNodeHandler)
     Thread(target=server.serve_forever, daemon=True).start()
-    Impostor.code = 200
+    MaliciousNodeHandler.code = 200
     port = server.server_port
     path = tmp_path / "cluster.yml"
     config = make_config(0, ports=[(port - 1 or 2, port)]).replace("id: 1", f"id: {port % 900 + 1}")
-    path.write_text(f"security: clear\n{config}")
-    globals()["BASE"] = port - (port % 900 + 1)
+    path.write_text(f"security: plaintext\n{config}")
+    globals()["PORT_OFFSET"] = port - (port % 900 + 1)
     yield path
     server.shutdown()
     server.server_close()
@@ -229,24 +244,23 @@ def impostors(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.parametrize("output", ["table", "json"])
 @pytest.mark.parametrize("code", [200, 500])
 @pytest.mark.parametrize(
-    "words", ["status", "events", "leader", "verify --wait 10ms", "metrics NODE", "fault NODE show", "snapshot NODE"]
+    "command_line",
+    ["status", "events", "leader", "verify --wait 10ms", "metrics NODE", "fault NODE show", "snapshot NODE"],
 )
-def test_paxosctl_shows_what_nodes_say_and_does_not_obey_it(
-    impostors: Path, words: str, code: int, output: str
-) -> None:
-    Impostor.code = code
-    node = impostors.read_text().partition("id: ")[2].partition(",")[0]
-    command = ["--config", str(impostors), "--output", output, *words.replace("NODE", node).split()]
-    done = CliRunner().invoke(cli, command, env={"COLUMNS": "1000"})
-    assert done.exit_code != 2, done.output
-    assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
-    if words.startswith("metrics"):  # a page of many lines
-        done.stdout_bytes = done.stdout_bytes.replace(b"\nforged", b"")
-    assert_tame(done.stdout)
-    assert_tame(done.stderr)
+def test_paxosctl_escapes_node_responses(malicious_config: Path, command_line: str, code: int, output: str) -> None:
+    MaliciousNodeHandler.code = code
+    node = malicious_config.read_text().partition("id: ")[2].partition(",")[0]
+    command = ["--config", str(malicious_config), "--output", output, *command_line.replace("NODE", node).split()]
+    result = CliRunner().invoke(cli, command, env={"COLUMNS": "1000"})
+    assert result.exit_code != 2, result.output
+    assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
+    if command_line.startswith("metrics"):  # Metrics output legitimately spans several lines.
+        result.stdout_bytes = result.stdout_bytes.replace(b"\nforged", b"")
+    assert_escaped(result.stdout)
+    assert_escaped(result.stderr)
 
 
-def test_checked_histories_are_tame(tmp_path: Path) -> None:
+def test_history_checker_output_is_escaped(tmp_path: Path) -> None:
     key = f"{HOSTILE}"
     lines = [
         {"type": "invoke", "process": 0, "client": 1, "seq": 1, "time": 1, "op": {"kind": "get", "key": key}},
@@ -254,7 +268,7 @@ def test_checked_histories_are_tame(tmp_path: Path) -> None:
     ]
     path = tmp_path / "history.jsonl"
     path.write_text("".join(json.dumps(line) + "\n" for line in lines))
-    done = CliRunner().invoke(check_history_command, [str(path)])
-    assert done.exit_code == 3, done.output
-    assert "owned" in done.output
-    assert_tame(done.output)
+    result = CliRunner().invoke(check_history_command, [str(path)])
+    assert result.exit_code == 3, result.output
+    assert "owned" in result.output
+    assert_escaped(result.output)

@@ -1,4 +1,4 @@
-"""cluster.yml: what is wrong is said with file, line and key, all of it at once; what is right means what it says."""
+"""Tests for parsing, validating and rendering cluster.yml."""
 
 import re
 import secrets
@@ -14,43 +14,43 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import ALPHA_MAX, CONFIG_BYTES_MAX, LIMITS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
-from paxos_twisted.config.reference import every_key, with_table
-from paxos_twisted.config.schema import ClusterFile, keys_of
-from paxos_twisted.config.validation import TIME_MS_MIN
-from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.config.reference import iter_keys, update_table
+from paxos_twisted.config.schema import ClusterFile, section_keys
+from paxos_twisted.config.validation import DURATION_MS_MIN
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.replica import driver
 from paxos_twisted_client.cluster_file import ClusterFileError, read_cluster_file
 
 ROOT = Path(__file__).resolve().parents[2]
 
-HEAD = "cluster: demo\napplication: bank\n"
-ONE = "nodes: [{id: 1, address: '127.0.0.1:7101', http: '127.0.0.1:7201', data_dir: data/1}]\n"
+HEADER = "cluster: demo\napplication: bank\n"
+SINGLE_NODE = "nodes: [{id: 1, address: '127.0.0.1:7101', http: '127.0.0.1:7201', data_dir: data/1}]\n"
 
 
-def nodes(*lines: str) -> str:
-    return HEAD + "nodes:\n" + "".join(f"  - {{{line}}}\n" for line in lines)
+def config_with_nodes(*lines: str) -> str:
+    return HEADER + "nodes:\n" + "".join(f"  - {{{line}}}\n" for line in lines)
 
 
-def problems(text: str, name: str = "cluster.yml") -> list[str]:
-    with pytest.raises(ConfigError) as caught:
+def parse_errors(text: str, name: str = "cluster.yml") -> list[str]:
+    with pytest.raises(ConfigError) as exc_info:
         parse(text, name)
-    assert str(caught.value) == "\n".join(caught.value.problems)
-    return list(caught.value.problems)
+    assert str(exc_info.value) == "\n".join(exc_info.value.problems)
+    return list(exc_info.value.problems)
 
 
 @pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def working_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.chdir(tmp_path)
     yield tmp_path
 
 
-# What is wrong, and what exactly is said about it. %s stands for the folder of the file.
-WRONG = [
-    # the text
+# Each case is (ID, configuration, expected error). %s stands for the file's directory.
+INVALID_CONFIGS = [
+    # YAML syntax
     ("an empty file", "", "cluster.yml: the file is empty; docs/configuration.md shows an example"),
     ("only a comment", "# later\n", "cluster.yml: the file is empty; docs/configuration.md shows an example"),
-    ("a list instead of keys", "- 1\n- 2\n", "cluster.yml: this is no cluster configuration; "),
+    ("a list instead of keys", "- 1\n- 2\n", "cluster.yml: not a cluster configuration; "),
     (
         "an unclosed bracket",
         "cluster: demo\nnodes: [{id: 1\n",
@@ -63,8 +63,8 @@ WRONG = [
     ),
     (
         "the same key twice",
-        HEAD + "alpha: 1\n" + ONE + "alpha: 2\n",
-        'cluster.yml:5: the key "alpha" stands here for the second time',
+        HEADER + "alpha: 1\n" + SINGLE_NODE + "alpha: 2\n",
+        'cluster.yml:5: duplicate key "alpha"',
     ),
     (
         "an alias",
@@ -76,288 +76,311 @@ WRONG = [
         "cluster: !!python/name:os.system x\n",
         "cluster.yml:1: a tag (!name) is not allowed here",
     ),
-    ("two documents", HEAD + ONE + "---\n" + HEAD, "cluster.yml:4: expected a single document in the stream"),
-    ("a control character", "cluster: de\x01mo\n", "cluster.yml:1: a character that does not belong into text"),
+    (
+        "two documents",
+        HEADER + SINGLE_NODE + "---\n" + HEADER,
+        "cluster.yml:4: expected a single document in the stream",
+    ),
+    ("a control character", "cluster: de\x01mo\n", "cluster.yml:1: unprintable character"),
     ("very deep nesting", "[" * 40 + "]" * 40, "cluster.yml:1: nested more than 16 levels deep"),
     ("endless nesting", "[" * 20_000, "cluster.yml:1: nested more than 16 levels deep"),
     # keys
-    ("an unknown key", HEAD + ONE + "aplha: 3\n", 'cluster.yml:4: aplha: there is no such key; did you mean "alpha"?'),
+    ("an unknown key", HEADER + SINGLE_NODE + "aplha: 3\n", 'cluster.yml:4: aplha: unknown key; did you mean "alpha"?'),
     (
-        "an unknown key like no other",
-        HEAD + ONE + "detector: {colour: red}\n",
-        "cluster.yml:4: detector.colour: there is no such key; it can be policy, heartbeat, delay, delta",
+        "an unknown key without a close match",
+        HEADER + SINGLE_NODE + "failure_detector: {color: red}\n",
+        "cluster.yml:4: failure_detector.color: unknown key; expected one of heartbeat_interval, "
+        "timeout, timeout_increment",
     ),
     (
         "an unknown key of a node",
-        nodes("id: 1, adress: 'h:1', address: 'h:1', data_dir: d"),
-        'cluster.yml:4: nodes[0].adress: there is no such key; did you mean "address"?',
+        config_with_nodes("id: 1, adress: 'h:1', address: 'h:1', data_dir: d"),
+        'cluster.yml:4: nodes[0].adress: unknown key; did you mean "address"?',
     ),
-    ("a key that is no word", HEAD + ONE + "? [a]\n: b\n", "cluster.yml:4: a key must be a word"),
-    ("a missing key", "cluster: demo\n" + ONE, "cluster.yml:1: application: this key is missing"),
+    ("a non-scalar key", HEADER + SINGLE_NODE + "? [a]\n: b\n", "cluster.yml:4: a key must be a scalar"),
+    ("a missing key", "cluster: demo\n" + SINGLE_NODE, "cluster.yml:1: application: required key is missing"),
     (
         "a missing key of a node",
-        nodes("id: 1, address: 'h:1'"),
-        "cluster.yml:4: nodes[0].data_dir: this key is missing",
+        config_with_nodes("id: 1, address: 'h:1'"),
+        "cluster.yml:4: nodes[0].data_dir: required key is missing",
     ),
     (
         "a key without a value",
-        HEAD + ONE + "alpha:\n",
-        "cluster.yml:4: alpha: nothing stands behind this key; write a value or remove the key",
+        HEADER + SINGLE_NODE + "alpha:\n",
+        "cluster.yml:4: alpha: missing value; set one or remove the key",
     ),
     (
-        "a section that is none",
-        HEAD + ONE + "timeouts: 3s\n",
-        'cluster.yml:4: timeouts: "3s" is not a section with keys',
+        "a scalar section",
+        HEADER + SINGLE_NODE + "timeouts: 3s\n",
+        'cluster.yml:4: timeouts: "3s" is not a mapping',
     ),
     (
-        "a node that is none",
-        HEAD + "nodes:\n  - two\n",
-        'cluster.yml:4: nodes[0]: "two" is not a section with keys',
+        "a scalar node",
+        HEADER + "nodes:\n  - two\n",
+        'cluster.yml:4: nodes[0]: "two" is not a mapping',
     ),
     # values
     (
         "a cluster name with a slash",
-        HEAD.replace("demo", "a/b") + ONE,
-        "cluster.yml:1: cluster: \"a/b\" is not a name; use letters, digits, '.', '_' and '-' "
-        "(63 at most, a letter or digit first)",
+        HEADER.replace("demo", "a/b") + SINGLE_NODE,
+        "cluster.yml:1: cluster: \"a/b\" is not a valid name; use up to 63 letters, digits, '.', '_' and '-', "
+        "starting with a letter or digit",
     ),
-    ("a cluster name of spaces", HEAD.replace("demo", "'  '") + ONE, "cluster.yml:1: cluster: the text is empty"),
+    (
+        "a cluster name of spaces",
+        HEADER.replace("demo", "'  '") + SINGLE_NODE,
+        "cluster.yml:1: cluster: must not be empty",
+    ),
     (
         "a cluster name that is a number",
-        HEAD.replace("demo", "5") + ONE,
-        'cluster.yml:1: cluster: 5 is not text; write it in quotes: "5"',
+        HEADER.replace("demo", "5") + SINGLE_NODE,
+        'cluster.yml:1: cluster: 5 is not a string; quote it: "5"',
     ),
     (
         "an unknown engine",
-        HEAD + ONE + "engine: multi-paxos\n",
-        'cluster.yml:4: engine: "multi-paxos" is not known; did you mean "multipaxos"?',
+        HEADER + SINGLE_NODE + "engine: multi-paxos\n",
+        'cluster.yml:4: engine: "multi-paxos" is not a valid choice; did you mean "multipaxos"?',
     ),
     (
         "an unknown application",
-        HEAD.replace("bank", "shop") + ONE,
-        'cluster.yml:2: application: "shop" is not known; it can be bank',
+        HEADER.replace("bank", "shop") + SINGLE_NODE,
+        'cluster.yml:2: application: "shop" is not a valid choice; expected one of bank',
     ),
     (
         "an unknown profile",
-        HEAD + ONE + "profile: fast\n",
-        'cluster.yml:4: profile: "fast" is not known; it can be default, lab',
+        HEADER + SINGLE_NODE + "profile: fast\n",
+        'cluster.yml:4: profile: "fast" is not a valid choice; expected one of default, lab',
     ),
     (
         "an unknown policy",
-        HEAD + ONE + "detector: {policy: stiky}\n",
-        'cluster.yml:4: detector.policy: "stiky" is not known; did you mean "sticky"?',
+        HEADER + SINGLE_NODE + "leader_election: stiky\n",
+        'cluster.yml:4: leader_election: "stiky" is not a valid choice; did you mean "sticky"?',
     ),
-    ("alpha 0", HEAD + ONE + "alpha: 0\n", f"cluster.yml:4: alpha: 0 is not in 1..{ALPHA_MAX}"),
-    ("alpha too large", HEAD + ONE + "alpha: 70000\n", f"cluster.yml:4: alpha: 70000 is not in 1..{ALPHA_MAX}"),
-    ("alpha as text", HEAD + ONE + "alpha: many\n", 'cluster.yml:4: alpha: "many" is not a whole number'),
-    ("alpha as a truth", HEAD + ONE + "alpha: true\n", "cluster.yml:4: alpha: true is not a whole number"),
-    ("alpha with a fraction", HEAD + ONE + "alpha: 1.5\n", "cluster.yml:4: alpha: 1.5 is not a whole number"),
+    ("alpha 0", HEADER + SINGLE_NODE + "alpha: 0\n", f"cluster.yml:4: alpha: 0 is not in 1..{ALPHA_MAX}"),
+    (
+        "alpha too large",
+        HEADER + SINGLE_NODE + "alpha: 70000\n",
+        f"cluster.yml:4: alpha: 70000 is not in 1..{ALPHA_MAX}",
+    ),
+    ("alpha as text", HEADER + SINGLE_NODE + "alpha: many\n", 'cluster.yml:4: alpha: "many" is not an integer'),
+    ("alpha as a boolean", HEADER + SINGLE_NODE + "alpha: true\n", "cluster.yml:4: alpha: true is not an integer"),
+    ("alpha with a fraction", HEADER + SINGLE_NODE + "alpha: 1.5\n", "cluster.yml:4: alpha: 1.5 is not an integer"),
     (
         "snapshots too often",
-        HEAD + ONE + "snapshot_every: 10\n",
-        "cluster.yml:4: snapshot_every: 10 is not in 100..10000000",
+        HEADER + SINGLE_NODE + "snapshot_interval_slots: 10\n",
+        "cluster.yml:4: snapshot_interval_slots: 10 is not in 100..10000000",
     ),
     (
         "sessions that expire too soon",
-        HEAD + ONE + "session_expiry: 1000\n",
-        "cluster.yml:4: session_expiry: 1000 is too short: a session must outlive the requests it may have open; the "
-        f"least is {LIMITS.session_window + Settings().alpha} (the session window + alpha)",
+        HEADER + SINGLE_NODE + "session_ttl_slots: 1000\n",
+        "cluster.yml:4: session_ttl_slots: 1000 is too short: a session must outlive its in-flight "
+        f"requests; the minimum is {LIMITS.session_window + Settings().alpha} (the session window + alpha)",
     ),
     # durations
     (
         "a duration without a unit",
-        HEAD + ONE + "detector: {delay: 800}\n",
-        'cluster.yml:4: detector.delay: "800" has no unit; write 800ms, 800s or 800m',
+        HEADER + SINGLE_NODE + "failure_detector: {timeout: 800}\n",
+        'cluster.yml:4: failure_detector.timeout: "800" has no unit; use 800ms, 800s or 800m',
     ),
     (
         "a duration in another unit",
-        HEAD + ONE + "detector: {delay: 1 hour}\n",
-        'cluster.yml:4: detector.delay: "1 hour" is not a duration; write a number and a unit, e.g. 250ms, 2s, 1m',
+        HEADER + SINGLE_NODE + "failure_detector: {timeout: 1 hour}\n",
+        'cluster.yml:4: failure_detector.timeout: "1 hour" is not a duration; expected a number and a unit, '
+        "e.g. 250ms, 2s, 1m",
     ),
     (
         "a negative duration",
-        HEAD + ONE + "timeouts: {phase1: -1s}\n",
-        'cluster.yml:4: timeouts.phase1: "-1s" is not a duration; write a number and a unit, e.g. 250ms, 2s, 1m',
+        HEADER + SINGLE_NODE + "timeouts: {phase1: -1s}\n",
+        'cluster.yml:4: timeouts.phase1: "-1s" is not a duration; expected a number and a unit, e.g. 250ms, 2s, 1m',
     ),
     (
         "half a millisecond",
-        HEAD + ONE + "timeouts: {phase2: 20.5ms}\n",
+        HEADER + SINGLE_NODE + "timeouts: {phase2: 20.5ms}\n",
         'cluster.yml:4: timeouts.phase2: "20.5ms" is not a whole number of milliseconds',
     ),
     (
         "a week",
-        HEAD + ONE + "timeouts: {catch_up: 10080m}\n",
-        'cluster.yml:4: timeouts.catch_up: "10080m" is too long; the most is 60m',
+        HEADER + SINGLE_NODE + "timeouts: {catch_up: 10080m}\n",
+        'cluster.yml:4: timeouts.catch_up: "10080m" is too long; the maximum is 60m',
     ),
     (
         "a time shorter than a tick",
-        HEAD + ONE + "timeouts: {disk_slow: 5ms}\n",
-        "cluster.yml:4: timeouts.disk_slow: 5ms is too short; the least is 20ms, a tick of the engine",
+        HEADER + SINGLE_NODE + "timeouts: {disk_slow: 5ms}\n",
+        "cluster.yml:4: timeouts.disk_slow: 5ms is too short; the minimum is 20ms (one engine tick)",
     ),
     (
-        "a delay shorter than three heartbeats",
-        HEAD + ONE + "detector:\n  heartbeat: 300ms\n",
-        "cluster.yml:4: detector.delay: 800ms is too short for a heartbeat of 300ms; the least is 900ms (3 heartbeats)",
+        "a timeout shorter than three heartbeats",
+        HEADER + SINGLE_NODE + "failure_detector:\n  heartbeat_interval: 300ms\n",
+        "cluster.yml:4: failure_detector.timeout: 800ms is too short for a heartbeat interval of 300ms; "
+        "the minimum is 900ms (3 heartbeats)",
     ),
     # nodes
     (
         "no nodes",
-        HEAD + "nodes: []\n",
-        "cluster.yml:3: nodes: there are no nodes; write 1, 3, 5, 7 or 9 of them (2F+1 nodes survive F failures)",
+        HEADER + "nodes: []\n",
+        "cluster.yml:3: nodes: the list is empty; specify 1, 3, 5, 7 or 9 nodes (2F+1 nodes tolerate F failures)",
     ),
-    ("nodes that are no list", HEAD + "nodes: {id: 1}\n", 'cluster.yml:3: nodes: {"id": 1} is not a list'),
+    ("nodes as a mapping", HEADER + "nodes: {id: 1}\n", 'cluster.yml:3: nodes: {"id": 1} is not a list'),
     (
         "an even number of nodes",
-        nodes("id: 1, address: 'h:1', data_dir: a", "id: 2, address: 'h:2', data_dir: b"),
-        "cluster.yml:3: nodes: 2 nodes survive no more failures than 1; write 1 or 3 of them "
-        "(2F+1 nodes survive F failures)",
+        config_with_nodes("id: 1, address: 'h:1', data_dir: a", "id: 2, address: 'h:2', data_dir: b"),
+        "cluster.yml:3: nodes: 2 nodes tolerate no more failures than 1; use 1 or 3 (2F+1 nodes tolerate F failures)",
     ),
     (
         "eleven nodes",
-        nodes(*(f"id: {i}, address: 'h:{i}', data_dir: d{i}" for i in range(1, 12))),
-        "cluster.yml:3: nodes: 11 nodes are too many; the most is 9",
+        config_with_nodes(*(f"id: {i}, address: 'h:{i}', data_dir: d{i}" for i in range(1, 12))),
+        "cluster.yml:3: nodes: 11 nodes are too many; the maximum is 9",
     ),
-    ("node 0", nodes("id: 0, address: 'h:1', data_dir: a"), "cluster.yml:4: nodes[0].id: 0 is not in 1..999"),
+    (
+        "node 0",
+        config_with_nodes("id: 0, address: 'h:1', data_dir: a"),
+        "cluster.yml:4: nodes[0].id: 0 is not in 1..999",
+    ),
     (
         "one id for two nodes",
-        nodes(*(f"id: {i}, address: 'h:{n}', data_dir: d{n}" for n, i in ((1, 1), (2, 2), (3, 2)))),
-        "cluster.yml:6: nodes[2].id: 2 is the id of nodes[1] too",
+        config_with_nodes(*(f"id: {i}, address: 'h:{n}', data_dir: d{n}" for n, i in ((1, 1), (2, 2), (3, 2)))),
+        "cluster.yml:6: nodes[2].id: ID 2 is already used by nodes[1]",
     ),
     (
         "one address for two nodes",
-        nodes(*(f"id: {i}, address: '{h}:1', data_dir: d{i}" for i, h in ((1, "a"), (2, "b"), (3, "A")))),
-        'cluster.yml:6: nodes[2].address: "A:1" is used by nodes[0].address too',
+        config_with_nodes(*(f"id: {i}, address: '{h}:1', data_dir: d{i}" for i, h in ((1, "a"), (2, "b"), (3, "A")))),
+        'cluster.yml:6: nodes[2].address: "A:1" is already used by nodes[0].address',
     ),
     (
         "one address for peers and HTTP",
-        nodes("id: 1, address: 'localhost:1', http: '127.0.0.1:1', data_dir: a"),
-        'cluster.yml:4: nodes[0].http: "127.0.0.1:1" is used by nodes[0].address too',
+        config_with_nodes("id: 1, address: 'localhost:1', http: '127.0.0.1:1', data_dir: a"),
+        'cluster.yml:4: nodes[0].http: "127.0.0.1:1" is already used by nodes[0].address',
     ),
     (
         "one directory for two nodes of a machine",
-        nodes(*(f"id: {i}, address: 'h:{i}', data_dir: {d}" for i, d in ((1, "a"), (2, "b"), (3, "./x/../a")))),
-        "cluster.yml:6: nodes[2].data_dir: %s/a is the directory of nodes[0] too",
+        config_with_nodes(
+            *(f"id: {i}, address: 'h:{i}', data_dir: {d}" for i, d in ((1, "a"), (2, "b"), (3, "./x/../a")))
+        ),
+        "cluster.yml:6: nodes[2].data_dir: %s/a is already used by nodes[0]",
     ),
     # addresses
     (
         "an address without a port",
-        nodes("id: 1, address: localhost, data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "localhost" has no port; write host:port',
+        config_with_nodes("id: 1, address: localhost, data_dir: a"),
+        'cluster.yml:4: nodes[0].address: "localhost" has no port; expected host:port',
     ),
     (
         "an address without a host",
-        nodes("id: 1, address: ':7101', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: ":7101" has no host; write host:port',
+        config_with_nodes("id: 1, address: ':7101', data_dir: a"),
+        'cluster.yml:4: nodes[0].address: ":7101" has no host; expected host:port',
     ),
     (
         "a number as an address",
-        nodes("id: 1, address: 7101, data_dir: a"),
-        "cluster.yml:4: nodes[0].address: 7101 is not an address; write host:port",
+        config_with_nodes("id: 1, address: 7101, data_dir: a"),
+        "cluster.yml:4: nodes[0].address: 7101 is not an address; expected host:port",
     ),
     (
         "port 0",
-        nodes("id: 1, address: 'h:0', data_dir: a"),
+        config_with_nodes("id: 1, address: 'h:0', data_dir: a"),
         'cluster.yml:4: nodes[0].address: "h:0": port 0 is not in 1..65535',
     ),
     (
         "port 70000",
-        nodes("id: 1, address: 'h:70000', data_dir: a"),
+        config_with_nodes("id: 1, address: 'h:70000', data_dir: a"),
         'cluster.yml:4: nodes[0].address: "h:70000": port 70000 is not in 1..65535',
     ),
     (
-        "a port that is a word",
-        nodes("id: 1, address: 'h:http', data_dir: a"),
+        "a non-numeric port",
+        config_with_nodes("id: 1, address: 'h:http', data_dir: a"),
         'cluster.yml:4: nodes[0].address: "h:http": "http" is not a port number',
     ),
     (
         "an IPv4 address out of range",
-        nodes("id: 1, address: '127.0.0.256:1', data_dir: a"),
+        config_with_nodes("id: 1, address: '127.0.0.256:1', data_dir: a"),
         'cluster.yml:4: nodes[0].address: "127.0.0.256:1": "127.0.0.256" is neither a host name nor an IP address',
     ),
     (
         "a host name with a space",
-        nodes("id: 1, address: 'my host:1', data_dir: a"),
+        config_with_nodes("id: 1, address: 'my host:1', data_dir: a"),
         'cluster.yml:4: nodes[0].address: "my host:1": "my host" is neither a host name nor an IP address',
     ),
     (
         "an IPv6 address without brackets",
-        nodes("id: 1, address: '::1:7101', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "::1:7101" has several colons; write host:port, or [address]:port for IPv6',
+        config_with_nodes("id: 1, address: '::1:7101', data_dir: a"),
+        'cluster.yml:4: nodes[0].address: "::1:7101" has several colons; expected host:port, or '
+        "[address]:port for IPv6",
     ),
     (
         "nonsense in brackets",
-        nodes("id: 1, address: '[h]:7101', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "[h]:7101" is not an IPv6 address in brackets; write [address]:port',
+        config_with_nodes("id: 1, address: '[h]:7101', data_dir: a"),
+        'cluster.yml:4: nodes[0].address: "[h]:7101" is not an IPv6 address in brackets; expected [address]:port',
     ),
     (
         "a wildcard as the address to connect to",
-        nodes("id: 1, address: '0.0.0.0:7101', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "0.0.0.0:7101" is no address to connect to; write the one that the other '
-        "nodes and clients use (--listen can listen on all)",
+        config_with_nodes("id: 1, address: '0.0.0.0:7101', data_dir: a"),
+        'cluster.yml:4: nodes[0].address: "0.0.0.0:7101" is a wildcard address; specify the address that peers and '
+        "clients connect to (use --listen to bind to all interfaces)",
     ),
 ]
 
 
-@pytest.mark.parametrize(("text", "said"), [case[1:] for case in WRONG], ids=[case[0] for case in WRONG])
-def test_wrong_configuration_is_named_exactly(folder: Path, text: str, said: str) -> None:
-    found = problems(text)
-    assert len(found) == 1, found
-    assert found[0].startswith(said.replace("%s", str(folder)))
+@pytest.mark.parametrize(
+    ("text", "message"), [case[1:] for case in INVALID_CONFIGS], ids=[case[0] for case in INVALID_CONFIGS]
+)
+def test_invalid_config_reports_exact_error(working_dir: Path, text: str, message: str) -> None:
+    errors = parse_errors(text)
+    assert len(errors) == 1, errors
+    assert errors[0].startswith(message.replace("%s", str(working_dir)))
 
 
-def test_all_problems_are_reported_together_in_the_order_of_lines(folder: Path) -> None:
+def test_all_errors_are_reported_in_line_order(working_dir: Path) -> None:
     text = """\
 cluster: 12
 alfa: 3
-detector: {delay: 800, heartbeet: 3ms}
+failure_detector: {timeout: 800, timout: 3ms}
 nodes:
  - {id: 1, address: localhost, data_dir: x}
  - {id: 1, address: localhost:7000, data_dir: x}
  - {id: 1, address: 127.0.0.1:7000, data_dir: x}
  - 7
 """
-    assert problems(text) == [
-        'cluster.yml:1: cluster: 12 is not text; write it in quotes: "12"',
-        "cluster.yml:1: application: this key is missing",
-        'cluster.yml:2: alfa: there is no such key; did you mean "alpha"?',
-        'cluster.yml:3: detector.heartbeet: there is no such key; did you mean "heartbeat"?',
-        'cluster.yml:3: detector.delay: "800" has no unit; write 800ms, 800s or 800m',
-        "cluster.yml:4: nodes: 4 nodes survive no more failures than 3; write 3 or 5 of them "
-        "(2F+1 nodes survive F failures)",
-        'cluster.yml:5: nodes[0].address: "localhost" has no port; write host:port',
-        "cluster.yml:7: nodes[2].id: 1 is the id of nodes[1] too",
-        'cluster.yml:7: nodes[2].address: "127.0.0.1:7000" is used by nodes[1].address too',
-        f"cluster.yml:7: nodes[2].data_dir: {folder}/x is the directory of nodes[1] too",
-        "cluster.yml:8: nodes[3]: 7 is not a section with keys",
+    assert parse_errors(text) == [
+        'cluster.yml:1: cluster: 12 is not a string; quote it: "12"',
+        "cluster.yml:1: application: required key is missing",
+        'cluster.yml:2: alfa: unknown key; did you mean "alpha"?',
+        'cluster.yml:3: failure_detector.timout: unknown key; did you mean "timeout"?',
+        'cluster.yml:3: failure_detector.timeout: "800" has no unit; use 800ms, 800s or 800m',
+        "cluster.yml:4: nodes: 4 nodes tolerate no more failures than 3; use 3 or 5 (2F+1 nodes tolerate F failures)",
+        'cluster.yml:5: nodes[0].address: "localhost" has no port; expected host:port',
+        "cluster.yml:7: nodes[2].id: ID 1 is already used by nodes[1]",
+        'cluster.yml:7: nodes[2].address: "127.0.0.1:7000" is already used by nodes[1].address',
+        f"cluster.yml:7: nodes[2].data_dir: {working_dir}/x is already used by nodes[1]",
+        "cluster.yml:8: nodes[3]: 7 is not a mapping",
     ]
 
 
-# What is right
+# Valid configurations
 
 
-def test_defaults_are_those_of_the_engine() -> None:
-    config = parse(HEAD + ONE)
+def test_defaults_match_engine_defaults() -> None:
+    config = parse(HEADER + SINGLE_NODE)
     assert config.settings == Settings()
     assert (config.shared.engine, config.shared.application, config.profile) == ("multipaxos", "bank", "default")
 
 
-def test_every_value_arrives() -> None:
+def test_explicit_values_reach_settings() -> None:
     config = parse(
-        HEAD
-        + ONE
+        HEADER
+        + SINGLE_NODE
         + """\
 alpha: 64
-detector: {policy: lab, heartbeat: 50ms, delay: 0.5s, delta: 1s}
+leader_election: monarchical
+failure_detector: {heartbeat_interval: 50ms, timeout: 0.5s, timeout_increment: 1s}
 timeouts: {phase1: 1m, phase2: 30ms, catch_up: 40ms, disk_slow: 1500 ms}
-snapshot_every: 1_000
-session_expiry: 123456
+snapshot_interval_slots: 1_000
+session_ttl_slots: 123456
 """
     )
     assert config.settings == Settings(
-        alpha=64, policy="lab", heartbeat_ms=50, delay_ms=500, delta_ms=1000,
+        alpha=64, policy="monarchical", heartbeat_ms=50, delay_ms=500, delta_ms=1000,
         phase1_ms=60_000, phase2_ms=30, catch_up_ms=40, disk_slow_ms=1500,
     )  # fmt: skip
-    assert (config.shared.snapshot_every, config.shared.session_expiry) == (1000, 123_456)
+    assert (config.shared.snapshot_interval_slots, config.shared.session_ttl_slots) == (1000, 123_456)
     (node,) = config.nodes
     assert (node.address, node.listen, node.http) == (
         Address("127.0.0.1", 7101),
@@ -367,56 +390,58 @@ session_expiry: 123456
 
 
 @pytest.mark.parametrize(
-    ("more", "alpha", "policy"),
+    ("extra_config", "alpha", "policy"),
     [
         pytest.param("", 16_384, "sticky", id="default profile"),
-        pytest.param("profile: lab\n", 1, "lab", id="lab profile"),
-        pytest.param("profile: lab\nalpha: 8\n", 8, "lab", id="lab profile with its own alpha"),
-        pytest.param("profile: lab\ndetector: {policy: sticky}\n", 1, "sticky", id="lab profile with its own policy"),
+        pytest.param("profile: lab\n", 1, "monarchical", id="lab profile"),
+        pytest.param("profile: lab\nalpha: 8\n", 8, "monarchical", id="lab profile with its own alpha"),
+        pytest.param("profile: lab\nleader_election: sticky\n", 1, "sticky", id="lab profile with its own policy"),
     ],
 )
-def test_profile_gives_what_the_file_does_not_say(more: str, alpha: int, policy: str) -> None:
-    settings = parse(HEAD + ONE + more).settings
+def test_profile_supplies_defaults(extra_config: str, alpha: int, policy: str) -> None:
+    settings = parse(HEADER + SINGLE_NODE + extra_config).settings
     assert (settings.alpha, settings.policy) == (alpha, policy)
 
 
-def test_data_dirs_start_at_the_file_and_http_may_be_left_out(tmp_path: Path) -> None:
+def test_data_dir_is_relative_to_file_and_http_is_optional(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yml"
-    path.write_text(nodes("id: 7, address: '[::1]:7101', data_dir: data/7"))
+    path.write_text(config_with_nodes("id: 7, address: '[::1]:7101', data_dir: data/7"))
     (node,) = load(path).nodes
     assert (node.data_dir, node.http, str(node.address)) == (tmp_path / "data/7", None, "[::1]:7101")
 
 
 def test_nodes_are_sorted_by_id() -> None:
-    config = parse(nodes(*(f"id: {i}, address: 'h:{i}', data_dir: d{i}" for i in (3, 1, 2))))
+    config = parse(config_with_nodes(*(f"id: {i}, address: 'h:{i}', data_dir: d{i}" for i in (3, 1, 2))))
     assert config.members == (1, 2, 3)
     assert config.addresses == {1: "h:1", 2: "h:2", 3: "h:3"}
 
 
-def test_two_machines_may_use_the_same_path() -> None:
-    config = parse(nodes(*(f"id: {i}, address: 'host{i}:7100', data_dir: /var/lib/paxosnode" for i in (1, 2, 3))))
+def test_different_hosts_may_share_a_data_path() -> None:
+    config = parse(
+        config_with_nodes(*(f"id: {i}, address: 'host{i}:7100', data_dir: /var/lib/paxosnode" for i in (1, 2, 3)))
+    )
     assert len(config.nodes) == 3
 
 
 def test_loopback_among_other_addresses_is_a_warning() -> None:
     config = parse(
-        nodes(*(f"id: {i}, address: '{h}:1', data_dir: d" for i, h in ((1, "localhost"), (2, "b"), (3, "c"))))
+        config_with_nodes(
+            *(f"id: {i}, address: '{h}:1', data_dir: d" for i, h in ((1, "localhost"), (2, "b"), (3, "c")))
+        )
     )
-    assert config.warnings == (
-        'cluster.yml:4: nodes[0].address: "localhost:1" can be reached from its own machine only',
-    )
+    assert config.warnings == ('cluster.yml:4: nodes[0].address: "localhost:1" is not reachable from other hosts',)
 
 
-def test_words_that_other_readers_take_for_truths_or_numbers_stay_words() -> None:
-    assert parse(HEAD.replace("demo", "on") + ONE).shared.cluster == "on"
-    assert parse(HEAD + ONE + "alpha: 010\n").settings.alpha == 10
+def test_yaml_1_1_booleans_and_octals_are_not_resolved() -> None:
+    assert parse(HEADER.replace("demo", "on") + SINGLE_NODE).shared.cluster == "on"
+    assert parse(HEADER + SINGLE_NODE + "alpha: 010\n").settings.alpha == 10
 
 
 # Digest
 
 
-def base(**changes: str) -> str:
-    lines = {"cluster": "demo", "application": "bank", "alpha": "8", "snapshot_every": "1000", **changes}
+def config_text(**changes: str) -> str:
+    lines = {"cluster": "demo", "application": "bank", "alpha": "8", "snapshot_interval_slots": "1000", **changes}
     text = "".join(f"{key}: {value}\n" for key, value in lines.items() if key not in ("http", "data_dir", "address"))
     line = f"address: '{changes.get('address', 'h:1')}', data_dir: {changes.get('data_dir', 'd')}"
     return text + "nodes: [{id: 1, " + line + (f", http: '{changes['http']}'" if "http" in changes else "") + "}]\n"
@@ -427,16 +452,16 @@ def base(**changes: str) -> str:
     [
         pytest.param({"cluster": "other"}, id="cluster"),
         pytest.param({"alpha": "9"}, id="alpha [scenario 37]"),
-        pytest.param({"detector": "{delay: 900ms}"}, id="delay"),
-        pytest.param({"detector": "{policy: lab}"}, id="policy"),
+        pytest.param({"failure_detector": "{timeout: 900ms}"}, id="failure detector"),
+        pytest.param({"leader_election": "monarchical"}, id="policy"),
         pytest.param({"timeouts": "{phase1: 900ms}"}, id="timeout"),
-        pytest.param({"snapshot_every": "2000"}, id="snapshots"),
-        pytest.param({"session_expiry": "20000000"}, id="session expiry"),
+        pytest.param({"snapshot_interval_slots": "2000"}, id="snapshots"),
+        pytest.param({"session_ttl_slots": "20000000"}, id="session expiry"),
         pytest.param({"address": "h:2"}, id="address of a member"),
     ],
 )
 def test_digest_differs_when_shared_values_differ(changes: dict[str, str]) -> None:
-    assert parse(base(**changes)).shared.digest() != parse(base()).shared.digest()
+    assert parse(config_text(**changes)).shared.digest() != parse(config_text()).shared.digest()
 
 
 @pytest.mark.parametrize(
@@ -444,16 +469,16 @@ def test_digest_differs_when_shared_values_differ(changes: dict[str, str]) -> No
     [
         pytest.param({"http": "h:9"}, id="http"),
         pytest.param({"data_dir": "elsewhere"}, id="data_dir"),
-        pytest.param({"detector": "{delay: 800ms, policy: sticky}"}, id="a default written out"),
+        pytest.param({"failure_detector": "{timeout: 800ms}", "leader_election": "sticky"}, id="explicit defaults"),
         pytest.param({"profile": "default"}, id="the profile by name"),
     ],
 )
-def test_digest_is_equal_when_only_the_node_or_the_spelling_differs(changes: dict[str, str]) -> None:
-    assert parse(base(**changes)).shared.digest() == parse(base()).shared.digest()
+def test_digest_ignores_local_settings_and_explicit_defaults(changes: dict[str, str]) -> None:
+    assert parse(config_text(**changes)).shared.digest() == parse(config_text()).shared.digest()
 
 
-def test_digest_is_32_hexadecimal_digits_and_fits_the_handshake() -> None:
-    assert re.fullmatch("[0-9a-f]{32}", parse(base()).shared.digest())
+def test_digest_is_32_hex_digits() -> None:
+    assert re.fullmatch("[0-9a-f]{32}", parse(config_text()).shared.digest())
 
 
 @pytest.mark.parametrize(
@@ -461,102 +486,109 @@ def test_digest_is_32_hexadecimal_digits_and_fits_the_handshake() -> None:
     [
         ({"application": "kv"}, "application"),
         ({"engine": "primary-backup"}, "engine"),
-        ({"session_expiry": "20000000"}, "session_expiry"),
+        ({"session_ttl_slots": "20000000"}, "session_ttl_slots"),
         ({"address": "h:2"}, ""),
         ({"alpha": "9"}, ""),
     ],
 )
-def test_terms_are_what_a_log_cannot_do_without(changes: dict[str, str], name: str) -> None:
-    before, after = parse(base()).shared.terms, parse(base(**changes)).shared.terms
+def test_immutable_settings_cover_only_log_affecting_keys(changes: dict[str, str], name: str) -> None:
+    before, after = (
+        parse(config_text()).shared.immutable_settings,
+        parse(config_text(**changes)).shared.immutable_settings,
+    )
     assert [key for key in before if before[key] != after[key]] == [name] * bool(name)
 
 
-# A token or key, given where the configuration belongs
+# A token or key passed as the configuration by mistake
 
 
-@pytest.mark.parametrize("sign", ["", *"!\"%&'*,-?@[]`{|}~"])
-def test_a_file_with_a_secret_is_not_quoted(sign: str, tmp_path: Path) -> None:
-    """One press of the Tab key too early is enough."""
+@pytest.mark.parametrize("prefix", ["", *"!\"%&'*,-?@[]`{|}~"])
+def test_errors_do_not_leak_secret_file_contents(prefix: str, tmp_path: Path) -> None:
+    """Shell completion makes it easy to pass the wrong file."""
     secret = secrets.token_urlsafe(32)
-    (tmp_path / "secret").write_text(f"{sign}{secret}\n")
-    with pytest.raises(ConfigError) as of_nodes:
+    (tmp_path / "secret").write_text(f"{prefix}{secret}\n")
+    with pytest.raises(ConfigError) as node_error:
         load(tmp_path / "secret")
-    with pytest.raises(ClusterFileError) as of_clients:
+    with pytest.raises(ClusterFileError) as client_error:
         read_cluster_file(tmp_path / "secret")
-    assert secret[:8] not in f"{of_nodes.value} {of_clients.value}"
+    assert secret[:8] not in f"{node_error.value} {client_error.value}"
 
 
-# One node
+# Per-node settings
 
 
-def test_command_line_values_replace_those_of_one_node_only(folder: Path) -> None:
+def test_overrides_apply_to_one_node(working_dir: Path) -> None:
     config = parse(make_config(1))
     changed = config.with_node(2, data_dir=Path("x"), listen=Address("0.0.0.0", 9), http=Address("127.0.0.1", 8))
     node = changed.node(2)
-    assert (node.listen, node.http, node.data_dir) == (Address("0.0.0.0", 9), Address("127.0.0.1", 8), folder / "x")
+    assert (node.listen, node.http, node.data_dir) == (
+        Address("0.0.0.0", 9),
+        Address("127.0.0.1", 8),
+        working_dir / "x",
+    )
     assert node.address == config.node(2).address
     assert (changed.node(1), changed.node(3), changed.shared) == (config.node(1), config.node(3), config.shared)
 
 
-def test_unknown_node_is_named() -> None:
-    with pytest.raises(ConfigError, match=re.escape("cluster.yml: nodes: there is no node 4; the file has 1, 2, 3")):
+def test_unknown_node_is_reported() -> None:
+    with pytest.raises(ConfigError, match=re.escape("cluster.yml: nodes: unknown node 4; expected one of 1, 2, 3")):
         parse(make_config(1)).node(4)
 
 
-def check(folder: Path) -> str:
-    config = parse(nodes("id: 1, address: 'h:1', data_dir: data/1"), str(folder / "cluster.yml"))
+def check_data_dir(working_dir: Path) -> str:
+    config = parse(config_with_nodes("id: 1, address: 'h:1', data_dir: data/1"), str(working_dir / "cluster.yml"))
     try:
         config.check_node(1)
     except ConfigError as error:
-        return str(error).replace(str(folder), "…")
+        return str(error).replace(str(working_dir), "…")
     return ""
 
 
-def test_the_data_directory_can_be_made_or_used(tmp_path: Path) -> None:
-    where = "…/cluster.yml: data_dir of node 1 (nodes[0]): "
-    assert check(tmp_path) == ""
+def test_check_node_validates_data_directory(tmp_path: Path) -> None:
+    prefix = "…/cluster.yml: data_dir of node 1 (nodes[0]): "
+    assert check_data_dir(tmp_path) == ""
     (tmp_path / "data").write_text("")
-    assert check(tmp_path) == where + "1 cannot be created in …/data, which is not a directory"
+    assert check_data_dir(tmp_path) == prefix + "1 cannot be created in …/data, which is not a directory"
     (tmp_path / "data").unlink()
     (tmp_path / "data/1").mkdir(parents=True)
-    assert check(tmp_path) == ""
+    assert check_data_dir(tmp_path) == ""
     (tmp_path / "data/1").rmdir()
     (tmp_path / "data/1").write_text("")
-    assert check(tmp_path) == where + "…/data/1 is not a directory"
+    assert check_data_dir(tmp_path) == prefix + "…/data/1 is not a directory"
 
 
 # Files
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "message"),
     [
         pytest.param(None, "cannot be read: No such file or directory", id="a file that does not exist"),
-        pytest.param(b"cluster: demo\nnodes: \xff\n", "2: not UTF-8 text", id="bytes that are no text"),
-        pytest.param(b"#" * (CONFIG_BYTES_MAX + 1), "longer than 262144 bytes", id="a file of another kind"),
+        pytest.param(b"cluster: demo\nnodes: \xff\n", "2: not UTF-8 text", id="invalid UTF-8"),
+        pytest.param(b"#" * (CONFIG_BYTES_MAX + 1), "exceeds the limit of 262144 bytes", id="oversized file"),
     ],
 )
-def test_unreadable_file_is_named(tmp_path: Path, content: bytes | None, said: str) -> None:
+def test_unreadable_file_is_reported(tmp_path: Path, content: bytes | None, message: str) -> None:
     path = tmp_path / "cluster.yml"
     if content is not None:
         path.write_bytes(content)
-    with pytest.raises(ConfigError) as caught:
+    with pytest.raises(ConfigError) as exc_info:
         load(path)
-    assert str(caught.value).startswith(f"{path}:")
-    assert said in str(caught.value)
+    assert str(exc_info.value).startswith(f"{path}:")
+    assert message in str(exc_info.value)
 
 
-def test_directory_instead_of_a_file_is_named(tmp_path: Path) -> None:
+def test_directory_path_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=f"{tmp_path}: cannot be read: Is a directory"):
         load(tmp_path)
 
 
-# Text
+# Rendering
 
 
 @pytest.mark.parametrize("f", range(5))
-def test_made_configuration_is_usable_and_has_2f_plus_1_nodes(f: int) -> None:
-    config = parse(make_config(f, 7100, "/data", profile="lab", more="alpha: 4\n"))
+def test_generated_config_has_2f_plus_1_nodes(f: int) -> None:
+    config = parse(make_config(f, 7100, "/data", profile="lab", extra_config="alpha: 4\n"))
     assert config.members == tuple(range(1, 2 * f + 2))
     assert config.settings.alpha == 4
     assert str(config.node(1).address) == "127.0.0.1:7101"
@@ -564,41 +596,43 @@ def test_made_configuration_is_usable_and_has_2f_plus_1_nodes(f: int) -> None:
     assert config.node(1).data_dir == Path("/data/1")
 
 
-def test_made_configuration_uses_the_ports_it_is_given(folder: Path) -> None:
+def test_generated_config_uses_explicit_ports(working_dir: Path) -> None:
     config = parse(make_config(1, directory="my data", ports=[(5001, 6001), (5009, 6002), (5003, 6003)]))
     assert str(config.node(2).address) == "127.0.0.1:5009"
-    assert config.node(2).data_dir == folder / "my data/2"
+    assert config.node(2).data_dir == working_dir / "my data/2"
 
 
 @pytest.mark.parametrize(
     "arguments", [pytest.param({"f": 5}, id="too many failures"), pytest.param({"f": 1, "ports": [(1, 2)]}, id="ports")]
 )
-def test_impossible_configuration_is_not_made(arguments: dict[str, object]) -> None:
+def test_generator_rejects_invalid_arguments(arguments: dict[str, object]) -> None:
     with pytest.raises(ValueError, match=r"f must be in|pairs of ports"):
         make_config(**arguments)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
-def test_effective_configuration_reads_back_to_the_same(engine: str) -> None:
-    settings = "detector: {delay: 61s, delta: 1250ms}\nbench_metrics_port: 9200\n"
-    config = parse(make_config(1, engine=engine, directory="it's: #odd", more=settings))
-    again = parse(config.effective(1), "/elsewhere/cluster.yml")
-    assert (again.shared, again.nodes, again.profile) == (config.shared, config.nodes, config.profile)
-    assert again.bench_metrics_port == 9200
-    assert config.shared.digest() in config.effective()
-    shown = yaml.safe_load(config.effective())
-    assert set(shown) >= set(keys_of(ClusterFile)) - {"alpha", "multipaxos", "epaxos", "primary_backup"}
-    assert shown[engine.replace("-", "_")]
+def test_effective_config_round_trips(engine: str) -> None:
+    settings = "failure_detector: {timeout: 61s, timeout_increment: 1250ms}\nbench_metrics_port: 9200\n"
+    config = parse(make_config(1, engine=engine, directory="it's: #odd", extra_config=settings))
+    reloaded = parse(config.render_effective(1), "/elsewhere/cluster.yml")
+    assert (reloaded.shared, reloaded.nodes, reloaded.profile) == (config.shared, config.nodes, config.profile)
+    assert reloaded.bench_metrics_port == 9200
+    assert ("leader_election:" in config.render_effective()) == (engine == "multipaxos")
+    assert config.shared.digest() in config.render_effective()
+    rendered = yaml.safe_load(config.render_effective())
+    optional = {"alpha", "leader_election", "multipaxos", "epaxos", "primary_backup"}
+    assert set(rendered) >= set(section_keys(ClusterFile)) - optional
+    assert rendered[engine.replace("-", "_")]
 
 
-def test_documentation_shows_every_key_as_it_is_declared() -> None:
+def test_key_reference_matches_schema() -> None:
     page = (ROOT / "docs" / "configuration.md").read_text()
-    assert page == with_table(page), "type: python -m paxos_twisted.config.reference docs/configuration.md"
-    assert "| `detector.delay` | `800ms` |" in page
-    assert [place for place, key in every_key(ClusterFile) if not key.sentence] == []
+    assert page == update_table(page), "run: python -m paxos_twisted.config.reference docs/configuration.md"
+    assert "| `failure_detector.timeout` | `800ms` |" in page
+    assert [key_path for key_path, key in iter_keys(ClusterFile) if not key.description] == []
 
 
-def test_example_of_the_documentation_is_usable() -> None:
+def test_documented_examples_are_valid() -> None:
     page = (ROOT / "docs" / "configuration.md").read_text()
     blocks = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
     assert blocks
@@ -606,14 +640,14 @@ def test_example_of_the_documentation_is_usable() -> None:
         assert len(parse(block).nodes) == 3
 
 
-def test_shortest_time_is_a_tick() -> None:
-    assert TIME_MS_MIN == driver.TICK_MS
+def test_minimum_duration_is_one_tick() -> None:
+    assert DURATION_MS_MIN == driver.TICK_MS
 
 
-# Fuzz: whatever the file holds, the answer is a configuration or a list of problems
+# Fuzzing: any input yields a configuration or a ConfigError.
 
 
-def outcome(text: str) -> Config | None:
+def try_parse(text: str) -> Config | None:
     try:
         return parse(text, "cluster.yml")
     except ConfigError as error:
@@ -624,7 +658,7 @@ def outcome(text: str) -> Config | None:
         return None
 
 
-GOOD = make_config(1, more="alpha: 8\ndetector: {delay: 1s}\n")
+VALID_CONFIG = make_config(1, extra_config="alpha: 8\nfailure_detector: {timeout: 1s}\n")
 
 scalars = (
     st.none()
@@ -637,14 +671,14 @@ scalars = (
     )
 )
 keys = st.sampled_from(
-    sorted({*re.split(r"[.\[\]]+", ".".join(place for place, _ in every_key(ClusterFile))), "<<", "=", "", "0"})
+    sorted({*re.split(r"[.\[\]]+", ".".join(key_path for key_path, _ in iter_keys(ClusterFile))), "<<", "=", "", "0"})
 ) | st.text(max_size=8)
 values = st.recursive(scalars, lambda inner: st.lists(inner, max_size=4) | st.dictionaries(keys, inner, max_size=6))
 
 
 @given(values)
-def test_any_yaml_value_gives_a_configuration_or_problems(value: object) -> None:
-    outcome(yaml.dump(value))
+def test_arbitrary_yaml_does_not_crash_parser(value: object) -> None:
+    try_parse(yaml.dump(value))
 
 
 @given(st.text())
@@ -661,59 +695,69 @@ def test_any_yaml_value_gives_a_configuration_or_problems(value: object) -> None
 @example("a: !<\x00>")
 @example("9" * 5000)
 @example("nodes: [[[[[[[[[[[[[[[[[[[[[[]]]]]]]]]]]]]]]]]]]]]]")
-def test_any_text_gives_a_configuration_or_problems(text: str) -> None:
-    outcome(text)
+def test_arbitrary_text_does_not_crash_parser(text: str) -> None:
+    try_parse(text)
 
 
 @given(st.data())
-def test_any_other_value_of_a_key_gives_a_configuration_or_problems(data: st.DataObject) -> None:
-    file = yaml.safe_load(GOOD)
-    place = data.draw(st.sampled_from([file, file["detector"], *file["nodes"]]))
-    place[data.draw(keys)] = data.draw(values)
-    config = outcome(yaml.dump(file))
+def test_mutated_config_is_rejected_or_round_trips(data: st.DataObject) -> None:
+    file = yaml.safe_load(VALID_CONFIG)
+    section = data.draw(st.sampled_from([file, file["failure_detector"], *file["nodes"]]))
+    section[data.draw(keys)] = data.draw(values)
+    config = try_parse(yaml.dump(file))
     if config is not None:
-        assert parse(config.effective()).shared == config.shared
+        assert parse(config.render_effective()).shared == config.shared
 
 
-def test_epaxos_is_told_its_own_settings_and_refuses_those_of_leaders() -> None:
-    config = parse(HEAD + "engine: epaxos\nepaxos: {thrifty: false, recover: 2s}\n" + ONE)
-    assert (config.settings.thrifty, config.settings.recover_ms, config.settings.policy) == (False, 2000, "leaderless")
-    assert parse(config.effective()).shared == config.shared
+def test_epaxos_accepts_only_its_own_settings() -> None:
+    config = parse(HEADER + "engine: epaxos\nepaxos: {thrifty: false, recovery_timeout: 2s}\n" + SINGLE_NODE)
+    assert (config.settings.thrifty, config.settings.recovery_timeout_ms, config.settings.policy) == (
+        False,
+        2000,
+        "leaderless",
+    )
+    assert parse(config.render_effective()).shared == config.shared
     for lines, key in (
         ("engine: epaxos\nalpha: 3\n", "alpha"),
-        ("engine: epaxos\ndetector: {policy: sticky}\n", "detector.policy"),
+        ("engine: epaxos\nleader_election: sticky\n", "leader_election"),
         ("engine: epaxos\nprofile: lab\n", "profile"),
-        ("engine: epaxos\nepaxos: {recover: 100ms}\n", "epaxos.recover"),
-        ("engine: epaxos\nepaxos: {hold: 1ms}\n", "epaxos.hold"),
+        ("engine: epaxos\nepaxos: {recovery_timeout: 100ms}\n", "epaxos.recovery_timeout"),
+        ("engine: epaxos\nepaxos: {execution_stall_timeout: 1ms}\n", "epaxos.execution_stall_timeout"),
         ("engine: epaxos\nepaxos: {thrifty: maybe}\n", "epaxos.thrifty"),
         ("epaxos: {thrifty: false}\n", "epaxos"),
         ("engine: epaxos\nmultipaxos: {thrifty: false}\n", "multipaxos"),
     ):
         with pytest.raises(ConfigError) as raised:
-            parse(HEAD + lines + ONE)
+            parse(HEADER + lines + SINGLE_NODE)
         assert len(raised.value.problems) == 1
         assert f": {key}: " in raised.value.problems[0]
 
 
 @pytest.mark.parametrize(
-    ("file", "has_notes", "used"),
+    ("file", "has_cache", "expected"),
     [
         pytest.param({1: 1, 2: 2, 3: 3, 4: 4, 5: 5}, False, {1: 1, 2: 2, 3: 3}, id="more nodes"),
         pytest.param({1: 1}, True, {1: 1, 2: 2, 3: 3}, id="fewer"),
-        pytest.param({1: 1}, False, {1: 1}, id="nobody knows where they are, so the store refuses"),
+        pytest.param({1: 1}, False, {1: 1}, id="unknown addresses leave the config unchanged"),
         pytest.param({1: 1, 2: 2, 3: 9}, True, {1: 1, 2: 2, 3: 3}, id="another node moves"),
         pytest.param({1: 9, 2: 2, 3: 3}, True, {1: 9, 2: 2, 3: 3}, id="this node moves"),
         pytest.param({1: 1, 2: 8, 3: 9}, True, {1: 1, 2: 2, 3: 3}, id="most nodes are to move, but not this one"),
         pytest.param({1: 8, 2: 2, 3: 9}, True, {1: 8, 2: 2, 3: 9}, id="most nodes move, with this one"),
     ],
 )
-def test_a_founder_keeps_its_peers_whatever_the_file_lists(
-    file: dict[int, int], has_notes: bool, used: dict[int, int]
+def test_initial_member_resolves_peers_despite_edited_config(
+    file: dict[int, int], has_cache: bool, expected: dict[int, int]
 ) -> None:
     def config(ports: dict[int, int]) -> Config:
-        nodes = [f"{{id: {one}, address: '127.0.0.1:710{port}', data_dir: d{one}}}" for one, port in ports.items()]
+        nodes = [
+            f"{{id: {node_id}, address: '127.0.0.1:710{port}', data_dir: d{node_id}}}"
+            for node_id, port in ports.items()
+        ]
         return parse(f"cluster: c\napplication: kv\nnodes: [{', '.join(nodes)}]")
 
-    noted = config({1: 1, 2: 2, 3: 3}).seats if has_notes else ()
-    standing = Standing(founders=tuple((NodeId(node), "disk") for node in (1, 2, 3)), is_member=True)
-    assert config(file).with_seats(1, config(file).seats_of(1, standing, noted)).shared == config(used).shared
+    cached = config({1: 1, 2: 2, 3: 3}).member_infos if has_cache else ()
+    metadata = NodeMetadata(initial_members=tuple((NodeId(node), "disk") for node in (1, 2, 3)), is_member=True)
+    assert (
+        config(file).with_members(1, config(file).resolve_members(1, metadata, cached)).shared
+        == config(expected).shared
+    )

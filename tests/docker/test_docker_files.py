@@ -12,7 +12,7 @@ import yaml
 from click.testing import CliRunner, Result
 
 from paxos_twisted.config.config import load
-from prometheus.servers import targets
+from prometheus.servers import render_node_targets
 
 ROOT = Path(__file__).parents[2]
 NODES = ("node1", "node2", "node3")
@@ -118,7 +118,7 @@ def test_grafana_data_source_differs_only_in_url() -> None:
 
 
 def test_prometheus_targets_cover_nodes_and_benchmark(volumes: Path) -> None:
-    expected = yaml.safe_load(targets(load(volumes / "ca" / "cluster.yml")))
+    expected = yaml.safe_load(render_node_targets(load(volumes / "ca" / "cluster.yml")))
     assert read_yaml(volumes / "prometheus" / "paxosnode.yml") == expected
     (group,) = read_yaml(volumes / "prometheus" / "bankclient.yml")
     bench = SERVICES["bench"]

@@ -1,7 +1,6 @@
-"""The net under every change: what simulated clusters do, and what programs print, stays as it was recorded here.
+"""Golden files for simulator behavior and program output.
 
-Where a test finds a difference, the change is a mistake or a decision. If it is a decision, `make golden` records
-everything anew, and the new files go into a commit of their own that says why.
+If a difference is intended, run `make golden` and commit the new files separately, with the reason.
 """
 
 from pathlib import Path

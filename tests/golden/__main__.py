@@ -1,4 +1,4 @@
-"""Record everything anew: `make golden`."""
+"""Regenerate the golden files. Run with `make golden`."""
 
 import json
 import multiprocessing
@@ -11,19 +11,19 @@ from tests.golden import HERE, programs, shapes, simulated
 
 
 def main() -> None:
-    """Write all files of this folder that tests compare with."""
+    """Record the help texts, output schemas and simulator digests."""
     for program in (*shapes.PROGRAMS, "paxosnode"):
         (HERE / "help" / f"{program}.txt").write_text(shapes.help_text(program))
-    with tempfile.TemporaryDirectory() as folder:
-        found = programs.observed(Path(folder))
-    (HERE / "programs.json").write_text(json.dumps(found, indent=1) + "\n")
+    with tempfile.TemporaryDirectory() as directory:
+        outputs = programs.capture_outputs(Path(directory))
+    (HERE / "programs.json").write_text(json.dumps(outputs, indent=1) + "\n")
     with multiprocessing.Pool() as pool:
-        for file, line, names in (
-            ("swarm.txt", simulated.line_of_world, simulated.WORLDS),
-            ("scenarios.txt", simulated.line_of_scenario, SCENARIOS),
-            ("mutants.txt", simulated.line_of_mutant, MUTANTS),
+        for file, format_line, names in (
+            ("swarm.txt", simulated.swarm_line, simulated.SIM_CONFIGS),
+            ("scenarios.txt", simulated.scenario_line, SCENARIOS),
+            ("mutants.txt", simulated.mutant_line, MUTANTS),
         ):
-            (HERE / file).write_text("".join(f"{text}\n" for text in pool.imap(line, names)))
+            (HERE / file).write_text("".join(f"{text}\n" for text in pool.imap(format_line, names)))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What programs print as JSON for a real cluster, and how they end. Scripts rely on both."""
+"""Capture the JSON schemas and exit codes of the programs, which scripts depend on."""
 
 import os
 import subprocess
@@ -7,21 +7,21 @@ from typing import Any
 
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests import relaxed_timeouts
-from tests.golden.shapes import shape_of_output
+from tests.golden.shapes import output_schema
 
-CALLS = [
+BANK_COMMANDS = [
     "bankclient balance 17",
     "bankclient deposit 17 100",
     "bankclient withdraw 17 1000",
     "bankclient transfer 17 18 40",
     "bankclient deposit 17 much",
     "bankclient borrow 17 100",
-    "bankclient --nodes 127.0.0.1:9 --identity clear --timeout 200ms balance 17",
+    "bankclient --endpoints 127.0.0.1:9 --plaintext --timeout 200ms balance 17",
     "bankclient --bench -n 20 --clients 2 --no-progress --seed 1 --history history.jsonl",
     "kvclient get greeting",
     "paxosctl status",
     "paxosctl leader",
-    "paxosctl leader --move",
+    "paxosctl move-leader",
     "paxosctl verify",
     "paxosctl events",
     "paxosctl snapshot 1",
@@ -32,43 +32,45 @@ CALLS = [
     "paxosctl config check",
     "paxosctl check-history history.jsonl",
     "paxosctl nonsense",
-    "paxosctl members",
-    "paxosctl users",
-    "paxosctl certs",
+    "paxosctl member list",
+    "paxosctl user list",
+    "paxosctl cert list",
     "paxosctl backup all.backup",
-    "paxoscluster demo --world simulated --seed 1 --requests 20 --output json",
+    "paxoscluster demo --backend simulated --seed 1 --requests 20 --output json",
 ]
-"""At a bank of three nodes."""
+"""Commands to run against a three-node bank cluster."""
 
-OTHER_CALLS = {
+APP_COMMANDS = {
     "kv": ["kvclient put hello world", "kvclient get hello", "kvclient list h"],
     "chat": ["chatclient --name ann post hall hello", "chatclient history hall", "chatclient rooms"],
     "auction": ["auctionclient start lot open", "auctionclient --id ann bid 10 lot", "auctionclient auctions"],
 }
-"""At a single node, by its application."""
+"""Commands to run against a single node, by application."""
 
 
-def observed(folder: Path) -> dict[str, Any]:
-    """Each call, made in turn at a cluster below `folder`: its exit code, and the shape of what it printed."""
-    found = _observed(folder / "bank", 1, CALLS)
-    for application, calls in OTHER_CALLS.items():
-        found |= _observed(folder / application, 0, calls)
-    return found
+def capture_outputs(directory: Path) -> dict[str, Any]:
+    """Run each command against a cluster in `directory`, and return its exit code and output schema."""
+    outputs = _run_commands(directory / "bank", 1, BANK_COMMANDS)
+    for application, commands in APP_COMMANDS.items():
+        outputs |= _run_commands(directory / application, 0, commands)
+    return outputs
 
 
-def _observed(folder: Path, f: int, calls: list[str]) -> dict[str, Any]:
+def _run_commands(directory: Path, f: int, commands: list[str]) -> dict[str, Any]:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_") or "TEST" in name}
-    folder.mkdir()
-    with LocalCluster.create(folder, f=f, application=folder.name, more=relaxed_timeouts.STEADY) as cluster:
+    directory.mkdir()
+    with LocalCluster.create(
+        directory, f=f, application=directory.name, extra_config=relaxed_timeouts.RELAXED_CONFIG
+    ) as cluster:
         environment |= {"PAXOS_CONFIG": str(cluster.config_path), "PAXOS_OUTPUT": "json"}
         cluster.start()
         cluster.wait_ready()
-        found = {}
-        for call in calls:
-            program, *words = call.split()
-            done = subprocess.run(
-                [*relaxed_timeouts.program(program), *words],
-                cwd=folder, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
+        outputs = {}
+        for command in commands:
+            program, *args = command.split()
+            result = subprocess.run(
+                [*relaxed_timeouts.program_argv(program), *args],
+                cwd=directory, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
             )  # fmt: skip
-            found[call] = {"exit": done.returncode, "stdout": shape_of_output(done.stdout)}
-    return found
+            outputs[command] = {"exit": result.returncode, "stdout": output_schema(result.stdout)}
+    return outputs

@@ -1,4 +1,4 @@
-"""What must not change by accident, as text that a diff can show: help texts, and what programs print as JSON."""
+"""Stable, diffable representations of help texts and JSON output."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -29,73 +29,74 @@ PROGRAMS: dict[str, click.Command] = {
 }
 
 
-def help_of(name: str, command: click.Command) -> Iterator[str]:
-    """Everything that --help says of a command and those below it, without the layout that click's version decides."""
+def iter_help_lines(name: str, command: click.Command) -> Iterator[str]:
+    """Yield the help of a command and its subcommands, independent of Click's layout."""
     yield f"=== {name}"
     yield from (line.rstrip().replace("\b", "") for line in (command.help or "").splitlines())
     for parameter in command.params:
         text = getattr(parameter, "help", None) or ""
-        is_told = parameter.default and isinstance(parameter.default, int | float | str)
-        default = f" = {parameter.default}" if is_told else ""
-        kind = parameter.type.name
+        shows_default = parameter.default and isinstance(parameter.default, int | float | str)
+        default = f" = {parameter.default}" if shows_default else ""
+        type_name = parameter.type.name
         if isinstance(parameter.type, click.Choice):
-            kind = "|".join(map(str, parameter.type.choices))
+            type_name = "|".join(map(str, parameter.type.choices))
         if not getattr(parameter, "hidden", False):
-            yield f"  {' '.join([*parameter.opts, *parameter.secondary_opts])} ({kind}{default}) {text}".rstrip()
+            yield f"  {' '.join([*parameter.opts, *parameter.secondary_opts])} ({type_name}{default}) {text}".rstrip()
     if isinstance(command, click.Group):
         context = click.Context(command)
-        for below in command.list_commands(context):
-            found = command.get_command(context, below)
-            assert found is not None
-            yield from help_of(f"{name} {below}", found)
+        for subcommand_name in command.list_commands(context):
+            subcommand = command.get_command(context, subcommand_name)
+            assert subcommand is not None
+            yield from iter_help_lines(f"{name} {subcommand_name}", subcommand)
 
 
 def help_text(program: str) -> str:
-    """All that the help of a program says."""
+    """Return a program's complete help text."""
     if program == "paxosnode":
         rows = [*Options.optParameters, *Options.optFlags]
-        return "".join(f"--{name} {' '.join(str(word) for word in row if word is not None)}\n" for name, *row in rows)
-    return "\n".join(help_of(program, PROGRAMS[program])) + "\n"
+        return "".join(
+            f"--{name} {' '.join(str(field) for field in row if field is not None)}\n" for name, *row in rows
+        )
+    return "\n".join(iter_help_lines(program, PROGRAMS[program])) + "\n"
 
 
-def shape(value: Any) -> Any:
-    """Keys and types of a JSON value: what scripts rely on. Numbers as keys (nodes, slots) and items of a list are
-    taken together."""
+def infer_schema(value: Any) -> Any:
+    """Return the keys and types of a JSON value, merging list items and numerically keyed entries."""
     match value:
         case dict() if value and all(key.isdigit() for key in value):
-            return {"<number>": _together(list(value.values()))}
+            return {"<number>": _merge_schemas(list(value.values()))}
         case dict():
-            return {key: shape(one) for key, one in value.items()}
+            return {key: infer_schema(item) for key, item in value.items()}
         case list():
-            return [_together(value)] if value else []
+            return [_merge_schemas(value)] if value else []
         case None:
             return "null"
         case _:
             return type(value).__name__
 
 
-def _together(values: Sequence[Any]) -> Any:
-    shapes = {json.dumps(shape(value), sort_keys=True) for value in values}
-    found = [json.loads(text) for text in sorted(shapes)]
-    if len(found) > 1 and all(isinstance(one, dict) for one in found):
-        keys = sorted({key for one in found for key in one})
-        return {key: _either([one[key] for one in found if key in one]) for key in keys}
-    return _either(found)
+def _merge_schemas(values: Sequence[Any]) -> Any:
+    shapes = {json.dumps(infer_schema(value), sort_keys=True) for value in values}
+    schemas = [json.loads(text) for text in sorted(shapes)]
+    if len(schemas) > 1 and all(isinstance(item, dict) for item in schemas):
+        keys = sorted({key for item in schemas for key in item})
+        return {key: _union([item[key] for item in schemas if key in item]) for key in keys}
+    return _union(schemas)
 
 
-def _either(shapes: Sequence[Any]) -> Any:
-    different = sorted({json.dumps(one, sort_keys=True) for one in shapes})
-    return json.loads(different[0]) if len(different) == 1 else {"either": [json.loads(one) for one in different]}
+def _union(shapes: Sequence[Any]) -> Any:
+    distinct = sorted({json.dumps(item, sort_keys=True) for item in shapes})
+    return json.loads(distinct[0]) if len(distinct) == 1 else {"either": [json.loads(item) for item in distinct]}
 
 
-def shape_of_output(text: str) -> Any:
-    """The shape of what a program printed: one JSON value, or one a line."""
+def output_schema(text: str) -> Any:
+    """Return the schema of output that is one JSON document or JSON Lines."""
     try:
-        return shape(msgspec.json.decode(text))
+        return infer_schema(msgspec.json.decode(text))
     except msgspec.DecodeError:
         pass
     try:
         lines = [msgspec.json.decode(line) for line in text.splitlines()]
     except msgspec.DecodeError:
         return "text"
-    return {"lines": _together(lines)} if lines else "nothing"
+    return {"lines": _merge_schemas(lines)} if lines else "nothing"

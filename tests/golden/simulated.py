@@ -1,71 +1,73 @@
-"""Digests of simulated runs, and the seeds that notice mutants."""
+"""Trace digests of simulated runs, and the first seed that detects each mutant."""
 
 from collections.abc import Callable
 from functools import cache
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.mutants import MUTANTS
-from paxos_twisted_lab.simulator.mutation import hunt
+from paxos_twisted_lab.simulator.mutation import find_failing_run
 from paxos_twisted_lab.simulator.scenario import Scenario, run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
-from paxos_twisted_lab.simulator.swarm import Run, World, run_seed
+from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, run_seed
 from paxos_twisted_lab.simulator.trace import Trace
 from tests.golden import HERE
 
 SEEDS = range(910_000, 910_008)
-"""Of each world."""
+"""The seeds recorded for each configuration."""
 
-WORLDS = [
-    *(World(engine, application) for engine in sorted(SUBJECTS) for application in sorted(APPLICATIONS)),
-    *(World("epaxos", "bank", nodes) for nodes in (3, 5, 7)),
+SIM_CONFIGS = [
+    *(SimConfig(engine, application) for engine in sorted(ADAPTERS) for application in sorted(APPLICATIONS)),
+    *(SimConfig("epaxos", "bank", nodes) for nodes in (3, 5, 7)),
 ]
 
 
-def _traced(play: Callable[[Trace], Run]) -> str:
-    """A run, which must be clean, as the digest of all that happened in it."""
+def _run_and_digest(simulate: Callable[[Trace], RunResult]) -> str:
+    """Run a simulation, assert that it passes and return its trace digest."""
     trace = Trace()
-    run = play(trace)
+    run = simulate(trace)
     assert not run.error, f"seed {run.seed}: {run.error}"
     return trace.digest()[:16]
 
 
-def digest_of(world: World, seed: int) -> str:
-    """One seed of a world."""
-    return _traced(lambda trace: run_seed(seed, trace, world=world))
+def seed_digest(config: SimConfig, seed: int) -> str:
+    """Return the trace digest for one seed of a configuration."""
+    return _run_and_digest(lambda trace: run_seed(seed, trace, config=config))
 
 
-def digest_of_scenario(one: Scenario) -> str:
-    """The first seed of a named scenario."""
-    return _traced(lambda trace: run_scenario(one, 0, trace))
+def scenario_digest(scenario: Scenario) -> str:
+    """Return the trace digest for seed 0 of a scenario."""
+    return _run_and_digest(lambda trace: run_scenario(scenario, 0, trace))
 
 
-def name_of(world: World) -> str:
-    """The world's name in the recorded files."""
-    return f"{world.engine} {world.application} {world.nodes or ''}".strip()
+def config_name(config: SimConfig) -> str:
+    """Return the configuration's key in the golden file."""
+    return f"{config.engine} {config.application} {config.nodes or ''}".strip()
 
 
 @cache
-def recorded(file: str) -> dict[str, str]:
-    """What was recorded: the name of a world, scenario or mutant -> its line."""
+def read_golden(file: str) -> dict[str, str]:
+    """Return the lines of a golden file, keyed by configuration, scenario or mutant name."""
     return {line.split(": ")[0]: line for line in (HERE / file).read_text().splitlines()}
 
 
-def line_of_world(world: World) -> str:
-    """What is recorded of a world."""
-    return f"{name_of(world)}: {' '.join(digest_of(world, seed) for seed in SEEDS)}"
+def swarm_line(config: SimConfig) -> str:
+    """Return a configuration's line in swarm.txt."""
+    return f"{config_name(config)}: {' '.join(seed_digest(config, seed) for seed in SEEDS)}"
 
 
-def line_of_scenario(name: str) -> str:
-    """What is recorded of a named scenario."""
-    return f"{name}: {digest_of_scenario(SCENARIOS[name])}"
+def scenario_line(name: str) -> str:
+    """Return a scenario's line in scenarios.txt."""
+    return f"{name}: {scenario_digest(SCENARIOS[name])}"
 
 
-def line_of_mutant(name: str) -> str:
-    """The first seed under which a mutant is noticed."""
-    found = hunt(MUTANTS[name])
-    assert found is not None, f"{name} was not noticed in {MUTANTS[name].seeds_max} seeds"
-    assert not any(word in found[1].error for word in ("unexpected keyword", "positional arg")), f"{name} does not fit"
+def mutant_line(name: str) -> str:
+    """Return a mutant's line in mutants.txt, which records the first seed that detects it."""
+    detection = find_failing_run(MUTANTS[name])
+    assert detection is not None, f"{name} was not detected in {MUTANTS[name].seeds_max} seeds"
+    assert not any(fragment in detection[1].error for fragment in ("unexpected keyword", "positional arg")), (
+        f"{name} has an outdated signature"
+    )
     if scenario := MUTANTS[name].scenario:
-        assert not run_scenario(SCENARIOS[scenario], found[0] - 1).error, f"that run fails without {name}, too"
-    return f"{name}: {found[0] - 1}"
+        assert not run_scenario(SCENARIOS[scenario], detection[0] - 1).error, f"that run fails without {name}, too"
+    return f"{name}: {detection[0] - 1}"

@@ -1,5 +1,6 @@
-"""What a release has written and said, this version reads; and what this version says, a release would."""
+"""Storage and wire compatibility with recorded releases."""
 
+import gzip
 import shutil
 import tarfile
 from pathlib import Path
@@ -10,71 +11,106 @@ from msgspec.msgpack import Decoder, decode, encode
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.cli import main
-from paxos_twisted.cli.force_new_cluster import read_rest
+from paxos_twisted.cli.force_new_cluster import read_surviving_state
 from paxos_twisted.config.config import Config, load
-from paxos_twisted.server.assemble import message_type
-from paxos_twisted_lab.local.ports import free_ports
+from paxos_twisted.server.assemble import peer_message_type
+from paxos_twisted.storage.backup import BackupError, BackupReader
+from paxos_twisted.storage.errors import StoreMismatchError
+from paxos_twisted.storage.verify import open_log
+from paxos_twisted_lab.local.ports import allocate_ports
 from tests.golden import transcripts
-from tests.golden.released import PAID, RELEASES
-from tests.golden.transcripts import ONE, Asked, Pages, Turn, balance, learn, parts_of, played, rescued, running, until
+from tests.golden.released import EXPECTED_BALANCES, RELEASES
+from tests.golden.transcripts import (
+    NODE_1,
+    HttpTranscript,
+    RecordedFrame,
+    RecordingAdminClient,
+    decode_response,
+    read_balance,
+    run_learner,
+    running_node,
+    single_member_node,
+    transcript_player,
+    wait_until,
+)
 
 
 @pytest.fixture(params=sorted(RELEASES.glob("*/*")), ids=lambda path: f"{path.parent.name}-{path.stem}")
 def released(request: pytest.FixtureRequest, tmp_path: Path) -> Config:
-    """An archive, unpacked into `tmp_path`."""
-    with tarfile.open(request.param) as packed:
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters
-        packed.extractall(tmp_path)
+    """Extract a release fixture into `tmp_path` and load its configuration."""
+    with tarfile.open(request.param) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters
+        archive.extractall(tmp_path)
     return load(tmp_path / "cluster.yml")
 
 
 @pytest.fixture
 def config(released: Config, tmp_path: Path) -> Config:
-    """The same on ports that are free."""
+    """Return the release's configuration, remapped to free ports."""
     text = released.path.read_text()
     addresses = [address for node in released.nodes for address in (node.address, node.http)]
-    for address, port in zip(addresses, free_ports(len(addresses)), strict=True):
+    for address, port in zip(addresses, allocate_ports(len(addresses)), strict=True):
         text = text.replace(str(address), f"127.0.0.1:@{port}")
     (tmp_path / "here.yml").write_text(text.replace("@", ""))
     return load(tmp_path / "here.yml")
 
 
-def test_data_and_backups_of_a_release_are_read(released: Config, tmp_path: Path) -> None:
-    def paid() -> dict[int, int]:
-        bank = read_rest(released, ONE, tmp_path / "data/1").state.application
-        return {account: bank.apply(BankOp(BALANCE, account), 0).balance for account in PAID}
+def test_released_data_and_backups_are_readable(released: Config, tmp_path: Path) -> None:
+    def read_balances() -> dict[int, int]:
+        bank = read_surviving_state(released, NODE_1, tmp_path / "data/1").state.application
+        return {account: bank.apply(BankOp(BALANCE, account), 0).balance for account in EXPECTED_BALANCES}
 
-    assert paid() == PAID
+    assert read_balances() == EXPECTED_BALANCES
     shutil.rmtree(tmp_path / "data/1")
-    done = CliRunner().invoke(main.cli, ["--config", str(released.path), "restore", str(tmp_path / "bank.backup"), "1"])
-    assert done.exit_code == 0, done.output
-    assert paid() == PAID
+    result = CliRunner().invoke(
+        main.cli, ["--config", str(released.path), "restore", str(tmp_path / "bank.backup"), "1"]
+    )
+    assert result.exit_code == 0, result.output
+    assert read_balances() == EXPECTED_BALANCES
 
 
-def test_each_message_of_a_release_is_read_and_said_alike(released: Config, tmp_path: Path) -> None:
-    read = Decoder(message_type(released)).decode
+def test_unsupported_release_is_rejected(tmp_path: Path) -> None:
+    with tarfile.open(RELEASES.with_name("unsupported") / "0.2.0.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path)
+    message = r"has format 4, which version .* no longer supports"
+    with pytest.raises(StoreMismatchError, match=message):
+        open_log(tmp_path / "data/1")
+    with gzip.open(tmp_path / "bank.backup") as backup, pytest.raises(BackupError, match=message):
+        BackupReader(backup)
+
+
+def test_released_messages_round_trip(released: Config, tmp_path: Path) -> None:
+    read = Decoder(peer_message_type(released)).decode
     for name, payload in decode((tmp_path / "messages").read_bytes()).items():
         assert type(read(payload)).__name__ == name
-        assert transcripts.begins_with(decode(encode(read(payload))), decode(payload))
+        assert transcripts.is_compatible(decode(encode(read(payload))), decode(payload))
 
 
 @pytest.mark.integration
-def test_a_node_votes_and_decides_with_peers_of_a_release(released: Config, config: Config, tmp_path: Path) -> None:
-    with running(config) as node, played(config, released) as play:
-        play(decode((tmp_path / "peers").read_bytes(), type=list[Turn]))
-        until(lambda: balance(node) == 5)
+def test_node_interoperates_with_released_peers(released: Config, config: Config, tmp_path: Path) -> None:
+    with running_node(config) as node, transcript_player(config, released) as play:
+        play(decode((tmp_path / "peers").read_bytes(), type=list[RecordedFrame]))
+        wait_until(lambda: read_balance(node) == 5)
 
 
 @pytest.mark.integration
-def test_a_node_answers_clients_and_learners_of_a_release(released: Config, config: Config, tmp_path: Path) -> None:
-    client = decode((tmp_path / "client").read_bytes(), type=list[Turn])
-    pages = Pages(config)
-    with rescued(config), played(config, released) as play:
-        assert learn(config, pages, lambda: play(client)) == 3
-    recorded = decode((tmp_path / "learner").read_bytes(), type=Asked)
-    for (path, _, new), (_, _, old) in zip(pages.asked, recorded, strict=True):
-        assert not list(transcripts.unfit(parts_of(path, new), parts_of(path, old), path))
+def test_node_serves_released_clients_and_learners(released: Config, config: Config, tmp_path: Path) -> None:
+    client = decode((tmp_path / "client").read_bytes(), type=list[RecordedFrame])
+    admin_client = RecordingAdminClient(config)
+    with single_member_node(config), transcript_player(config, released) as play:
+        assert run_learner(config, admin_client, lambda: play(client)) == 3
+    recorded = decode((tmp_path / "learner").read_bytes(), type=HttpTranscript)
+    for (path, _, new), (_, _, old) in zip(admin_client.transcript, recorded, strict=True):
+        assert not list(
+            transcripts.find_incompatibilities(decode_response(path, new), decode_response(path, old), path)
+        )
 
 
-def test_a_learner_catches_up_with_a_node_of_a_release(released: Config, tmp_path: Path) -> None:
-    assert learn(released, Pages(released, decode((tmp_path / "learner").read_bytes(), type=Asked))) == 3
+def test_learner_catches_up_from_released_node(released: Config, tmp_path: Path) -> None:
+    assert (
+        run_learner(
+            released, RecordingAdminClient(released, decode((tmp_path / "learner").read_bytes(), type=HttpTranscript))
+        )
+        == 3
+    )

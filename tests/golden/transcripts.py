@@ -1,11 +1,11 @@
-"""Whole conversations with node 1 of a released cluster: how they are recorded, and played against this version.
+"""Record protocol transcripts of node 1 and replay them against the current version.
 
-with peers      they greet and introduce themselves, one of them dies, and the other needs node 1's vote for a deposit
-with a client   node 1 is rescued, so that it serves alone: greeting, a request, its repetition, a bundle, a read
-with a learner  it asks for status, state and log; played from either side
+- Peers: after the handshakes, one peer crashes and the other needs node 1's vote for a deposit.
+- Client: with node 1 as the only member, a handshake, a request, a retry, a batch and a read.
+- Learner: requests for status, state and log. Either side can be replayed.
 
-What the others said is played byte for byte, but for the ports. What node 1 said has to come again; it may have more
-fields at its end, which a release skips. All is in clear text.
+Inbound frames are replayed byte for byte, apart from addresses and the settings digest. Outbound frames must match the
+recording, except for extra trailing fields, which older releases ignore. TLS is disabled.
 """
 
 import io
@@ -24,65 +24,70 @@ from msgspec.msgpack import decode, encode
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.threads import blockingCallFromThread
 
-from paxos_twisted.admin.admin_client import NodeApi
+from paxos_twisted.admin.admin_client import AdminClient
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp
 from paxos_twisted.cli import main
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.node_metadata import Introduction
-from paxos_twisted.protocol.client import Bundle
+from paxos_twisted.consensus.node_metadata import JoinHandshake
+from paxos_twisted.protocol.client import RequestBatch
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.protocol.frames import FrameReader, frame
+from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, PeerHello, PeerWelcome
-from paxos_twisted.server.assemble import message_type
+from paxos_twisted.server.assemble import peer_message_type
 from paxos_twisted.server.framing import FrameConnection
 from paxos_twisted.server.learner import Learner
-from paxos_twisted.server.runtime_options import Extras
+from paxos_twisted.server.runtime_options import RuntimeOptions
 from paxos_twisted.server.service import NodeService, make_node
 
-ONE = NodeId(1)
-WAIT_S = 30.0
-AGAIN_S = 0.3
+NODE_1 = NodeId(1)
+TIMEOUT_S = 30.0
+RETRANSMIT_INTERVAL_S = 0.3
 ACCOUNT = 19
-"""Gets all deposits of the conversations."""
+"""The account that receives all deposits in the transcripts."""
 
-VOTES = ("Promise", "Learn", "PreAcceptReply", "AcceptReply", "Ack")
-"""What node 1 says whenever it has heard the same. Heartbeats and the like depend on the clock."""
+DETERMINISTIC_REPLIES = ("Promise", "Learn", "PreAcceptReply", "AcceptReply", "Ack")
+"""Messages that depend only on node 1's input, unlike timer-driven ones such as heartbeats."""
 
 
-class Turn(msgspec.Struct, array_like=True):
-    """One frame."""
+class RecordedFrame(msgspec.Struct, array_like=True):
+    """One frame in a transcript."""
 
-    line: str
-    """Its connection: "to 2" and "from 2" with node 2, or "client"."""
-    is_ours: bool
-    """Node 1 has said it."""
+    connection: str
+    """The connection name, such as "to 2", "from 2" or "client"."""
+    is_outbound: bool
+    """Whether node 1 sent the frame."""
     payload: bytes
-    """Empty: the other side has ended."""
+    """The frame's contents, or empty if the connection closed."""
 
 
-def until(is_done: Callable[[], object]) -> None:
-    """Wait for it."""
-    deadline = monotonic() + WAIT_S
-    while not is_done():
-        assert monotonic() < deadline, "it never came true"
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = monotonic() + TIMEOUT_S
+    while not condition():
+        assert monotonic() < deadline, "timed out waiting for the condition"
         sleep(0.005)
 
 
 @contextmanager
-def running(config: Config) -> Iterator[NodeService]:
-    """Node 1, in a thread of this process. Its random words are always the same: recorded peers repeat them."""
+def running_node(config: Config) -> Iterator[NodeService]:
+    """Run node 1 in a thread, with fixed nonces because the recorded peers echo them."""
     reactor: Any = EPollReactor()
     with patch("secrets.token_hex", lambda size: "02" * size):
         node = make_node(
-            config, ONE, reactor, tune=False, environ={}, on_failure=print, extras=Extras(is_newest_copy=True)
+            config,
+            NODE_1,
+            reactor,
+            tune_gc=False,
+            environ={},
+            on_failure=print,
+            runtime_options=RuntimeOptions(trust_copy=True),
         )
         thread = threading.Thread(target=reactor.run, args=(False,))
         reactor.callWhenRunning(node.startService)
         thread.start()
         try:
-            until(lambda: node.port or node.failure)
+            wait_until(lambda: node.port or node.failure)
             assert not node.failure
             yield node
         finally:
@@ -94,20 +99,20 @@ def running(config: Config) -> Iterator[NodeService]:
             reactor._poller.close()
 
 
-def balance(node: NodeService) -> int:
-    """Of ACCOUNT."""
-    assert node.parts is not None
-    bank = node.parts.driver.state.application
+def read_balance(node: NodeService) -> int:
+    """Read the balance of `ACCOUNT` from the node's state machine."""
+    assert node.components is not None
+    bank = node.components.driver.state.application
     return int(blockingCallFromThread(node.reactor, bank.apply, BankOp(BALANCE, ACCOUNT), 0).balance)  # type: ignore[no-untyped-call]
 
 
 @contextmanager
-def rescued(config: Config) -> Iterator[NodeService]:
-    """Node 1 as a cluster of its own, which serves."""
-    done = CliRunner().invoke(main.cli, ["--config", str(config.path), "rescue", "1", "--yes"])
-    assert done.exit_code == 0, done.output
-    with running(config) as node:
-        until(lambda: node.ready() is None)
+def single_member_node(config: Config) -> Iterator[NodeService]:
+    """Run node 1 as a one-member cluster after a forced recovery."""
+    result = CliRunner().invoke(main.cli, ["--config", str(config.path), "force-new-cluster", "1", "--yes"])
+    assert result.exit_code == 0, result.output
+    with running_node(config) as node:
+        wait_until(lambda: node.not_ready_reason() is None)
         yield node
 
 
@@ -115,223 +120,247 @@ def rescued(config: Config) -> Iterator[NodeService]:
 
 
 @contextmanager
-def tapped(config: Config) -> Iterator[list[Turn]]:
-    """All frames between node 1 and its peers; of its own only those that do not depend on the clock."""
+def capture_frames(config: Config) -> Iterator[list[RecordedFrame]]:
+    """Capture node 1's inbound frames and deterministic outbound frames. The list is filled on exit."""
     frames: list[tuple[FrameReader, bool, bytes]] = []
     feed, send, lose = FrameReader.feed, FrameConnection.send, FrameConnection.connectionLost
 
-    def heard(self: FrameReader, data: bytes) -> Iterator[bytes]:
+    def recording_feed(self: FrameReader, data: bytes) -> Iterator[bytes]:
         for payload in feed(self, data):
             frames.append((self, False, payload))
             yield payload
 
-    def said(self: FrameConnection, payload: bytes) -> None:
+    def recording_send(self: FrameConnection, payload: bytes) -> None:
         frames.append((self.reader, True, payload))
         send(self, payload)
 
-    def lost(self: FrameConnection, reason: Any = None) -> None:
+    def recording_connection_lost(self: FrameConnection, reason: Any = None) -> None:
         frames.append((self.reader, False, b""))
         lose(self, reason)
 
-    turns: list[Turn] = []
-    with patch.object(FrameReader, "feed", heard), patch.multiple(FrameConnection, send=said, connectionLost=lost):
-        yield turns
-    read = msgspec.msgpack.Decoder(message_type(config) | PeerHello | PeerWelcome).decode
-    lines: dict[FrameReader, str] = {}
-    for reader, is_ours, payload in frames:
+    transcript: list[RecordedFrame] = []
+    with (
+        patch.object(FrameReader, "feed", recording_feed),
+        patch.multiple(FrameConnection, send=recording_send, connectionLost=recording_connection_lost),
+    ):
+        yield transcript
+    read = msgspec.msgpack.Decoder(peer_message_type(config) | PeerHello | PeerWelcome).decode
+    connections: dict[FrameReader, str] = {}
+    for reader, is_outbound, payload in frames:
         message = payload and read(payload)
         if isinstance(message, PeerHello):
-            lines[reader] = f"to {message.receiver}" if is_ours else f"from {message.sender}"
-        is_vote = type(getattr(message, "message", message)).__name__ in VOTES
-        if not is_ours or is_vote or isinstance(message, PeerHello | PeerWelcome) or getattr(message, "accepted", ""):
-            turns.append(Turn(lines.get(reader, ""), is_ours, payload))
+            connections[reader] = f"to {message.receiver}" if is_outbound else f"from {message.sender}"
+        is_vote = type(getattr(message, "message", message)).__name__ in DETERMINISTIC_REPLIES
+        if (
+            not is_outbound
+            or is_vote
+            or isinstance(message, PeerHello | PeerWelcome)
+            or getattr(message, "accepted", "")
+        ):
+            transcript.append(RecordedFrame(connections.get(reader, ""), is_outbound, payload))
 
 
-class Line:
-    """A connection with node 1."""
+class FrameSocket:
+    """A blocking, framed connection to node 1."""
 
     def __init__(self, connection: socket.socket) -> None:
-        connection.settimeout(WAIT_S)
+        connection.settimeout(TIMEOUT_S)
         self.socket = connection
         self._reader = FrameReader(1 << 24)
-        self._heard: list[Any] = []
+        self._received: list[Any] = []
 
-    def hear(self) -> list[bytes]:
-        """The next frames."""
+    def receive(self) -> list[bytes]:
+        """Block until at least one frame arrives, and return the payloads."""
         while not (payloads := list(self._reader.feed(data := self.socket.recv(65536)))):
             if not data:
                 raise ConnectionError("node 1 has closed the connection")
         return payloads
 
-    def say(self, payload: bytes) -> None:
+    def send(self, payload: bytes) -> None:
         """Send a frame."""
-        self.socket.sendall(frame(payload))
+        self.socket.sendall(encode_frame(payload))
 
-    def expect(self, payload: bytes, repeat: Callable[[], object], *, counts_once: bool) -> None:
-        """Wait until node 1 has said this. It may have missed something: then `repeat` is called now and then.
-        `counts_once`: to be expected again, it must be said again."""
-        wanted, since_s = _gist(payload), monotonic()
-        deadline = since_s + WAIT_S
-        while not (fitting := [one for one in self._heard if begins_with(one, wanted)]):
-            assert monotonic() < deadline, f"node 1 does not say {wanted}, but {self._heard[-20:]}"
-            if select([self.socket], [], [], AGAIN_S)[0]:
-                self._heard += map(_gist, self.hear())
-            if monotonic() - since_s >= AGAIN_S:
+    def expect(self, payload: bytes, retransmit: Callable[[], object], *, consume: bool) -> None:
+        """Wait for a matching frame, calling `retransmit` periodically in case node 1 dropped its input.
+
+        If `consume` is true, the frame cannot satisfy a later expectation.
+        """
+        expected, since_s = _normalize(payload), monotonic()
+        deadline = since_s + TIMEOUT_S
+        while not (matches := [item for item in self._received if is_compatible(item, expected)]):
+            assert monotonic() < deadline, f"expected {expected} from node 1, got {self._received[-20:]}"
+            if select([self.socket], [], [], RETRANSMIT_INTERVAL_S)[0]:
+                self._received += map(_normalize, self.receive())
+            if monotonic() - since_s >= RETRANSMIT_INTERVAL_S:
                 since_s = monotonic()
-                repeat()
-        if counts_once:
-            self._heard.remove(fitting[0])
+                retransmit()
+        if consume:
+            self._received.remove(matches[0])
 
 
-def _gist(payload: bytes) -> Any:
-    """Of an introduction only what does not depend on the moment."""
+def _normalize(payload: bytes) -> Any:
+    """Decode a payload, clearing the timing-dependent fields of a join handshake."""
     with suppress(msgspec.DecodeError):
-        told = decode(payload, type=Introduction)
-        told = msgspec.structs.replace(told, number=0, progress=0, wants_answer=False)
-        return decode(encode(told))
+        handshake = decode(payload, type=JoinHandshake)
+        handshake = msgspec.structs.replace(handshake, seq=0, last_record_no=0, wants_reply=False)
+        return decode(encode(handshake))
     return decode(payload)
 
 
-def begins_with(new: Any, old: Any) -> bool:
-    """Whether a release reads the new value as the old one."""
+def is_compatible(new: Any, old: Any) -> bool:
+    """Return whether `new` equals `old`, ignoring extra trailing list items."""
     if isinstance(new, list) and isinstance(old, list):
-        return len(new) >= len(old) and all(map(begins_with, new, old))
+        return len(new) >= len(old) and all(map(is_compatible, new, old))
     return bool(new == old)
 
 
 @contextmanager
-def played(config: Config, recorded: Config) -> Iterator[Callable[[list[Turn]], None]]:
-    """Stand in for all others. Node 1 of `config` is the one of `recorded`, on other ports."""
-    swaps = [(recorded.shared.digest(), config.shared.digest())]
-    swaps += [(str(old.address), str(new.address)) for old, new in zip(recorded.nodes, config.nodes, strict=True)]
+def transcript_player(config: Config, recorded: Config) -> Iterator[Callable[[list[RecordedFrame]], None]]:
+    """Yield a function that replays a transcript, translating `recorded` addresses to those of `config`."""
+    replacements = [(recorded.shared.digest(), config.shared.digest())]
+    replacements += [
+        (str(old.address), str(new.address)) for old, new in zip(recorded.nodes, config.nodes, strict=True)
+    ]
     with ExitStack() as stack:
-        ports = {
-            f"to {node.id}": stack.enter_context(socket.create_server(_place(node.address)))
+        listeners = {
+            f"to {node.id}": stack.enter_context(socket.create_server(_socket_address(node.address)))
             for node in config.nodes
-            if node.id != ONE
+            if node.id != NODE_1
         }
-        lines: dict[str, Line] = {}
+        connections: dict[str, FrameSocket] = {}
 
-        def line(name: str) -> Line:
-            if name not in lines:
-                if name in ports:
-                    ports[name].settimeout(WAIT_S)
-                made = (
-                    ports[name].accept()[0]
-                    if name in ports
-                    else socket.create_connection(_place(config.node(ONE).address))
+        def get_connection(name: str) -> FrameSocket:
+            if name not in connections:
+                if name in listeners:
+                    listeners[name].settimeout(TIMEOUT_S)
+                sock = (
+                    listeners[name].accept()[0]
+                    if name in listeners
+                    else socket.create_connection(_socket_address(config.node(NODE_1).address))
                 )
-                lines[name] = Line(stack.enter_context(made))
-            return lines[name]
+                connections[name] = FrameSocket(stack.enter_context(sock))
+            return connections[name]
 
-        said: dict[str, list[bytes]] = {name.replace("to", "from"): [] for name in ports}  # by peers that live
+        # Payloads sent by each live peer.
+        sent: dict[str, list[bytes]] = {name.replace("to", "from"): [] for name in listeners}
 
-        def repeat() -> None:
-            """As peers do: frames of two of them overtake each other, and node 1 ignores what comes too early."""
-            for name, payloads in said.items():
-                for payload in payloads[1:]:  # not the greeting
-                    line(name).say(payload)
+        def retransmit() -> None:
+            """Resend peer frames. Connections race with each other, and node 1 ignores early frames."""
+            for name, payloads in sent.items():
+                for payload in payloads[1:]:  # Skip the handshake.
+                    get_connection(name).send(payload)
 
-        def play(turns: list[Turn]) -> None:
-            for turn in turns:
-                payload = turn.payload
-                for old, new in swaps:
+        def play(transcript: list[RecordedFrame]) -> None:
+            for entry in transcript:
+                payload = entry.payload
+                for old, new in replacements:
                     payload = payload.replace(old.encode(), new.encode())
-                if turn.is_ours:
-                    # A client that went on before a repetition is answered could get two answers in one frame.
-                    line(turn.line).expect(payload, repeat, counts_once=turn.line == "client")
+                if entry.is_outbound:
+                    # Wait for each client reply. Otherwise two replies could be batched into one frame.
+                    get_connection(entry.connection).expect(payload, retransmit, consume=entry.connection == "client")
                 elif payload:
-                    line(turn.line).say(payload)
-                    said.get(turn.line, []).append(payload)
-                elif turn.line in ports:
-                    ports[turn.line].close()
-                    line(turn.line).socket.close()
-                    del said[turn.line.replace("to", "from")]
+                    get_connection(entry.connection).send(payload)
+                    sent.get(entry.connection, []).append(payload)
+                elif entry.connection in listeners:
+                    listeners[entry.connection].close()
+                    get_connection(entry.connection).socket.close()
+                    del sent[entry.connection.replace("to", "from")]
 
         yield play
 
 
-def _place(address: Address) -> tuple[str, int]:
+def _socket_address(address: Address) -> tuple[str, int]:
     return address.host, address.port
 
 
-def talk_as_client(config: Config) -> list[Turn]:
-    """Have the conversation of a client. It pays 3 into ACCOUNT."""
+def record_client_transcript(config: Config) -> list[RecordedFrame]:
+    """Record a client session that deposits a total of 3 into `ACCOUNT`."""
 
     def command(seq: int, kind: int, amount: int = 0) -> Command[BankOp]:
         return Command(ClientId(7), 0, seq, 1, BankOp(kind, ACCOUNT, amount))
 
     hello = ClientHello(PROTOCOL_VERSION, config.shared.cluster, "bank", 7)
-    turns = []
-    with socket.create_connection(_place(config.node(ONE).address)) as connection:
-        line = Line(connection)
-        for said in (
+    transcript = []
+    with socket.create_connection(_socket_address(config.node(NODE_1).address)) as connection:
+        client = FrameSocket(connection)
+        for message in (
             hello,
             command(1, DEPOSIT, 1),
             command(1, DEPOSIT, 1),
-            Bundle((command(2, DEPOSIT, 2),)),
+            RequestBatch((command(2, DEPOSIT, 2),)),
             command(3, BALANCE),
         ):
-            line.say(encode(said))
-            sleep(0.3)  # until all is said
-            turns += [Turn("client", False, encode(said)), *(Turn("client", True, one) for one in line.hear())]
-    return turns
+            client.send(encode(message))
+            sleep(0.3)  # Let all replies arrive.
+            transcript += [
+                RecordedFrame("client", False, encode(message)),
+                *(RecordedFrame("client", True, item) for item in client.receive()),
+            ]
+    return transcript
 
 
 # HTTP
 
-Asked = list[tuple[str, bytes, bytes]]
-"""Path, question and answer."""
+HttpTranscript = list[tuple[str, bytes, bytes]]
+"""The (path, request body, response body) of each HTTP exchange."""
 
 
-class Pages(NodeApi):
-    """Those of node 1. They note what is asked; and give recorded answers, if there are any."""
+class RecordingAdminClient(AdminClient):
+    """An admin client for node 1 that records exchanges and can replay recorded responses."""
 
-    def __init__(self, config: Config, recorded: Asked | None = None) -> None:
-        super().__init__(ONE, config.node(ONE).http, WAIT_S)
-        self.asked: Asked = []
+    def __init__(self, config: Config, recorded: HttpTranscript | None = None) -> None:
+        super().__init__(NODE_1, config.node(NODE_1).http, TIMEOUT_S)
+        self.transcript: HttpTranscript = []
         self._recorded = recorded
 
     @contextmanager
-    def _answer(self, method: str, path: str, body: bytes | None = None) -> Iterator[Any]:
+    def _request(self, method: str, path: str, body: bytes | None = None) -> Iterator[Any]:
         if self._recorded is None:
-            with super()._answer(method, path, body) as response:
-                answer = response.read()
+            with super()._request(method, path, body) as response:
+                response_body = response.read()
         else:
-            *question, answer = self._recorded[len(self.asked)]
-            assert [path, body or b""] == question, "a release refuses questions that it does not know"
-        self.asked.append((path, body or b"", answer))
-        yield io.BytesIO(answer)
+            *request, response_body = self._recorded[len(self.transcript)]
+            assert [path, body or b""] == request, "the release would reject an unknown request"
+        self.transcript.append((path, body or b"", response_body))
+        yield io.BytesIO(response_body)
 
 
-def learn(config: Config, pages: Pages, meanwhile: Callable[[], object] = lambda: None) -> int:
-    """Let a learner fetch the state, and then what has happened meanwhile. Returns what ACCOUNT holds there."""
-    learner = Learner(NodeId(4), config.shared, lambda seats: {ONE: pages})
-    learner.begin([pages.status()], "a new disk")
-    meanwhile()
-    learner.follow("a new disk")
+def run_learner(
+    config: Config, admin_client: RecordingAdminClient, after_snapshot: Callable[[], object] = lambda: None
+) -> int:
+    """Have a learner load a snapshot and catch up on the log, then return its balance for `ACCOUNT`."""
+    learner = Learner(NodeId(4), config.shared, lambda members: {NODE_1: admin_client})
+    learner.fetch_state([admin_client.status()], "a new disk")
+    after_snapshot()
+    learner.catch_up("a new disk")
     assert learner.status.is_caught_up, learner.status
     assert learner._state is not None
     return int(learner._state.application.apply(BankOp(BALANCE, ACCOUNT), 0).balance)
 
 
-def parts_of(path: str, answer: bytes) -> Any:
-    """An answer, taken apart without the help of this version."""
+def decode_response(path: str, response_body: bytes) -> Any:
+    """Decode a response without using the current version's schemas."""
     if path == "/status":
-        return msgspec.json.decode(answer)
+        return msgspec.json.decode(response_body)
     if path == "/admin/archive":
-        return decode(answer[4:])
-    return [decode(record) for record in FrameReader(1 << 24).feed(answer)]
+        return decode(response_body[4:])
+    return [decode(record) for record in FrameReader(1 << 24).feed(response_body)]
 
 
-def unfit(new: Any, old: Any, where: str) -> Iterator[str]:
-    """What a release could not read in a new answer, if it has given the old one. Commands and pieces of the state have
-    to be the same; dates and names only of the same kind."""
+def find_incompatibilities(new: Any, old: Any, path: str) -> Iterator[str]:
+    """Yield the differences that would prevent an older release from reading `new`.
+
+    Binary values, such as commands and snapshot chunks, must be equal. Other scalars need only have the same type.
+    """
     if isinstance(old, dict) and isinstance(new, dict):
         for key in old:
-            yield from unfit(new[key], old[key], f"{where}.{key}") if key in new else [f"{where}.{key} is missing"]
+            yield from (
+                find_incompatibilities(new[key], old[key], f"{path}.{key}")
+                if key in new
+                else [f"{path}.{key} is missing"]
+            )
     elif isinstance(old, list) and isinstance(new, list) and len(new) >= len(old):
-        for index, one in enumerate(old):
-            yield from unfit(new[index], one, f"{where}[{index}]")
+        for index, item in enumerate(old):
+            yield from find_incompatibilities(new[index], item, f"{path}[{index}]")
     elif None not in (new, old) and (new != old if isinstance(old, bytes | list) else type(new) is not type(old)):
-        yield f"{where} is {new!r}, and was {old!r}"
+        yield f"{path} is {new!r}, and was {old!r}"

@@ -1,4 +1,4 @@
-"""A cluster is archived while its nodes and the archive itself are restarted: what is there leads to the same state."""
+"""End-to-end tests of continuous archiving across restarts and membership changes."""
 
 import json
 import subprocess
@@ -7,100 +7,104 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.cli.point_in_time import Point, Replay, check_archive, read_archive
+from paxos_twisted.cli.point_in_time import ArchiveReplayer, RecoveryTarget, read_archive, verify_archive
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.storage.archive import logs_in, passages
+from paxos_twisted.storage.archive import list_logs, read_segments
 from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.cluster import LocalCluster
-from tests.cluster_tools import start, succeed
+from tests.cluster_tools import check_output, start
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos"])
-def test_an_archive_goes_on_whatever_is_restarted(tmp_path: Path, engine: str) -> None:
-    folder = tmp_path / "archive"
-    has_gap = engine == "epaxos"  # each process of EPaxos counts slots in its own way
+def test_archive_survives_node_and_archiver_restarts(tmp_path: Path, engine: str) -> None:
+    archive_dir = tmp_path / "archive"
+    has_gap = engine == "epaxos"  # EPaxos slot numbers are local to each process.
 
-    def balance(until: Point | None = None) -> int:
-        state = Replay(read_archive(folder, until)).state
-        found = state.read(state.application.op_type(0, 17, 0), 0, int).balance
-        assert isinstance(found, int)
-        return found
+    def restored_balance(until: RecoveryTarget | None = None) -> int:
+        state = ArchiveReplayer(read_archive(archive_dir, until)).state
+        amount = state.read(state.application.op_type(0, 17, 0), 0, int).balance
+        assert isinstance(amount, int)
+        return amount
 
     with LocalCluster.create(tmp_path, engine=engine) as cluster:
         env = {"PAXOS_CONFIG": str(cluster.config.path)}
 
         def deposit(expected: int) -> None:
-            assert succeed("bankclient", "deposit", 17, 100, env=env) == f"account 17: balance {expected}\n"
+            assert check_output("bankclient", "deposit", 17, 100, env=env) == f"account 17: balance {expected}\n"
 
-        def archived(expected: int) -> None:
-            cluster.until(lambda: balance() == expected, 30, f"{expected} is not archived")
+        def wait_until_archived(expected: int) -> None:
+            cluster.wait_until(lambda: restored_balance() == expected, 30, f"balance {expected} was not archived")
 
-        def hear() -> str:
+        def read_output() -> str:
             try:
-                return first.communicate(timeout=0.1)[0]
-            except subprocess.TimeoutExpired as running:
-                return (running.stdout or b"").decode()
+                return first_archiver.communicate(timeout=0.1)[0]
+            except subprocess.TimeoutExpired as timeout:
+                return (timeout.stdout or b"").decode()
 
         cluster.start()
         cluster.wait_ready()
-        first = start("paxosctl", "archive", folder, env=env)
+        first_archiver = start("paxosctl", "archive", archive_dir, env=env)
         try:
-            cluster.until(lambda: any(folder.glob("*.backup")), 30, "there is no backup")
+            cluster.wait_until(lambda: any(archive_dir.glob("*.backup")), 30, "no base backup was written")
             deposit(100)
-            archived(100)
-            assert {file.stat().st_mode & 0o077 for file in (*folder.glob("*.backup"), *folder.glob("*.log"))} == {0}
-            *_, last = passages(max(folder.glob("*.log")))
+            wait_until_archived(100)
+            assert {
+                file.stat().st_mode & 0o077 for file in (*archive_dir.glob("*.backup"), *archive_dir.glob("*.log"))
+            } == {0}
+            *_, last_segment = read_segments(max(archive_dir.glob("*.log")))
             for node in cluster.config.members:
                 cluster.restart(node)
                 cluster.wait_ready()
             deposit(200)
-            archived(200)
-            if has_gap:  # it is told a moment after the new backup is there
-                cluster.until(lambda: "is missing" in hear(), 30, "the gap is not told")
+            wait_until_archived(200)
+            if has_gap:  # The gap is reported shortly after the new backup appears.
+                cluster.wait_until(lambda: "gap in the archive" in read_output(), 30, "the gap was not reported")
         finally:
-            first.terminate()
-            told, _ = first.communicate(timeout=30)
+            first_archiver.terminate()
+            first_output, _ = first_archiver.communicate(timeout=30)
         deposit(300)
-        second = start("paxosctl", "archive", folder, env=env)
+        second_archiver = start("paxosctl", "archive", archive_dir, env=env)
         try:
-            archived(300)
+            wait_until_archived(300)
         finally:
-            second.kill()
-            more, _ = second.communicate()
-        assert balance(Point(None, last.date_ms)) == 100
-        assert has_gap is ("is missing" in told + more), told + more
-        assert has_gap is ("is missing" in succeed("paxosctl", "archive", folder, "--verify"))
+            second_archiver.kill()
+            second_output, _ = second_archiver.communicate()
+        assert restored_balance(RecoveryTarget(None, last_segment.wall_time_ms)) == 100
+        assert has_gap is ("gap in the archive" in first_output + second_output), first_output + second_output
+        assert has_gap is ("gap in the archive" in check_output("paxosctl", "archive", archive_dir, "--verify"))
 
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
-def test_nothing_is_missing_when_members_change(tmp_path: Path, engine: str) -> None:
-    """Two nodes leave, and come back as new ones, while clients write."""
-    folder, end = tmp_path / "archive", tmp_path / "end.backup"
-    with LocalCluster.create(tmp_path, engine=engine) as cluster, ExitStack() as programs:
+def test_archive_has_no_gaps_across_membership_changes(tmp_path: Path, engine: str) -> None:
+    """Remove two nodes and add them back with empty disks, under write load."""
+    archive_dir, final_backup = tmp_path / "archive", tmp_path / "end.backup"
+    with LocalCluster.create(tmp_path, engine=engine) as cluster, ExitStack() as stack:
         env = {"PAXOS_CONFIG": str(cluster.config.path)}
 
-        def run(program: str, *words: object) -> "subprocess.Popen[str]":
-            process = programs.enter_context(start(program, *words, env=env))
-            programs.callback(process.terminate)
+        def run(program: str, *args: object) -> "subprocess.Popen[str]":
+            process = stack.enter_context(start(program, *args, env=env))
+            stack.callback(process.terminate)
             return process
 
         cluster.start()
         cluster.wait_ready()
-        archive = run("paxosctl", "archive", folder)
-        cluster.until(lambda: bool(logs_in(folder)), 30, "there is no archive")
+        archiver = run("paxosctl", "archive", archive_dir)
+        cluster.wait_until(lambda: bool(list_logs(archive_dir)), 30, "no archive log was written")
         load = run("bankclient", "--bench", "--clients=4", "--rate=200", "--requests=1000000")
-        maintenance.leave(cluster, others := [NodeId(2), NodeId(3)])
-        for node in others:
-            maintenance.empty(cluster, node)
-        cluster.start(*others)
-        maintenance.join(cluster)
+        maintenance.decommission(cluster, replaced_nodes := [NodeId(2), NodeId(3)])
+        for node in replaced_nodes:
+            maintenance.wipe_data(cluster, node)
+        cluster.start(*replaced_nodes)
+        maintenance.add_members(cluster)
         load.terminate()
         load.wait()
-        told = json.loads(maintenance.paxosctl(cluster.config.path, "--output", "json", "backup", end))
-        cluster.until(lambda: read_archive(folder, None).digest == told["digest"], 30, "the end is not archived")
-        archive.terminate()
-        assert "missing" not in archive.communicate(timeout=30)[0]
-    assert len(list(check_archive(folder))) == 1
-    assert read_archive(folder, None).head.epoch == 2
+        backup_info = json.loads(maintenance.paxosctl(cluster.config.path, "--output", "json", "backup", final_backup))
+        cluster.wait_until(
+            lambda: read_archive(archive_dir, None).digest == backup_info["digest"], 30, "archive is incomplete"
+        )
+        archiver.terminate()
+        assert "gap in the archive" not in archiver.communicate(timeout=30)[0]
+    assert len(list(verify_archive(archive_dir))) == 1
+    assert read_archive(archive_dir, None).header.epoch == 2

@@ -1,4 +1,4 @@
-"""A node also runs under twistd and on another reactor."""
+"""End-to-end test of nodes that run under twistd with the asyncio reactor."""
 
 import subprocess
 import sys
@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted_lab.local.cluster import LocalCluster
-from tests.cluster_tools import succeed
+from tests.cluster_tools import check_output
 
 pytestmark = pytest.mark.integration
 
-WAIT_S = 60.0
+TIMEOUT_S = 60.0
 TWISTD = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()", "--reactor=asyncio", "-n"]
 
 
-def test_a_cluster_on_asyncio_serves(tmp_path: Path) -> None:
+def test_cluster_serves_clients_on_asyncio_reactor(tmp_path: Path) -> None:
     cluster = LocalCluster.create(tmp_path / "cluster", name="asyncio")
     config = ["--config", str(cluster.config_path)]
     nodes = [
@@ -29,14 +29,14 @@ def test_a_cluster_on_asyncio_serves(tmp_path: Path) -> None:
         for node in cluster.members
     ]
     try:
-        until = time.monotonic() + WAIT_S
-        while any(api.not_ready() is not None for api in cluster.apis.values()):
-            assert time.monotonic() < until, "not ready"
-            assert all(node.poll() is None for node in nodes), "a node has ended"
+        deadline = time.monotonic() + TIMEOUT_S
+        while any(api.readiness_error() is not None for api in cluster.apis.values()):
+            assert time.monotonic() < deadline, "not ready"
+            assert all(node.poll() is None for node in nodes), "a node exited"
             time.sleep(0.05)
-        succeed("bankclient", *config, "--bench", "--clients", 4, "-n", 50)
+        check_output("bankclient", *config, "--bench", "--clients", 4, "-n", 50)
     finally:
         for process in nodes:
             process.terminate()
         for process in nodes:
-            process.wait(WAIT_S)
+            process.wait(TIMEOUT_S)

@@ -1,14 +1,14 @@
-"""Every engine and every application on real processes: a crash in the middle, everything that clients saw checked.
+"""Crash tests with history checking for each engine and each application, on real processes.
 
-The simulator runs all pairs of them, see `tests/lab/simulator/test_swarm.py`.
+`tests/lab/simulator/test_swarm.py` covers all combinations in the simulator.
 """
 
 import json
 
 import pytest
 
-from paxos_twisted.admin.consistency_check import LEADERLESS
-from paxos_twisted.apps.registry import WITH_PROGRAM
+from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
+from paxos_twisted.apps.registry import BUILTIN_APPS
 from paxos_twisted.consensus.registry import ENGINES
 from tests.cluster_tools import run
 
@@ -19,23 +19,23 @@ PAIRS = [("multipaxos", "bank"), ("epaxos", "kv"), ("primary-backup", "auction")
 
 
 @pytest.mark.smoke
-def test_none_is_left_out() -> None:
+def test_matrix_covers_all_engines_and_applications() -> None:
     assert {engine for engine, _ in PAIRS} == set(ENGINES)
-    assert {application for _, application in PAIRS} == set(WITH_PROGRAM)
+    assert {application for _, application in PAIRS} == set(BUILTIN_APPS)
 
 
 @pytest.mark.parametrize(("engine", "application"), PAIRS)
 @pytest.mark.smoke
-def test_a_crash_in_the_middle_loses_and_doubles_nothing(engine: str, application: str) -> None:
-    kind = "kill replica" if engine in LEADERLESS else "kill leader"
-    words = ["--engine", engine, "--application", application, "--kind", kind]
-    done = run("paxoscluster", "soak", "--rounds", 1, "--seed", 7, "--output", "json", *words)
-    assert done.returncode == 0, done.stdout + done.stderr
-    report = json.loads(done.stdout)
+def test_crash_neither_loses_nor_duplicates_commands(engine: str, application: str) -> None:
+    fault = "kill-replica" if engine in LEADERLESS_ENGINES else "kill-leader"
+    args = ["--engine", engine, "--application", application, "--fault", fault]
+    result = run("paxoscluster", "soak", "--rounds", 1, "--seed", 7, "--output", "json", *args)
+    assert result.returncode == 0, result.stdout + result.stderr
+    report = json.loads(result.stdout)
     assert report["verdict"] == "ok"
     (scenario,) = report["scenarios"]
-    assert [strike["name"] for strike in scenario["strikes"]] == [kind]
+    assert [impact["name"] for impact in scenario["faults"]] == [fault]
     assert scenario["counts"]["windows"] == 1
     counts = scenario["counts"]
-    assert counts["answered"] >= 12, "each of six clients was served after the crash, and after the return"
-    assert counts["checked"] == counts["answered"] + counts["refused"] + counts["unknown"]
+    assert counts["completed"] >= 12, "all six clients must be served after the crash and after the restart"
+    assert counts["checked"] == counts["completed"] + counts["rejected"] + counts["unknown"]

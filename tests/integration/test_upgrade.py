@@ -1,4 +1,4 @@
-"""A cluster goes from this version to the next one, and back, and then for good."""
+"""End-to-end test of a rolling upgrade, a rollback and finalization."""
 
 from pathlib import Path
 
@@ -6,51 +6,55 @@ import pytest
 
 from paxos_twisted import __version__
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.storage.directory import DATABASE, place_of
+from paxos_twisted.storage.directory import DATABASE_FILE, get_file_id
 from paxos_twisted_lab.local.cluster import LocalCluster
-from paxos_twisted_lab.next_version import TALLY
-from tests.cluster_tools import run, succeed
-from tests.relaxed_timeouts import at_rest
+from paxos_twisted_lab.next_version import TALLY_ACCOUNT
+from tests.cluster_tools import check_output, run
+from tests.relaxed_timeouts import wait_for_convergence
 
 pytestmark = pytest.mark.integration
 
-NEXT = str(Path(__file__).parent / "next_version")
+NEXT_VERSION_PATH = str(Path(__file__).parent / "next_version")
 
 
-def test_what_is_new_begins_when_all_nodes_know_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_format_activates_only_after_all_nodes_upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with LocalCluster.create(tmp_path) as cluster:
         env = {"PAXOS_CONFIG": str(cluster.config.path)}
 
-        def restart(version: str, *nodes: int) -> None:
-            monkeypatch.setenv("PYTHONPATH", version)
+        def restart(python_path: str, *nodes: int) -> None:
+            monkeypatch.setenv("PYTHONPATH", python_path)
             for node in map(NodeId, nodes):
                 cluster.restart(node)
                 cluster.wait_ready()
 
-        def deposit(balance: int, counted: int = 0) -> None:
-            assert succeed("bankclient", "deposit", 17, 100, env=env) == f"account 17: balance {balance}\n"
-            assert succeed("bankclient", "balance", TALLY, env=env).endswith(f": balance {counted}\n")
+        def deposit(balance: int, tally: int = 0) -> None:
+            assert check_output("bankclient", "deposit", 17, 100, env=env) == f"account 17: balance {balance}\n"
+            assert check_output("bankclient", "balance", TALLY_ACCOUNT, env=env).endswith(f": balance {tally}\n")
 
         cluster.start()
         cluster.wait_ready()
         deposit(100)
-        restart(NEXT, 1, 2)
+        restart(NEXT_VERSION_PATH, 1, 2)
         deposit(200)
-        refused = run("paxosctl", "members", "upgrade", env=env)
-        assert refused.returncode == 1
-        assert f"node 3 runs {__version__}, which does not know what is new" in refused.stderr
-        restart("", 2)  # one can go back
-        restart(NEXT, 2, 3)
+        rejection = run("paxosctl", "upgrade", "finalize", env=env)
+        assert rejection.returncode == 1
+        assert f"node 3 runs {__version__}, which does not support the new format" in rejection.stderr
+        restart("", 2)  # Rollback is possible before finalization.
+        restart(NEXT_VERSION_PATH, 2, 3)
         deposit(300)
-        places = {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}
-        succeed("paxosctl", "members", "upgrade", env=env)
-        assert places & {place_of(node.data_dir / DATABASE) for node in cluster.config.nodes}, "no bridge was crossed"
-        deposit(400, counted=1)
-        assert {seen.format for seen in at_rest(cluster).values()} == {5}
-        restart(NEXT, 1, 2)  # from the new records
-        deposit(500, counted=2)
+        file_ids = {get_file_id(node.data_dir / DATABASE_FILE) for node in cluster.config.nodes}
+        check_output("paxosctl", "upgrade", "finalize", env=env)
+        assert file_ids & {get_file_id(node.data_dir / DATABASE_FILE) for node in cluster.config.nodes}, (
+            "all logs were replaced"
+        )
+        deposit(400, tally=1)
+        assert {status.format for status in wait_for_convergence(cluster).values()} == {6}
+        restart(NEXT_VERSION_PATH, 1, 2)  # Recover from records in the new format.
+        deposit(500, tally=2)
 
         cluster.stop(NodeId(3))
         monkeypatch.setenv("PYTHONPATH", "")
         cluster.start(NodeId(3))
-        cluster.until(lambda: "has format 5, which version" in cluster.log_end(NodeId(3)), 60, "the old version starts")
+        cluster.wait_until(
+            lambda: "has format 6, which is too new" in cluster.read_log_tail(NodeId(3)), 60, "downgrade was allowed"
+        )

@@ -1,4 +1,4 @@
-"""A cluster with the default settings, and people who do not belong to it."""
+"""Tests that a cluster with default security settings rejects unauthorized access."""
 
 import json
 import shutil
@@ -16,39 +16,41 @@ from unittest.mock import patch
 
 import pytest
 
-from paxos_twisted.admin.admin_client import NodeApi, NodeError, NodeRefused
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeRejectedError
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.certificates import make_certificates
+from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.observability.logs import BURST
-from paxos_twisted.security.ca import issue
-from paxos_twisted.security.identity import DAY_S, Identity, read, with_token
-from paxos_twisted.statemachine.users import digest_of
+from paxos_twisted.security.ca import issue_certificates
+from paxos_twisted.security.identity import DAY_S, Identity, load_credentials, make_token_identity
+from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
-from prometheus.servers import prometheus, targets
-from tests.cluster_tools import run, succeed
-from tests.relaxed_timeouts import STEADY, at_rest
+from prometheus.servers import render_node_targets, run_prometheus
+from tests.cluster_tools import check_output, run
+from tests.relaxed_timeouts import RELAXED_CONFIG, wait_for_convergence
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster.create(tmp_path_factory.mktemp("strangers") / "cluster", more=f"{STEADY}pages: closed") as made:
-        made.start()
-        made.wait_ready()
-        at_rest(made)
-        yield made
+    with LocalCluster.create(
+        tmp_path_factory.mktemp("unauthorized") / "cluster", extra_config=f"{RELAXED_CONFIG}http_anonymous_read: false"
+    ) as local_cluster:
+        local_cluster.start()
+        local_cluster.wait_ready()
+        wait_for_convergence(local_cluster)
+        yield local_cluster
 
 
 class Eavesdropper:
-    """Listens at an address, and writes down what everybody says who comes."""
+    """A server that records the bytes received on each connection."""
 
-    def __init__(self, place: tuple[str, int]) -> None:
-        self.heard: list[bytes] = []
-        self._server = socket.create_server(place)
+    def __init__(self, address: tuple[str, int]) -> None:
+        self.received: list[bytes] = []
+        self._server = socket.create_server(address)
         threading.Thread(target=self._listen, daemon=True).start()
 
     def _listen(self) -> None:
@@ -57,237 +59,271 @@ class Eavesdropper:
                 connection, _ = self._server.accept()
                 with connection, suppress(OSError):
                     connection.settimeout(0.2)
-                    self.heard.append(b"")
+                    self.received.append(b"")
                     while data := connection.recv(65536):
-                        self.heard[-1] += data
+                        self.received[-1] += data
 
     def close(self) -> None:
         self._server.shutdown(socket.SHUT_RDWR)
         self._server.close()
 
 
-def test_nobody_tells_anything_to_whom_takes_the_place_of_a_dead_node(cluster: LocalCluster) -> None:
-    dead = cluster.config.node(1)
-    assert dead.http is not None
-    cluster.kill(dead.id)
-    cluster.leader(other_than=dead.id)
-    listeners = [Eavesdropper((where.host, where.port)) for where in (dead.address, dead.http)]
-    told = succeed("bankclient", "-c", cluster.config_path, "--timeout", "60s", "deposit", 17, 100)
-    assert told == "account 17: balance 100\n"
-    run("paxosctl", "-c", cluster.config_path, "members")
-    cluster.until(lambda: all(listener.heard for listener in listeners), 30, "nobody has come")
+def test_no_plaintext_is_sent_to_impostor_on_dead_nodes_ports(cluster: LocalCluster) -> None:
+    killed_node = cluster.config.node(1)
+    assert killed_node.http is not None
+    cluster.kill(killed_node.id)
+    cluster.leader(other_than=killed_node.id)
+    listeners = [Eavesdropper((address.host, address.port)) for address in (killed_node.address, killed_node.http)]
+    output = check_output("bankclient", "-c", cluster.config_path, "--timeout", "60s", "deposit", 17, 100)
+    assert output == "account 17: balance 100\n"
+    run("paxosctl", "-c", cluster.config_path, "member", "list")
+    cluster.wait_until(lambda: all(listener.received for listener in listeners), 30, "no connection was attempted")
     for listener in listeners:
         listener.close()
-        for said in listener.heard:
-            assert said[:1] in (b"\x16", b""), "it begins with TLS"
-    cluster.start(dead.id)
+        for data in listener.received:
+            assert data[:1] in (b"\x16", b""), "connections must start with a TLS handshake"
+    cluster.start(killed_node.id)
     cluster.wait_ready()
-    at_rest(cluster)
+    wait_for_convergence(cluster)
 
 
-def test_clients_of_others_are_told_why_they_are_refused(cluster: LocalCluster, tmp_path: Path) -> None:
-    """`others` has the same name; `clear` is a copy of our configuration without encryption."""
-    others, clear = tmp_path / "others", tmp_path / "clear"
-    LocalCluster.create(others)
-    clear.mkdir()
+def test_foreign_and_plaintext_clients_get_clear_errors(cluster: LocalCluster, tmp_path: Path) -> None:
+    """One client trusts another CA with the same cluster name, and the other has TLS disabled."""
+    foreign_dir, plaintext_dir = tmp_path / "foreign", tmp_path / "plaintext"
+    LocalCluster.create(foreign_dir)
+    plaintext_dir.mkdir()
     text = cluster.config_path.read_text()
-    (clear / "cluster.yml").write_text(f"security: clear\n{text}")
-    (others / "cluster.yml").write_text(text)
-    for folder, complaint in (
-        (others, "its certificate was signed by another authority than ours: it belongs to another cluster"),
-        (clear, "takes encrypted connections only"),
+    (plaintext_dir / "cluster.yml").write_text(f"security: plaintext\n{text}")
+    (foreign_dir / "cluster.yml").write_text(text)
+    for directory, expected_error in (
+        (foreign_dir, "the remote certificate was signed by a different CA and belongs to another cluster"),
+        (plaintext_dir, "requires TLS, but this connection is unencrypted"),
     ):
-        done = run("bankclient", "-c", folder / "cluster.yml", "withdraw", 17, 100)
-        assert done.returncode == 1
-        assert complaint in done.stderr
-    seen = run("paxosctl", "-c", others / "cluster.yml", "status", "--output", "json")
-    assert all("belongs to another cluster" in node["error"] for node in json.loads(seen.stdout)["nodes"].values())
+        result = run("bankclient", "-c", directory / "cluster.yml", "withdraw", 17, 100)
+        assert result.returncode == 1
+        assert expected_error in result.stderr
+    status_result = run("paxosctl", "-c", foreign_dir / "cluster.yml", "status", "--output", "json")
+    assert all(
+        "belongs to another cluster" in node["error"] for node in json.loads(status_result.stdout)["nodes"].values()
+    )
 
 
-def test_strangers_hear_only_whether_a_node_is_well(cluster: LocalCluster) -> None:
+def test_unauthenticated_clients_can_access_only_health_endpoints(cluster: LocalCluster) -> None:
     node = cluster.config.node(cluster.leader())
-    for identity in None, with_token(cluster.config.certs, ""), with_token(cluster.config.certs, "mallory:guess"):
-        stranger = NodeApi(node.id, node.http, 30, identity)
-        assert [stranger.page("/livez"), stranger.page("/readyz")] == [b"alive\n", b"ready\n"]
-        assert stranger.page("/healthz") == stranger.page("/health") == b"ready\n"
-        assert list(json.loads(stranger.page("/version"))) == ["version"]
-        why = "token" if identity else "TLS"
-        for page in "/", "/metrics", "/status", "/events", "/clock", "/live", "/reels":
-            with pytest.raises(NodeRefused, match=why):
-                stranger.page(page)
-        with pytest.raises(NodeRefused, match=why):
-            stranger.order("handover", {})
-    assert "handover" not in str(cluster.apis[node.id].order("audit", {})), "nor can they fill the record"
+    for identity in (
+        None,
+        make_token_identity(cluster.config.cert_dir, ""),
+        make_token_identity(cluster.config.cert_dir, "mallory:guess"),
+    ):
+        anonymous_api = AdminClient(node.id, node.http, 30, identity)
+        assert [anonymous_api.get("/livez"), anonymous_api.get("/readyz")] == [b"alive\n", b"ready\n"]
+        assert anonymous_api.get("/healthz") == anonymous_api.get("/health") == b"ready\n"
+        assert list(json.loads(anonymous_api.get("/version"))) == ["version"]
+        expected_error = "token" if identity else "TLS"
+        for path in "/", "/metrics", "/status", "/events", "/clock", "/live", "/segments":
+            with pytest.raises(NodeRejectedError, match=expected_error):
+                anonymous_api.get(path)
+        with pytest.raises(NodeRejectedError, match=expected_error):
+            anonymous_api.post("handover", {})
+    assert "handover" not in str(cluster.apis[node.id].post("audit", {})), (
+        "unauthenticated requests must not fill the audit log"
+    )
 
 
-def test_pages_need_a_right_and_the_log_has_every_order(cluster: LocalCluster) -> None:
+def test_endpoints_require_permission_and_admin_requests_are_logged(cluster: LocalCluster) -> None:
     node = cluster.config.node(cluster.leader())
-    operator = NodeApi(node.id, node.http, 30, Identity(cluster.config.certs / "operator.crt"))
-    ben = NodeApi(node.id, node.http, 30, with_token(cluster.config.certs, "ben:1"))
+    operator = AdminClient(node.id, node.http, 30, Identity(cluster.config.cert_dir / "operator.crt"))
+    ben = AdminClient(node.id, node.http, 30, make_token_identity(cluster.config.cert_dir, "ben:1"))
     for _ in range(BURST):
-        operator.order("users", {"kind": "set", "name": "ben"})
-    operator.order("users", {"kind": "token", "name": "ben", "key": digest_of("ben:1"), "ends_ms": 1 << 50})
-    with pytest.raises(NodeRefused, match="it needs the right 'observe'"):
+        operator.post("users", {"kind": "set", "name": "ben"})
+    operator.post("users", {"kind": "token", "name": "ben", "token_hash": hash_token("ben:1"), "expires_ms": 1 << 50})
+    with pytest.raises(NodeRejectedError, match="requires the 'observe' permission"):
         ben.status()
-    operator.order("users", {"kind": "set", "name": "ben", "rights": ["observe"]})
+    operator.post("users", {"kind": "set", "name": "ben", "permissions": ["observe"]})
     assert ben.status().node == node.id
-    cluster.until(lambda: '["observe"]: done' in cluster.log(node.id).read_text(), 30, "it is not in the log")
+    cluster.wait_until(
+        lambda: '["observe"]: done' in cluster.log_path(node.id).read_text(), 30, "the request was not logged"
+    )
 
 
 @pytest.mark.requires("prometheus")
-def test_prometheus_may_look_until_it_is_removed(cluster: LocalCluster, tmp_path: Path) -> None:
-    make_certificates(cluster.config, ["prometheus"])
-    with prometheus(tmp_path, {"paxosnode": targets(cluster.config)}, certs=cluster.config.certs) as server:
-        cluster.until(lambda: len(server.get("query", query="up == 1")["result"]) == 3, 60, "they are not scraped")
+def test_prometheus_can_scrape_until_its_user_is_deleted(cluster: LocalCluster, tmp_path: Path) -> None:
+    ensure_certificates(cluster.config, ["prometheus"])
+    with run_prometheus(
+        tmp_path, {"paxosnode": render_node_targets(cluster.config)}, cert_dir=cluster.config.cert_dir
+    ) as server:
+        cluster.wait_until(
+            lambda: len(server.get("query", query="up == 1")["result"]) == 3, 60, "the nodes were not scraped"
+        )
     node = cluster.config.node(cluster.leader())
-    scraper = NodeApi(node.id, node.http, 30, Identity(cluster.config.certs / "prometheus.crt"))
-    with pytest.raises(NodeRefused, match="there is no user prometheus"):
-        scraper.order("watch", {})
-    for kind in "set", "remove":
-        cluster.apis[node.id].order("users", {"kind": kind, "name": "prometheus"})
-    with pytest.raises(NodeRefused, match="there is no user prometheus"):
+    scraper = AdminClient(node.id, node.http, 30, Identity(cluster.config.cert_dir / "prometheus.crt"))
+    with pytest.raises(NodeRejectedError, match="there is no user prometheus"):
+        scraper.post("watch", {})
+    for kind in "set", "delete":
+        cluster.apis[node.id].post("users", {"kind": kind, "name": "prometheus"})
+    with pytest.raises(NodeRejectedError, match="there is no user prometheus"):
         scraper.metrics()
 
 
-def test_a_user_may_do_what_the_operator_allows(cluster: LocalCluster) -> None:
-    def ctl(*words: object) -> str:
-        told = succeed("paxosctl", "-c", cluster.config_path, *words)
-        at_rest(cluster)  # ann may come to any node
-        return told
+def test_user_permissions_are_enforced(cluster: LocalCluster) -> None:
+    def ctl(*args: object) -> str:
+        output = check_output("paxosctl", "-c", cluster.config_path, *args)
+        wait_for_convergence(cluster)  # The next client may connect to any node.
+        return output
 
-    def ann(*words: object) -> str:
-        identity = {"PAXOS_IDENTITY": str(cluster.config.certs / "ann.crt")}
-        done = run("bankclient", "-c", cluster.config_path, *words, env=identity)
-        return done.stdout + done.stderr
+    def run_as_ann(*args: object) -> str:
+        identity = {"PAXOS_IDENTITY": str(cluster.config.cert_dir / "ann.crt")}
+        result = run("bankclient", "-c", cluster.config_path, *args, env=identity)
+        return result.stdout + result.stderr
 
-    ctl("certs", "make", "ann")
-    assert "there is no user ann; to let ann in, type: paxosctl users add ann" in ann("deposit", 18, 5)
-    ctl("users", "add", "ann")
-    assert ann("deposit", 18, 5) == "account 18: 5 paid in\n"
-    assert "you may not do this: it needs the right 'account 18'" in ann("withdraw", 18, 5)
-    ctl("users", "add", "ann", "--may", "account 18")
-    assert ann("withdraw", 18, 5) == "account 18: balance 0\n"
-    assert ["ann", "account", "18", "0", "of", "256", "MiB"] in [line.split() for line in ctl("users").splitlines()]
-    order = "paxosctl", "-c", cluster.config_path, "snapshot", "1"
-    refused = run(*order, env={"PAXOS_IDENTITY": str(cluster.config.certs / "ann.crt")})
-    assert "you may not do this: it needs the right 'backup'" in refused.stdout
-    (told,) = [line for line in ctl("audit").splitlines() if "snapshot" in line]
-    assert "ann" in told.split()
-    with_token = {"PAXOS_TOKEN": ctl("users", "token", "ann", "--for", "1d")}
-    pay = "bankclient", "-c", cluster.config_path, "deposit", 18, 5
-    assert run(*pay, env=with_token).stdout == "account 18: balance 5\n"
-    assert "it needs the right 'backup'" in run(*order, env=with_token).stdout
-    ctl("users", "add", "ann", *(f"--may=account {number}" for number in range(1000, 1030)), "--may=observe")
-    logs = [cluster.log(node) for node in cluster.members]
-    cluster.until(lambda: any('1029","observe"' in log.read_text() for log in logs), 30, "the order is cut short")
+    ctl("cert", "issue", "ann")
+    assert "there is no user ann; to create the user, run: paxosctl user add ann" in run_as_ann("deposit", 18, 5)
+    ctl("user", "add", "ann")
+    assert run_as_ann("deposit", 18, 5) == "account 18: deposited 5\n"
+    assert "permission denied: requires 'account 18'" in run_as_ann("withdraw", 18, 5)
+    ctl("user", "add", "ann", "--permission", "account 18")
+    assert run_as_ann("withdraw", 18, 5) == "account 18: balance 0\n"
+    assert ["ann", "account", "18", "0", "of", "256", "MiB"] in [
+        line.split() for line in ctl("user", "list").splitlines()
+    ]
+    snapshot_command = "paxosctl", "-c", cluster.config_path, "snapshot", "1"
+    rejected = run(*snapshot_command, env={"PAXOS_IDENTITY": str(cluster.config.cert_dir / "ann.crt")})
+    assert "permission denied: requires the 'backup' permission" in rejected.stdout
+    (output,) = [line for line in ctl("audit").splitlines() if "snapshot" in line]
+    assert "ann" in output.split()
+    token_env = {"PAXOS_TOKEN": ctl("user", "token", "ann", "--ttl", "1d")}
+    deposit_command = "bankclient", "-c", cluster.config_path, "deposit", 18, 5
+    assert run(*deposit_command, env=token_env).stdout == "account 18: balance 5\n"
+    assert "requires the 'backup' permission" in run(*snapshot_command, env=token_env).stdout
+    ctl(
+        "user",
+        "add",
+        "ann",
+        *(f"--permission=account {number}" for number in range(1000, 1030)),
+        "--permission=observe",
+    )
+    logs = [cluster.log_path(node) for node in cluster.members]
+    cluster.wait_until(
+        lambda: any('1029","observe"' in log.read_text() for log in logs), 30, "the request was not logged in full"
+    )
     node = cluster.config.node(cluster.leader())
-    with pytest.raises(NodeRefused, match="it needs the right 'backup'"):
-        NodeApi(node.id, node.http, 30, Identity(cluster.config.certs / "ann.crt")).order("watch", {})
-    ctl("users", "log-out", "ann")
-    assert "this certificate of ann was taken back" in ann("deposit", 18, 5)
-    assert "this is no password or token of ann" in run(*pay, env=with_token).stderr
-    ctl("users", "remove", "ann")
-    assert "ann" not in ctl("users")
+    with pytest.raises(NodeRejectedError, match="requires the 'backup' permission"):
+        AdminClient(node.id, node.http, 30, Identity(cluster.config.cert_dir / "ann.crt")).post("watch", {})
+    ctl("user", "revoke-credentials", "ann")
+    assert "the certificate of ann has been revoked" in run_as_ann("deposit", 18, 5)
+    assert "invalid or revoked password or token for ann" in run(*deposit_command, env=token_env).stderr
+    ctl("user", "delete", "ann")
+    assert "ann" not in ctl("user", "list")
 
 
-def test_clients_do_not_believe_a_node_whose_certificate_was_taken_back(cluster: LocalCluster, tmp_path: Path) -> None:
-    """A client that starts later has the file. One that runs with an older copy of the folder is told by the nodes."""
-    certs = cluster.config.certs
-    issue(certs, "local", {5: []})
+def test_clients_reject_node_with_revoked_certificate(cluster: LocalCluster, tmp_path: Path) -> None:
+    """A new client reads the revocation file. A running client with an old copy learns of it from the nodes."""
+    certs = cluster.config.cert_dir
+    issue_certificates(certs, "local", {5: []})
     client = connect(cluster.config_path, "bank", identity=shutil.copytree(certs, tmp_path / "certs") / "operator.crt")
-    running = client._identity
-    assert running is not None
-    thief = read(certs / "node-5.crt").accepts.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True)
-    with thief, ThreadPoolExecutor() as pool, client as bank:
+    running_identity = client._identity
+    assert running_identity is not None
+    attacker = load_credentials(certs / "node-5.crt").server_context.wrap_socket(
+        socket.create_server(("127.0.0.1", 0)), server_side=True
+    )
+    with attacker, ThreadPoolExecutor() as pool, client as bank:
         bank.deposit(19, 1)
-        assert "ca.revoked" in run("paxosctl", "-c", cluster.config_path, "users", "log-out", "node-5").stderr
-        cluster.until(lambda: "5" in running.papers.revoked, 30, "the client was not told")
-        for identity in running, Identity(certs / "operator.crt"):
-            accepted = pool.submit(thief.accept)
-            with pytest.raises(NodeError, match="it is node 5, whose certificate was taken back"):
-                NodeApi(NodeId(5), Address(*thief.getsockname()), 30, identity).status()
+        assert "ca.revoked" in run("paxosctl", "-c", cluster.config_path, "user", "revoke-credentials", "node-5").stderr
+        cluster.wait_until(
+            lambda: "5" in running_identity.credentials.revoked, 30, "the client did not receive the revocation"
+        )
+        for identity in running_identity, Identity(certs / "operator.crt"):
+            accepted = pool.submit(attacker.accept)
+            with pytest.raises(NodeError, match="the certificate of node 5 has been revoked"):
+                AdminClient(NodeId(5), Address(*attacker.getsockname()), 30, identity).status()
             with suppress(OSError), accepted.result()[0] as connection:
-                assert not connection.recv(1), "nothing is said to him"
+                assert not connection.recv(1), "no data may be sent to a revoked node"
 
 
-def test_the_certificate_of_a_node_that_is_no_member_is_taken_back(cluster: LocalCluster) -> None:
-    issue(cluster.config.certs, "local", {4: []})
-    thief = {"PAXOS_IDENTITY": str(cluster.config.certs / "node-4.crt")}
-    users = "paxosctl", "-c", cluster.config_path, "users"
-    assert run(*users, env=thief).returncode == 0
-    assert "node 2 is a member" in run(*users, "log-out", "node-2").stderr
-    succeed(*users, "log-out", "node-4")
-    at_rest(cluster)
-    for words in users, ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):
-        assert "this certificate of node 4 was taken back" in run(*words, env=thief).stderr
-    issue(cluster.config.certs, "local", {4: []}, anew=True)
-    assert run(*users, env=thief).returncode == 0, "a later certificate counts"
-    order = {
+def test_certificate_of_non_member_can_be_revoked(cluster: LocalCluster) -> None:
+    issue_certificates(cluster.config.cert_dir, "local", {4: []})
+    attacker = {"PAXOS_IDENTITY": str(cluster.config.cert_dir / "node-4.crt")}
+    user_command = "paxosctl", "-c", cluster.config_path, "user"
+    assert run(*user_command, "list", env=attacker).returncode == 0
+    assert "node 2 is still a member" in run(*user_command, "revoke-credentials", "node-2").stderr
+    check_output(*user_command, "revoke-credentials", "node-4")
+    wait_for_convergence(cluster)
+    for args in (*user_command, "list"), ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):
+        assert "the certificate of node 4 has been revoked" in run(*args, env=attacker).stderr
+    issue_certificates(cluster.config.cert_dir, "local", {4: []}, force=True)
+    assert run(*user_command, "list", env=attacker).returncode == 0, "a reissued certificate is valid"
+    request = {
         "epoch": 0,
-        "format": NEWEST,
-        "members": [{"node": 4, "address": "127.0.0.1:1", "http": "", "identity": ""}],
+        "format": LATEST_FORMAT,
+        "members": [{"node": 4, "address": "127.0.0.1:1", "http": "", "storage_id": ""}],
     }
-    with pytest.raises(NodeRefused, match="node 4 was logged out"):  # peers look at the name in a certificate only
-        cluster.apis[cluster.leader()].order("members", order)
+    with pytest.raises(NodeRejectedError, match="node 4 was revoked"):  # Peers check only the name in a certificate.
+        cluster.apis[cluster.leader()].post("members", request)
 
 
-def test_a_certificate_from_a_clock_that_was_ahead_is_taken_back(cluster: LocalCluster, tmp_path: Path) -> None:
-    certs, node = cluster.config.certs, cluster.config.node(cluster.leader())
+def test_postdated_certificate_can_be_revoked(cluster: LocalCluster, tmp_path: Path) -> None:
+    certs, node = cluster.config.cert_dir, cluster.config.node(cluster.leader())
     with patch("time.time_ns", lambda: int(time.time() + 100 * DAY_S) * 10**9):
-        issue(certs, "local", {}, ["cleo"])
-    thief = NodeApi(node.id, node.http, 30, Identity(shutil.copytree(certs, tmp_path / "stolen") / "cleo.crt"))
+        issue_certificates(certs, "local", {}, ["cleo"])
+    attacker = AdminClient(node.id, node.http, 30, Identity(shutil.copytree(certs, tmp_path / "stolen") / "cleo.crt"))
     (certs / "cleo.crt").unlink()
-    users = "paxosctl", "-c", cluster.config_path, "users"
-    cluster.apis[node.id].order("users", {"kind": "set", "name": "cleo", "rights": ["observe"]})
-    thief.status()
-    cluster.apis[node.id].order("users", {"kind": "log-out", "name": "cleo"})  # by somebody who does not know of it
-    with pytest.raises(NodeRefused, match="is dated ahead"):
-        thief.status()
-    succeed(*users, "log-out", "cleo")
-    with pytest.raises(NodeRefused, match="was taken back"):
-        thief.status()
-    issue(certs, "local", {}, ["cleo"])
-    NodeApi(node.id, node.http, 30, Identity(certs / "cleo.crt")).status()
+    user_command = "paxosctl", "-c", cluster.config_path, "user"
+    cluster.apis[node.id].post("users", {"kind": "set", "name": "cleo", "permissions": ["observe"]})
+    attacker.status()
+    # Revoke without knowledge of the postdated certificate.
+    cluster.apis[node.id].post("users", {"kind": "revoke", "name": "cleo"})
+    with pytest.raises(NodeRejectedError, match="is dated ahead"):
+        attacker.status()
+    check_output(*user_command, "revoke-credentials", "cleo")
+    with pytest.raises(NodeRejectedError, match="has been revoked"):
+        attacker.status()
+    issue_certificates(certs, "local", {}, ["cleo"])
+    AdminClient(node.id, node.http, 30, Identity(certs / "cleo.crt")).status()
 
 
-def test_new_certificates_for_all_while_the_cluster_runs(cluster: LocalCluster) -> None:
-    succeed("paxosctl", "-c", cluster.config_path, "certs", "renew")
-    cluster.apis[NodeId(3)].order("snapshot", {})
-    given = cluster.apis[NodeId(3)].order("audit", {})["orders"]
+def test_certificates_can_be_renewed_while_cluster_runs(cluster: LocalCluster) -> None:
+    check_output("paxosctl", "-c", cluster.config_path, "cert", "renew")
+    cluster.apis[NodeId(3)].post("snapshot", {})
+    entries_before = cluster.apis[NodeId(3)].post("audit", {})["entries"]
     cluster.restart(NodeId(3))
     cluster.wait_ready()
-    kept = cluster.apis[NodeId(3)].order("audit", {})["orders"]
-    assert kept == [order for order in given if order["outcome"] == "done"], "and the record outlasts the process"
-    assert succeed("bankclient", "-c", cluster.config_path, "balance", 17) == "account 17: balance 100\n"
+    entries_after = cluster.apis[NodeId(3)].post("audit", {})["entries"]
+    assert entries_after == [entry for entry in entries_before if entry["outcome"] == "done"], (
+        "the audit log must survive a restart"
+    )
+    assert check_output("bankclient", "-c", cluster.config_path, "balance", 17) == "account 17: balance 100\n"
 
 
 @pytest.mark.requires(root=True)
-def test_whoever_sees_all_packets_reads_nothing(cluster: LocalCluster) -> None:
-    ports = {place.port for node in cluster.config.nodes for place in (node.address, node.http)}
+def test_packet_capture_reveals_no_secrets(cluster: LocalCluster) -> None:
+    ports = {address.port for node in cluster.config.nodes for address in (node.address, node.http)}
     packets: list[bytes] = []
-    is_over = threading.Event()
+    stopped = threading.Event()
 
     def listen() -> None:
-        """All the time, and to this cluster only: other tests send more than the system keeps."""
-        while not is_over.is_set():
+        """Capture this cluster's packets continuously, since other tests' traffic could overflow the buffer."""
+        while not stopped.is_set():
             with suppress(TimeoutError):
-                packet = wire.recv(65536)
-                if len(packet) > 38 and ports.intersection(struct.unpack_from("!HH", packet, 34)):  # Ethernet, IPv4
+                packet = sniffer.recv(65536)
+                # The TCP ports follow the Ethernet and IPv4 headers.
+                if len(packet) > 38 and ports.intersection(struct.unpack_from("!HH", packet, 34)):
                     packets.append(packet)
 
-    def sees_clear_text() -> bool:
+    def captures_plaintext() -> bool:
         urllib.request.urlopen(f"http://{cluster.config.node(2).http}/livez", timeout=30).close()
         return b"GET /livez" in b"".join(packets)
 
-    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as wire, ThreadPoolExecutor(1) as threads:
-        wire.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 24)
-        wire.bind(("lo", 0))
-        wire.settimeout(0.1)
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as sniffer, ThreadPoolExecutor(1) as threads:
+        sniffer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 24)
+        sniffer.bind(("lo", 0))
+        sniffer.settimeout(0.1)
         threads.submit(listen)
         try:
-            succeed("paxosctl", "-c", cluster.config_path, "users", "add", "eve", "--may", "account 4711471147")
-            token = succeed("paxosctl", "-c", cluster.config_path, "users", "token", "eve").strip()
-            cluster.until(sees_clear_text, 120, "not even the page that is for everybody is seen")
+            check_output(
+                "paxosctl", "-c", cluster.config_path, "user", "add", "eve", "--permission", "account 4711471147"
+            )
+            token = check_output("paxosctl", "-c", cluster.config_path, "user", "token", "eve").strip()
+            cluster.wait_until(captures_plaintext, 120, "the capture missed the plaintext health check")
         finally:
-            is_over.set()
-    assert not [word for word in (b"4711471147", token.encode()) if word in b"".join(packets)]
+            stopped.set()
+    assert not [secret for secret in (b"4711471147", token.encode()) if secret in b"".join(packets)]

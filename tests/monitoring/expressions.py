@@ -1,4 +1,4 @@
-"""Every expression of every dashboard and rule, as Prometheus and Grafana get it, and what may be named in it."""
+"""The PromQL expressions in the dashboards and rules, and the series that they may reference."""
 
 import json
 from pathlib import Path
@@ -10,57 +10,56 @@ from prometheus_client import CollectorRegistry
 from grafana import queries
 from grafana.__main__ import HERE
 from grafana.layout import FOLDER
-from paxos_twisted.observability.metric_types import Source
-from paxos_twisted.observability.metrics import catalogue
+from paxos_twisted.observability.metric_types import LabelSource
+from paxos_twisted.observability.metrics import list_families
 from paxos_twisted.observability.registry import new_registry
 from paxos_twisted_client.cli.metrics import BenchMetrics
-from prometheus.__main__ import FOLDER as RULES
-from prometheus.recording import RECORDINGS
+from prometheus.__main__ import RULES_DIR as RULES
+from prometheus.recording import RECORDING_RULES
 
-DASHBOARDS = sorted((HERE / "dashboards" / FOLDER).glob("*.json"))
+DASHBOARD_FILES = sorted((HERE / "dashboards" / FOLDER).glob("*.json"))
 
 Json = Any
 
 
 class Expression(NamedTuple):
-    """One expression and where it stands."""
+    """A PromQL expression and the panel or rule that contains it."""
 
-    where: str
+    location: str
     expr: str
     empty_when: str = ""
-    """Why it may give nothing in a crash test."""
+    """The condition under which an empty result is expected."""
 
 
-def load(path: Path) -> Json:
-    """A dashboard as committed."""
+def load_dashboard(path: Path) -> Json:
     return json.loads(path.read_text(encoding="utf-8"))
 
 
-def panels(dashboard: Json) -> list[Json]:
-    """Its panels, without headings; also those below closed ones."""
-    inside = (panel for row in dashboard["panels"] for panel in row.get("panels", ()))
-    return [*(panel for panel in dashboard["panels"] if panel["type"] != "row"), *inside]
+def list_panels(dashboard: Json) -> list[Json]:
+    """Return a dashboard's panels, including those in collapsed rows but not the rows themselves."""
+    nested = (panel for row in dashboard["panels"] for panel in row.get("panels", ()))
+    return [*(panel for panel in dashboard["panels"] if panel["type"] != "row"), *nested]
 
 
-def of_dashboards() -> list[Expression]:
-    """Expressions of panels and annotations."""
-    several = (value if isinstance(value, tuple) else (value,) for value in vars(queries).values())
-    asked = (query for values in several for query in values if isinstance(query, queries.Query))
-    reasons = {query.expr: query.empty_when for query in asked}
-    found = []
-    for path in DASHBOARDS:
-        dashboard = load(path)
-        for panel in panels(dashboard):
+def dashboard_expressions() -> list[Expression]:
+    """Return the expressions of all panels and annotations."""
+    groups = (value if isinstance(value, tuple) else (value,) for value in vars(queries).values())
+    declared = (query for values in groups for query in values if isinstance(query, queries.Query))
+    reasons = {query.expr: query.empty_when for query in declared}
+    expressions = []
+    for path in DASHBOARD_FILES:
+        dashboard = load_dashboard(path)
+        for panel in list_panels(dashboard):
             for target in panel.get("targets", ()):
-                where = f"{path.stem}: {panel['title']} {target['refId']}"
-                found.append(Expression(where, target["expr"], reasons.get(target["expr"], "")))
+                location = f"{path.stem}: {panel['title']} {target['refId']}"
+                expressions.append(Expression(location, target["expr"], reasons.get(target["expr"], "")))
         for annotation in dashboard["annotations"]["list"]:
-            found.append(Expression(f"{path.stem}: {annotation['name']}", annotation["expr"]))
-    return found
+            expressions.append(Expression(f"{path.stem}: {annotation['name']}", annotation["expr"]))
+    return expressions
 
 
-def of_rules(key: str) -> list[Expression]:
-    """Expressions of rules; `key` is record or alert."""
+def rule_expressions(key: str) -> list[Expression]:
+    """Return the expressions of all rules of one type, "record" or "alert"."""
     return [
         Expression(rule[key], rule["expr"])
         for path in sorted(RULES.glob("*.yml"))
@@ -71,36 +70,36 @@ def of_rules(key: str) -> list[Expression]:
 
 
 TARGET_LABELS = frozenset({"cluster", "node", "instance", "job"})
-"""Of everything that is scraped, see paxos_twisted/cli/prometheus_sd.py."""
+"""Labels attached to every scraped series; see paxos_twisted/cli/prometheus_sd.py."""
 
 
-def known() -> dict[str, dict[str, tuple[str, ...] | None]]:
-    """Every series that there is: name -> label -> its values, None if they are known only at run time."""
-    free: dict[str, tuple[str, ...] | None] = dict.fromkeys(TARGET_LABELS)
+def known_series() -> dict[str, dict[str, tuple[str, ...] | None]]:
+    """Map each series to its labels, and each label to its declared values or None if they are dynamic."""
+    target_labels: dict[str, tuple[str, ...] | None] = dict.fromkeys(TARGET_LABELS)
     series: dict[str, dict[str, tuple[str, ...] | None]] = {
-        "up": free,
-        "scrape_duration_seconds": free,
-        "node_time_seconds": free,  # of node-exporter
-        "paxos_backup_timestamp_seconds": free,  # of ansible/roles/backup
-        "paxos_backup_tried_timestamp_seconds": free,
-        "ALERTS": {**free, "alertname": None, "severity": None, "alertstate": ("pending", "firing")},
-        "ALERTS_FOR_STATE": {**free, "alertname": None, "severity": None},
+        "up": target_labels,
+        "scrape_duration_seconds": target_labels,
+        "node_time_seconds": target_labels,  # From node-exporter.
+        "paxos_backup_timestamp_seconds": target_labels,  # From ansible/roles/backup.
+        "paxos_backup_verified_timestamp_seconds": target_labels,
+        "ALERTS": {**target_labels, "alertname": None, "severity": None, "alertstate": ("pending", "firing")},
+        "ALERTS_FOR_STATE": {**target_labels, "alertname": None, "severity": None},
     }
-    for family in [*catalogue(), *BenchMetrics.declared]:
+    for family in [*list_families(), *BenchMetrics.families]:
         labels = {
-            name: None if isinstance(values, Source) or family.type == "info" else values
+            name: None if isinstance(values, LabelSource) or family.type == "info" else values
             for name, values in family.labels.items()
         }
         suffixes = ("_bucket", "_sum", "_count") if family.type == "histogram" else ("",)
         for suffix in suffixes:
-            series[family.name + suffix] = {**free, **labels, **({"le": None} if suffix == "_bucket" else {})}
-    for metric in of_process(new_registry()):
-        series[metric[0]] = {**free, **dict.fromkeys(metric[1])}
-    for rule in RECORDINGS:
+            series[family.name + suffix] = {**target_labels, **labels, **({"le": None} if suffix == "_bucket" else {})}
+    for metric in process_samples(new_registry()):
+        series[metric[0]] = {**target_labels, **dict.fromkeys(metric[1])}
+    for rule in RECORDING_RULES:
         series[rule.name] = dict.fromkeys(rule.labels)
     return series
 
 
-def of_process(registry: CollectorRegistry) -> list[tuple[str, tuple[str, ...]]]:
-    """Samples that prometheus_client itself gives: name, labels."""
+def process_samples(registry: CollectorRegistry) -> list[tuple[str, tuple[str, ...]]]:
+    """Return the name and label names of each sample from prometheus_client's built-in collectors."""
     return [(sample.name, tuple(sample.labels)) for metric in registry.collect() for sample in metric.samples]

@@ -1,4 +1,4 @@
-"""A real Prometheus with the project's own configuration; a test is skipped where it is not installed."""
+"""A Prometheus server for tests, which are skipped if it is not installed."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from prometheus.servers import MissingProgram, Prometheus, prometheus, until
+from prometheus.servers import MissingProgramError, PrometheusClient, run_prometheus, wait_until
 
-__all__ = ["Prometheus", "running", "until"]
+__all__ = ["PrometheusClient", "running_prometheus", "wait_until"]
 
 
 @contextmanager
-def running(folder: Path, targets: str, **more: str) -> Iterator[Prometheus]:
-    """Prometheus, scraping these targets (`more`: of other jobs, by the name of their file)."""
+def running_prometheus(directory: Path, targets: str, **extra_targets: str) -> Iterator[PrometheusClient]:
+    """Run Prometheus with the given node targets. `extra_targets` adds target files by name."""
     try:
-        with prometheus(folder, {"paxosnode": targets, **more}) as api:
+        with run_prometheus(directory, {"paxosnode": targets, **extra_targets}) as api:
             yield api
-    except MissingProgram as missing:
-        pytest.skip(str(missing))
+    except MissingProgramError as error:
+        pytest.skip(str(error))

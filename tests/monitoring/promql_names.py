@@ -1,4 +1,4 @@
-"""Which metrics and labels an expression names. Not a parser of PromQL: just enough of one for ours."""
+"""A minimal PromQL scanner that extracts metric and label names from the project's expressions."""
 
 import re
 from typing import NamedTuple
@@ -16,30 +16,30 @@ TOKEN = re.compile(
     re.VERBOSE,
 )
 
-WITH_LABELS = {"by", "without", "on", "ignoring", "group_left", "group_right"}
-OTHER_WORDS = {"and", "or", "unless", "bool", "offset"}
+GROUPING_KEYWORDS = {"by", "without", "on", "ignoring", "group_left", "group_right"}
+OTHER_KEYWORDS = {"and", "or", "unless", "bool", "offset"}
 
 
 class Selector(NamedTuple):
-    """metric{label op "value", …}"""
+    """A series selector: a metric name and its (label, operator, value) matchers."""
 
     metric: str
     matchers: tuple[tuple[str, str, str], ...]
 
 
-class Named(NamedTuple):
-    """What an expression names."""
+class References(NamedTuple):
+    """The selectors and grouping labels in an expression."""
 
     selectors: list[Selector]
     labels: set[str]
-    """In `by (…)`, `on (…)` and the like."""
+    """The labels in clauses such as `by (...)` and `on (...)`."""
 
 
-def named(expr: str) -> Named:
-    """Metrics with their matchers, and labels of groupings.
+def find_references(expr: str) -> References:
+    """Extract the selectors and grouping labels from an expression.
 
     Raises:
-        ValueError: a character that does not occur in PromQL.
+        ValueError: The expression contains an unexpected character.
     """
     tokens = []
     for match in TOKEN.finditer(expr):
@@ -47,26 +47,26 @@ def named(expr: str) -> Named:
             raise ValueError(f"{match.group()!r} in {expr}")
         if match.lastgroup not in ("space", "range"):
             tokens.append((str(match.lastgroup), match.group()))
-    result = Named([], set())
+    result = References([], set())
     index = 0
     while index < len(tokens):
-        kind, word = tokens[index]
-        following = tokens[index + 1][1] if index + 1 < len(tokens) else ""
-        if kind != "word" or word in OTHER_WORDS:
+        kind, token = tokens[index]
+        next_token = tokens[index + 1][1] if index + 1 < len(tokens) else ""
+        if kind != "word" or token in OTHER_KEYWORDS:
             index += 1
-        elif word in WITH_LABELS and following == "(":
+        elif token in GROUPING_KEYWORDS and next_token == "(":
             end = tokens.index(("sign", ")"), index)
-            result.labels.update(text for inner, text in tokens[index:end] if inner == "word" and text != word)
+            result.labels.update(text for inner, text in tokens[index:end] if inner == "word" and text != token)
             index = end
-        elif word in WITH_LABELS or following == "(" or word in ("sum", "min", "max", "count", "quantile"):
+        elif token in GROUPING_KEYWORDS or next_token == "(" or token in ("sum", "min", "max", "count", "quantile"):
             index += 1
-        elif following == "{":
+        elif next_token == "{":
             end = tokens.index(("sign", "}"), index)
             parts = [text for _, text in tokens[index + 2 : end] if text != ","]
             matchers = zip(parts[0::3], parts[1::3], (text[1:-1] for text in parts[2::3]), strict=True)
-            result.selectors.append(Selector(word, tuple(matchers)))
+            result.selectors.append(Selector(token, tuple(matchers)))
             index = end
         else:
-            result.selectors.append(Selector(word, ()))
+            result.selectors.append(Selector(token, ()))
             index += 1
     return result

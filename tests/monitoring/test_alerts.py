@@ -1,4 +1,4 @@
-"""Each alert fires when it should, says what it should, and keeps quiet otherwise."""
+"""Firing and non-firing cases for every alert."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -7,139 +7,141 @@ from typing import Any
 import pytest
 
 from prometheus.alerts import ALERTS
-from prometheus.thresholds import BACKUP_AGE_S, LAG_SLOTS, MACHINES, TRIAL_AGE_S
-from tests.monitoring.promtool_lab import Lab, check_alerts, firing
+from prometheus.thresholds import BACKUP_AGE_S, HOST_JOB, LAG_SLOTS, VERIFICATION_AGE_S
+from tests.monitoring.promtool_lab import SyntheticCluster, check_alerts, firing
 
 NODE_2 = {"cluster": "lab", "node": "2"}
 
-NODE_2_DOWN = firing("PaxosNodeDown", "Node 2 of cluster lab is down or cut off", **NODE_2)
+NODE_2_DOWN = firing("PaxosNodeDown", "Node 2 of cluster lab is down or partitioned", **NODE_2)
 
 
-def no_leader(lab: Lab) -> None:
-    lab.lead(0, 60)
+def no_leader(cluster: SyntheticCluster) -> None:
+    cluster.set_leader(0, 60)
 
 
-def no_leader_and_then_one(lab: Lab) -> None:
-    lab.lead(0, 60)
-    lab.lead(2, 64)
+def brief_failover(cluster: SyntheticCluster) -> None:
+    cluster.set_leader(0, 60)
+    cluster.set_leader(2, 64)
 
 
-def majority_down(lab: Lab) -> None:
-    lab.down(1, 60)
-    lab.down(2, 60)
-    lab.lead(0, 61)
+def majority_down(cluster: SyntheticCluster) -> None:
+    cluster.take_down(1, 60)
+    cluster.take_down(2, 60)
+    cluster.set_leader(0, 61)
     for node in (1, 2):
-        lab.down(node, 60)
+        cluster.take_down(node, 60)
 
 
-def majority_cut_off(lab: Lab) -> None:
-    """All answer scrapes, but no node has a link to another."""
-    for node in lab.nodes:
-        for peer in lab.nodes:
+def all_partitioned(cluster: SyntheticCluster) -> None:
+    """Disconnect all nodes from each other while their scrapes succeed."""
+    for node in cluster.nodes:
+        for peer in cluster.nodes:
             if peer != node:
-                lab.set("paxos_peer_up", 0, 60, node=node, peer=peer)
+                cluster.set("paxos_peer_up", 0, 60, node=node, peer=peer)
 
 
-def node_down(lab: Lab) -> None:
-    lab.down(2, 60)
+def node_down(cluster: SyntheticCluster) -> None:
+    cluster.take_down(2, 60)
 
 
-def node_frozen(lab: Lab) -> None:
-    lab.down(2, 60, is_seen=True)
+def node_paused(cluster: SyntheticCluster) -> None:
+    cluster.take_down(2, 60, stays_connected=True)
 
 
-def node_cut_off(lab: Lab) -> None:
+def node_partitioned(cluster: SyntheticCluster) -> None:
     for node in (1, 3):
-        lab.set("paxos_peer_up", 0, 60, node=node, peer=2)
+        cluster.set("paxos_peer_up", 0, 60, node=node, peer=2)
 
 
-def node_forgotten_and_down(lab: Lab) -> None:
-    lab.down(2, 60)
-    lab.forget(2)
+def node_unmonitored_and_down(cluster: SyntheticCluster) -> None:
+    cluster.take_down(2, 60)
+    cluster.remove_target(2)
 
 
-def node_forgotten(lab: Lab) -> None:
-    lab.forget(2)
+def node_unmonitored(cluster: SyntheticCluster) -> None:
+    cluster.remove_target(2)
 
 
-def five_changes(lab: Lab) -> None:
+def five_changes(cluster: SyntheticCluster) -> None:
     for index, start in enumerate(range(20, 70, 10)):
-        lab.lead(2 + index % 2, start)
+        cluster.set_leader(2 + index % 2, start)
 
 
-def four_changes(lab: Lab) -> None:
+def four_changes(cluster: SyntheticCluster) -> None:
     for index, start in enumerate(range(20, 60, 10)):
-        lab.lead(2 + index % 2, start)
+        cluster.set_leader(2 + index % 2, start)
 
 
-def stalled(lab: Lab) -> None:
-    for node in lab.nodes:
+def stalled(cluster: SyntheticCluster) -> None:
+    for node in cluster.nodes:
         for metric in ("paxos_decided_slot", "paxos_applied_slot"):
-            lab.set(metric, 60_000, 60, node=node)
+            cluster.set(metric, 60_000, 60, node=node)
 
 
-def idle(lab: Lab) -> None:
-    stalled(lab)
-    lab.set("paxos_proposals_open", 0, 58, node=1)
+def idle(cluster: SyntheticCluster) -> None:
+    stalled(cluster)
+    cluster.set("paxos_proposals_pending", 0, 58, node=1)
 
 
-def slow(histogram: str, share: float) -> Callable[[Lab], None]:
-    """From second 30 on this share of the observations at node 2 takes more than 0.1 s."""
-    return lambda lab: lab.slow(histogram, 2, share, 30)
+def slow(histogram: str, fraction: float) -> Callable[[SyntheticCluster], None]:
+    """Make `fraction` of node 2's observations exceed 0.1 s from second 30."""
+    return lambda cluster: cluster.set_slow_fraction(histogram, 2, fraction, 30)
 
 
-def slow_everywhere(share: float) -> Callable[[Lab], None]:
-    def change(lab: Lab) -> None:
-        for node in lab.nodes:
-            lab.slow("paxos_client_request_duration_seconds", node, share, 30)
+def slow_everywhere(fraction: float) -> Callable[[SyntheticCluster], None]:
+    def change(cluster: SyntheticCluster) -> None:
+        for node in cluster.nodes:
+            cluster.set_slow_fraction("paxos_client_request_duration_seconds", node, fraction, 30)
 
     return change
 
 
-def lag(slots: int) -> Callable[[Lab], None]:
-    return lambda lab: lab.set("paxos_applied_slot", lambda second: 1000 * second - slots, 60, node=2)
+def lag(slots: int) -> Callable[[SyntheticCluster], None]:
+    return lambda cluster: cluster.set("paxos_applied_slot", lambda second: 1000 * second - slots, 60, node=2)
 
 
-def lag_for_a_while(lab: Lab) -> None:
-    lab.set("paxos_applied_slot", lambda second: 1000 * second - 2 * LAG_SLOTS, 60, 85, node=2)
+def transient_lag(cluster: SyntheticCluster) -> None:
+    cluster.set("paxos_applied_slot", lambda second: 1000 * second - 2 * LAG_SLOTS, 60, 85, node=2)
 
 
-def diverged(lab: Lab) -> None:
-    lab.set("paxos_state_hash_mismatches_total", 1, 60, node=2)
+def diverged(cluster: SyntheticCluster) -> None:
+    cluster.set("paxos_state_hash_mismatches_total", 1, 60, node=2)
 
 
-def disk(free: float) -> Callable[[Lab], None]:
-    return lambda lab: lab.set("paxos_disk_free_bytes", free, 60, node=2)
+def disk(free: float) -> Callable[[SyntheticCluster], None]:
+    return lambda cluster: cluster.set("paxos_disk_free_bytes", free, 60, node=2)
 
 
-def certificate(end: float) -> Callable[[Lab], None]:
-    """Time begins with 0 here."""
-    return lambda lab: lab.set("paxos_certificate_end_timestamp_seconds", end, 0, node=2)
+def certificate(expiry: float) -> Callable[[SyntheticCluster], None]:
+    """Set node 2's certificate expiry. Test time starts at the Unix epoch."""
+    return lambda cluster: cluster.set("paxos_certificate_expiry_timestamp_seconds", expiry, 0, node=2)
 
 
-def skew(seconds: float) -> Callable[[Lab], None]:
-    return lambda lab: lab.set("node_time_seconds", lambda second: second + seconds, 30, node=2, job=MACHINES)
+def skew(seconds: float) -> Callable[[SyntheticCluster], None]:
+    return lambda cluster: cluster.set("node_time_seconds", lambda second: second + seconds, 30, node=2, job=HOST_JOB)
 
 
-def backup(age_s: int, done: str = "") -> Callable[[Lab], None]:
-    """The last one, at second 0; then its machine goes away. `done`: it was not made then, but "tried_"."""
-    return lambda lab: lab.set(f"paxos_backup_{done}timestamp_seconds", -age_s, 0, 50, node="monitor", job=MACHINES)
+def backup(age_s: int, infix: str = "") -> Callable[[SyntheticCluster], None]:
+    """Report a backup `age_s` old, then stop scraping its host. `infix` selects the metric."""
+    return lambda cluster: cluster.set(
+        f"paxos_backup_{infix}timestamp_seconds", -age_s, 0, 50, node="monitor", job=HOST_JOB
+    )
 
 
-def nothing_scraped(lab: Lab) -> None:
-    lab.series.clear()
+def nothing_scraped(cluster: SyntheticCluster) -> None:
+    cluster.series.clear()
 
 
-def no_families(lab: Lab) -> None:
-    """Something else answers on the port of node 2."""
-    lab.series = {key: row for key, row in lab.series.items() if 'node="2"' not in key or key.startswith("up{")}
+def wrong_exporter(cluster: SyntheticCluster) -> None:
+    """Simulate an unrelated exporter on node 2's port."""
+    cluster.series = {key: row for key, row in cluster.series.items() if 'node="2"' not in key or key.startswith("up{")}
 
 
-def healthy(lab: Lab) -> None:
+def healthy(cluster: SyntheticCluster) -> None:
     pass
 
 
-FIRES: Sequence[tuple[str, Callable[[Lab], None], int, list[dict[str, Any]]]] = [
+FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[dict[str, Any]]]] = [
     (
         "no leader for more than five seconds",
         no_leader,
@@ -156,19 +158,19 @@ FIRES: Sequence[tuple[str, Callable[[Lab], None], int, list[dict[str, Any]]]] = 
         ],
     ),
     (
-        "all links down while all nodes answer scrapes",
-        majority_cut_off,
+        "full partition",
+        all_partitioned,
         70,
         [firing("PaxosQuorumLost", "Cluster lab has lost its quorum: 0 node(s) are up", cluster="lab")],
     ),
     ("a node down for more than half a minute", node_down, 95, [NODE_2_DOWN]),
-    ("a frozen node, to which links are still open", node_frozen, 95, [NODE_2_DOWN]),
-    ("a node that answers scrapes and has no link", node_cut_off, 95, [NODE_2_DOWN]),
+    ("paused node with open connections", node_paused, 95, [NODE_2_DOWN]),
+    ("partitioned node", node_partitioned, 95, [NODE_2_DOWN]),
     (
-        "a dead node that is no target any more",
-        node_forgotten_and_down,
+        "dead node removed from targets",
+        node_unmonitored_and_down,
         95,
-        [NODE_2_DOWN, firing("PaxosMetricsMissing", "Node 2 of cluster lab is not watched", **NODE_2)],
+        [NODE_2_DOWN, firing("PaxosMetricsMissing", "Node 2 of cluster lab is not monitored", **NODE_2)],
     ),
     (
         "five leader changes in ten minutes",
@@ -177,46 +179,46 @@ FIRES: Sequence[tuple[str, Callable[[Lab], None], int, list[dict[str, Any]]]] = 
         [firing("PaxosLeaderFlapping", "Cluster lab has changed its leader 5 times in ten minutes", cluster="lab")],
     ),
     (
-        "commands wait and nothing is decided",
+        "stalled commits",
         stalled,
         77,
-        [firing("PaxosCommitStalled", "Cluster lab decides nothing while 10 command(s) wait", cluster="lab")],
+        [firing("PaxosCommitStalled", "Cluster lab is stalled with 10 pending command(s)", cluster="lab")],
     ),
     (
-        "two in a hundred requests take long",
+        "2% slow requests",
         slow_everywhere(0.02),
         170,
         [
             firing(
                 "PaxosClientLatencyHigh",
-                "Clients of cluster lab wait 550ms for an answer (99th percentile)",
+                "Cluster lab has a p99 request latency of 550ms",
                 cluster="lab",
             )
         ],
     ),
     (
-        "two in a hundred commits of one node take long",
+        "2% slow fsyncs",
         slow("paxos_wal_fsync_duration_seconds", 0.02),
         170,
-        [firing("PaxosFsyncSlow", "Node 2 of cluster lab waits 550ms for its disk (99th percentile)", **NODE_2)],
+        [firing("PaxosFsyncSlow", "Node 2 of cluster lab has a p99 fsync latency of 550ms", **NODE_2)],
     ),
     (
-        "two in a hundred timers of one node are late",
+        "2% late timers",
         slow("paxos_reactor_lag_seconds", 0.02),
         170,
-        [firing("PaxosReactorBlocked", "Node 2 of cluster lab runs its timers 550ms late (99th percentile)", **NODE_2)],
+        [firing("PaxosReactorBlocked", "Node 2 of cluster lab has a p99 reactor lag of 550ms", **NODE_2)],
     ),
     (
-        "a node stays behind",
+        "persistent lag",
         lag(LAG_SLOTS + 1),
         95,
         [firing("PaxosReplicaLagging", f"Node 2 of cluster lab is {LAG_SLOTS + 1} slots behind", **NODE_2)],
     ),
     (
-        "a peer had another state",
+        "diverged state",
         diverged,
         62,
-        [firing("PaxosStateDiverged", "Node 2 of cluster lab has another state than a peer", **NODE_2)],
+        [firing("PaxosStateDiverged", "Node 2 of cluster lab has diverged from a peer", **NODE_2)],
     ),
     (
         "half a gibibyte left",
@@ -225,13 +227,13 @@ FIRES: Sequence[tuple[str, Callable[[Lab], None], int, list[dict[str, Any]]]] = 
         [firing("PaxosDiskNearlyFull", "Node 2 of cluster lab has 512MiB left for its log", **NODE_2)],
     ),
     (
-        "a certificate that ends in three weeks",
+        "a certificate that expires in three weeks",
         certificate(21 * 86400 + 40),
         40,
         [
             firing(
                 "PaxosCertificateExpiring",
-                "Node 2 of cluster lab has a certificate that ends in 21d 0h 0m 0s",
+                "Node 2 of cluster lab has a certificate that expires in 21d 0h 0m 0s",
                 **NODE_2,
             )
         ],
@@ -246,111 +248,119 @@ FIRES: Sequence[tuple[str, Callable[[Lab], None], int, list[dict[str, Any]]]] = 
         "no backup for two days",
         backup(BACKUP_AGE_S),
         60,
-        [firing("PaxosBackupOld", "The newest backup of cluster lab is 2d 0h 1m 0s old", cluster="lab")],
+        [firing("PaxosBackupOld", "The latest backup of cluster lab is 2d 0h 1m 0s old", cluster="lab")],
     ),
     (
         "no backup was restored for eight days",
-        backup(TRIAL_AGE_S, "tried_"),
+        backup(VERIFICATION_AGE_S, "verified_"),
         60,
-        [firing("PaxosBackupUntried", "No backup of cluster lab could be restored for 8d 0h 1m 0s", cluster="lab")],
+        [firing("PaxosBackupUnverified", "No backup of cluster lab has been verified for 8d 0h 1m 0s", cluster="lab")],
     ),
     (
-        "a living node that is no target",
-        node_forgotten,
+        "live node missing from targets",
+        node_unmonitored,
         40,
-        [firing("PaxosMetricsMissing", "Node 2 of cluster lab is not watched", **NODE_2)],
+        [firing("PaxosMetricsMissing", "Node 2 of cluster lab is not monitored", **NODE_2)],
     ),
     (
         "a target without metrics of a node",
-        no_families,
+        wrong_exporter,
         40,
-        [firing("PaxosMetricsMissing", "Node 2 of cluster lab is not watched", **NODE_2)],
+        [firing("PaxosMetricsMissing", "Node 2 of cluster lab is not monitored", **NODE_2)],
     ),
     (
         "no target at all",
         nothing_scraped,
         40,
-        [firing("PaxosMetricsMissing", "No node is watched", job="paxosnode")],
+        [firing("PaxosMetricsMissing", "No node is monitored", job="paxosnode")],
     ),
 ]
 
-SILENT: Sequence[tuple[str, tuple[str, ...], Callable[[Lab], None], Sequence[int]]] = [
+NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluster], None], Sequence[int]]] = [
     ("a healthy cluster", (), healthy, range(0, 180, 20)),
-    ("a failover of four seconds", ("PaxosNoLeader",), no_leader_and_then_one, range(58, 100, 2)),
+    ("a failover of four seconds", ("PaxosNoLeader",), brief_failover, range(58, 100, 2)),
     ("one of three nodes down", ("PaxosQuorumLost",), node_down, range(60, 90, 5)),
-    ("a node down for less than half a minute", ("PaxosNodeDown",), lambda lab: lab.down(2, 60, 85), range(60, 120, 5)),
-    ("four leader changes in ten minutes", ("PaxosLeaderFlapping",), four_changes, range(20, 180, 20)),
-    ("nothing is decided because nobody asks", ("PaxosCommitStalled",), idle, range(60, 120, 10)),
-    ("half a request in a hundred takes long", ("PaxosClientLatencyHigh",), slow_everywhere(0.005), (100, 170)),
     (
-        "half a commit in a hundred takes long",
+        "a node down for less than half a minute",
+        ("PaxosNodeDown",),
+        lambda cluster: cluster.take_down(2, 60, 85),
+        range(60, 120, 5),
+    ),
+    ("four leader changes in ten minutes", ("PaxosLeaderFlapping",), four_changes, range(20, 180, 20)),
+    ("idle cluster", ("PaxosCommitStalled",), idle, range(60, 120, 10)),
+    ("0.5% slow requests", ("PaxosClientLatencyHigh",), slow_everywhere(0.005), (100, 170)),
+    (
+        "0.5% slow fsyncs",
         ("PaxosFsyncSlow",),
         slow("paxos_wal_fsync_duration_seconds", 0.005),
         (100, 170),
     ),
     (
-        "half a timer in a hundred is late",
+        "0.5% late timers",
         ("PaxosReactorBlocked",),
         slow("paxos_reactor_lag_seconds", 0.005),
         (100, 170),
     ),
-    ("a lag of just what is allowed", ("PaxosReplicaLagging",), lag(LAG_SLOTS), range(60, 180, 20)),
-    ("a node catches up within half a minute", ("PaxosReplicaLagging",), lag_for_a_while, range(60, 180, 5)),
+    ("lag at the threshold", ("PaxosReplicaLagging",), lag(LAG_SLOTS), range(60, 180, 20)),
+    ("a node catches up within half a minute", ("PaxosReplicaLagging",), transient_lag, range(60, 180, 5)),
     ("states were compared and equal", ("PaxosStateDiverged",), healthy, (170,)),
     ("two gibibytes left", ("PaxosDiskNearlyFull",), disk(2.0**31), (95, 170)),
-    ("a certificate that ends in five weeks", ("PaxosCertificateExpiring",), certificate(35 * 86400), (40, 170)),
-    ("no certificate, as all is in clear text", ("PaxosCertificateExpiring",), certificate(0), (40, 170)),
+    ("a certificate that expires in five weeks", ("PaxosCertificateExpiring",), certificate(35 * 86400), (40, 170)),
+    ("TLS disabled", ("PaxosCertificateExpiring",), certificate(0), (40, 170)),
     ("clocks a tenth of a second apart", ("PaxosClockSkew",), skew(0.1), (100, 170)),
-    ("a backup of yesterday", ("PaxosBackupOld",), backup(BACKUP_AGE_S // 2), (20, 170)),
-    ("a backup was restored a week ago", ("PaxosBackupUntried",), backup(7 * 86400, "tried_"), (20, 170)),
-    ("a node that is down, and known to be", ("PaxosMetricsMissing",), node_down, (70, 89)),
+    ("day-old backup", ("PaxosBackupOld",), backup(BACKUP_AGE_S // 2), (20, 170)),
+    ("a backup was restored a week ago", ("PaxosBackupUnverified",), backup(7 * 86400, "verified_"), (20, 170)),
+    ("monitored node is down", ("PaxosMetricsMissing",), node_down, (70, 89)),
 ]
 
 
 @pytest.mark.parametrize(
-    ("change", "second", "expected"), [case[1:] for case in FIRES], ids=[case[0] for case in FIRES]
+    ("change", "second", "expected"), [case[1:] for case in FIRING_CASES], ids=[case[0] for case in FIRING_CASES]
 )
 @pytest.mark.requires("promtool")
-def test_fires(tmp_path: Path, change: Callable[[Lab], None], second: int, expected: list[dict[str, Any]]) -> None:
-    lab = Lab(second + 1)
-    change(lab)
-    check_alerts(tmp_path, lab, [second], expected)
+def test_alert_fires(
+    tmp_path: Path, change: Callable[[SyntheticCluster], None], second: int, expected: list[dict[str, Any]]
+) -> None:
+    cluster = SyntheticCluster(second + 1)
+    change(cluster)
+    check_alerts(tmp_path, cluster, [second], expected)
 
 
-@pytest.mark.parametrize(("change", "seconds"), [case[2:] for case in SILENT], ids=[case[0] for case in SILENT])
+@pytest.mark.parametrize(
+    ("change", "seconds"), [case[2:] for case in NON_FIRING_CASES], ids=[case[0] for case in NON_FIRING_CASES]
+)
 @pytest.mark.requires("promtool")
-def test_keeps_quiet(tmp_path: Path, change: Callable[[Lab], None], seconds: Sequence[int]) -> None:
-    lab = Lab(max(seconds) + 1)
-    change(lab)
-    check_alerts(tmp_path, lab, seconds, [])
+def test_no_alert_fires(tmp_path: Path, change: Callable[[SyntheticCluster], None], seconds: Sequence[int]) -> None:
+    cluster = SyntheticCluster(max(seconds) + 1)
+    change(cluster)
+    check_alerts(tmp_path, cluster, seconds, [])
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.requires("promtool")
-def test_a_rolling_restart_keeps_quiet(tmp_path: Path, nodes: int) -> None:
-    """One node after the other, each down for twelve seconds; leadership moves at every one of them, which is more
-    than should happen."""
-    lab = Lab(60 + 30 * nodes + 60, nodes=nodes)
-    for node in lab.nodes:
+def test_rolling_restart_fires_no_alert(tmp_path: Path, nodes: int) -> None:
+    """Each node is down for twelve seconds, with a leader change at every restart (the worst case)."""
+    cluster = SyntheticCluster(60 + 30 * nodes + 60, nodes=nodes)
+    for node in cluster.nodes:
         start = 30 + 30 * node
-        lab.lead(node % nodes + 1, start - 1)
-        lab.down(node, start, start + 12)
-        changes = lab.series[lab.key("paxos_leader_changes_total", node=node, cause="round")]
-        for second in range(start + 12, lab.seconds):  # counts from 0, and finds the leader
+        cluster.set_leader(node % nodes + 1, start - 1)
+        cluster.take_down(node, start, start + 12)
+        changes = cluster.series[cluster.key("paxos_leader_changes_total", node=node, cause="round")]
+        for second in range(start + 12, cluster.seconds):  # The counter resets, then counts discovering the leader.
             changes[second] = 1.0
-    check_alerts(tmp_path, lab, range(30, lab.seconds, 3), [])
+    check_alerts(tmp_path, cluster, range(30, cluster.seconds, 3), [])
 
 
 @pytest.mark.requires("promtool")
-def test_a_failover_by_crash_keeps_quiet_until_the_node_has_been_away_for_long(tmp_path: Path) -> None:
-    lab = Lab(100)
-    lab.lead(0, 50)
-    lab.lead(2, 51)
-    lab.down(1, 50, 75)
-    check_alerts(tmp_path, lab, range(40, 100, 2), [])
+def test_brief_leader_crash_fires_no_alert(tmp_path: Path) -> None:
+    cluster = SyntheticCluster(100)
+    cluster.set_leader(0, 50)
+    cluster.set_leader(2, 51)
+    cluster.take_down(1, 50, 75)
+    check_alerts(tmp_path, cluster, range(40, 100, 2), [])
 
 
-def test_every_alert_has_a_case_that_fires_and_one_that_keeps_quiet() -> None:
+def test_every_alert_has_firing_and_non_firing_cases() -> None:
     names = {alert.name for alert in ALERTS}
-    assert {one["alert"] for case in FIRES for one in case[3]} == names
-    assert {name for case in SILENT for name in case[1]} == names
+    assert {expected["alert"] for case in FIRING_CASES for expected in case[3]} == names
+    assert {name for case in NON_FIRING_CASES for name in case[1]} == names

@@ -1,5 +1,6 @@
-"""What only one engine or application measures is on the dashboards too, and has data where that one runs: EPaxos with
-auctions, primary-backup with the chat. Takes about half a minute, once for all tests of this file.
+"""Check that engine-specific and application-specific panels return data.
+
+The shared fixture runs EPaxos with the auction and primary-backup with the chat, and takes about 30 seconds.
 """
 
 import subprocess
@@ -12,47 +13,61 @@ import pytest
 
 from paxos_twisted_lab.local.cluster import LocalCluster
 from prometheus.recording import HEALTH, HEALTHY
-from prometheus.servers import targets
-from tests.monitoring.expressions import Expression, of_dashboards, of_rules
-from tests.monitoring.live_prometheus import Prometheus, running, until
-from tests.relaxed_timeouts import STEADY, program
+from prometheus.servers import render_node_targets
+from tests.monitoring.expressions import Expression, dashboard_expressions, rule_expressions
+from tests.monitoring.live_prometheus import PrometheusClient, running_prometheus, wait_until
+from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv
 
 pytestmark = pytest.mark.integration
 
-ONLY = ("no cluster runs this engine", "the cluster runs another application")
-ASKED = [each for each in of_dashboards() if each.empty_when in ONLY or "group_left (engine)" in each.expr]
-PATIENCE_S = 60.0
+OPTIONAL_REASONS = ("no cluster runs this engine", "the cluster runs another application")
+EXPRESSIONS = [
+    entry
+    for entry in dashboard_expressions()
+    if entry.empty_when in OPTIONAL_REASONS or "group_left (engine)" in entry.expr
+]
+TIMEOUT_S = 60.0
 
 CLUSTERS = {"one": ("epaxos", "auction"), "other": ("primary-backup", "chat")}
-OF = {"paxos_epaxos": "one", "auction_": "one", "paxos_view": "other", "paxos_backup": "other", "chat_": "other"}
-"""Which cluster has what begins like this."""
+CLUSTER_BY_PREFIX = {
+    "paxos_epaxos": "one",
+    "auction_": "one",
+    "paxos_view": "other",
+    "paxos_replication": "other",
+    "chat_": "other",
+}
+"""The cluster that exports the metrics with each prefix."""
 
 
-class Watched(NamedTuple):
-    """Two clusters under load, and since when."""
+class MonitoredRun(NamedTuple):
+    """The Prometheus server that scrapes both clusters, and the start time of the run."""
 
-    prometheus: Prometheus
+    prometheus: PrometheusClient
     start: float
 
 
 @pytest.fixture(scope="module")
-def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
-    folder = tmp_path_factory.mktemp("clusters")
+def monitored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredRun]:
+    directory = tmp_path_factory.mktemp("clusters")
     with ExitStack() as stack:
         clusters = {
-            name: LocalCluster.create(folder / name, name=name, engine=engine, application=application, more=STEADY)
+            name: LocalCluster.create(
+                directory / name, name=name, engine=engine, application=application, extra_config=RELAXED_CONFIG
+            )
             for name, (engine, application) in CLUSTERS.items()
         }
-        texts = {f"paxosnode-{name}": targets(cluster.config) for name, cluster in clusters.items()}
-        prometheus = stack.enter_context(running(tmp_path_factory.mktemp("prometheus"), "[]\n", **texts))
+        target_files = {f"paxosnode-{name}": render_node_targets(cluster.config) for name, cluster in clusters.items()}
+        prometheus = stack.enter_context(
+            running_prometheus(tmp_path_factory.mktemp("prometheus"), "[]\n", **target_files)
+        )
         for cluster in clusters.values():
             stack.enter_context(cluster)
             cluster.start()
         start = time.time()
         for name, cluster in clusters.items():
             cluster.wait_ready()
-            prometheus.wait(f'{HEALTH}{{cluster="{name}"}} == {HEALTHY}', PATIENCE_S)
-            client = [*program(f"{CLUSTERS[name][1]}client"), "--config", str(cluster.config_path)]
+            prometheus.wait(f'{HEALTH}{{cluster="{name}"}} == {HEALTHY}', TIMEOUT_S)
+            client = [*program_argv(f"{CLUSTERS[name][1]}client"), "--config", str(cluster.config_path)]
             if name == "one":
                 subprocess.run([*client, "start", "auction", "10m"], stdin=subprocess.DEVNULL, check=True)
             command = [*client, "--bench", "--no-progress"]
@@ -64,29 +79,34 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
             )
             stack.callback(bench.kill)
         for name in CLUSTERS:
-            answered = f'sum(increase(paxos_client_requests_total{{cluster="{name}", outcome="ok"}}[5s])) > 50'
-            prometheus.wait(answered, PATIENCE_S)
-        yield Watched(prometheus, start)
+            has_traffic = f'sum(increase(paxos_client_requests_total{{cluster="{name}", outcome="ok"}}[5s])) > 50'
+            prometheus.wait(has_traffic, TIMEOUT_S)
+        yield MonitoredRun(prometheus, start)
 
 
-@pytest.mark.parametrize("expression", ASKED, ids=[each.where for each in ASKED])
-def test_expression_gives_data(watched: Watched, expression: Expression) -> None:
-    names = {cluster for beginning, cluster in OF.items() if beginning in expression.expr} or set(CLUSTERS)
+@pytest.mark.parametrize("expression", EXPRESSIONS, ids=[entry.location for entry in EXPRESSIONS])
+def test_expression_returns_data(monitored: MonitoredRun, expression: Expression) -> None:
+    names = {cluster for prefix, cluster in CLUSTER_BY_PREFIX.items() if prefix in expression.expr} or set(CLUSTERS)
     for name in names:
         expr = expression.expr
         for variable, value in {"$cluster": name, "$node": ".+", "$__rate_interval": "5s"}.items():
             expr = expr.replace(variable, value)
-        until(lambda expr=expr: watched.prometheus.numbers(expr, watched.start, time.time()) > 0, PATIENCE_S, expr)
+        wait_until(
+            lambda expr=expr: monitored.prometheus.count_samples(expr, monitored.start, time.time()) > 0,
+            TIMEOUT_S,
+            expr,
+        )
 
 
-def test_engines_are_told_apart(watched: Watched) -> None:
-    (answers,) = [each.expr for each in ASKED if each.where == "engines: Answers A"]
-    found = watched.prometheus.now(answers.replace("$__rate_interval", "1h"))
-    assert {labels["engine"]: labels["cluster"] for labels, _ in found} == {"epaxos": "one", "primary-backup": "other"}
+def test_throughput_is_labeled_by_engine(monitored: MonitoredRun) -> None:
+    (throughput,) = [entry.expr for entry in EXPRESSIONS if entry.location == "engines: Throughput A"]
+    series = monitored.prometheus.query(throughput.replace("$__rate_interval", "1h"))
+    assert {labels["engine"]: labels["cluster"] for labels, _ in series} == {"epaxos": "one", "primary-backup": "other"}
 
 
-def test_a_cluster_without_a_leader_is_not_called_leaderless(watched: Watched) -> None:
-    """Each replica of EPaxos leads itself: no alert may take that for trouble."""
-    alerts = {each.where: each.expr for each in of_rules("alert")}
-    for name in "PaxosNoLeader", "PaxosLeaderFlapping", "PaxosQuorumLost":  # a slow scrape may look so for a moment
-        until(lambda name=name: not watched.prometheus.now(alerts[name]), PATIENCE_S, f"{name} is quiet")
+def test_epaxos_does_not_trigger_leader_alerts(monitored: MonitoredRun) -> None:
+    """Every EPaxos replica reports itself as a leader, which must not trigger an alert."""
+    alerts = {entry.location: entry.expr for entry in rule_expressions("alert")}
+    # Poll, because a slow scrape can briefly satisfy these conditions.
+    for name in "PaxosNoLeader", "PaxosLeaderFlapping", "PaxosQuorumLost":
+        wait_until(lambda name=name: not monitored.prometheus.query(alerts[name]), TIMEOUT_S, f"{name} to clear")

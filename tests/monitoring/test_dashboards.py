@@ -1,4 +1,4 @@
-"""The dashboards: current, readable by the SDK's model, laid out without overlaps, one story from top to bottom."""
+"""Tests for the freshness, schema, layout and conventions of the generated dashboards."""
 
 import json
 import re
@@ -9,50 +9,50 @@ from typing import Any
 import pytest
 import yaml
 
-from grafana.__main__ import HERE, generated
-from grafana.definitions import PAGES
-from grafana.layout import COLUMNS, FOLDER, Page, dashboard, section, shelf
-from grafana.panel_types import LABEL_COLOURS
+from grafana.__main__ import HERE, render_files
+from grafana.definitions import DASHBOARDS
+from grafana.layout import COLUMNS, FOLDER, DashboardSpec, build_dashboard, panel_row, section
+from grafana.panel_types import LABEL_COLORS
 from grafana.panels import CPU
 from grafana.sdk import JSONEncoder, model, register_default_plugins
 from paxos_twisted.observability.metrics import OUTCOMES
-from tests.monitoring.expressions import DASHBOARDS, Json, load, panels
+from tests.monitoring.expressions import DASHBOARD_FILES, Json, list_panels, load_dashboard
 
 ROOT = HERE.parent
 
 PANELS: list[tuple[str, Json]] = [
-    (f"{path.stem}: {panel['title']}", panel) for path in DASHBOARDS for panel in panels(load(path))
+    (f"{path.stem}: {panel['title']}", panel) for path in DASHBOARD_FILES for panel in list_panels(load_dashboard(path))
 ]
-PLOTS = [(where, panel) for where, panel in PANELS if panel["type"] != "text"]
+PLOTS = [(location, panel) for location, panel in PANELS if panel["type"] != "text"]
 UNITS = {
     "none", "short", "s", "bytes", "binBps", "reqps", "ops", "percentunit", "dateTimeFromNow",
 }  # fmt: skip
 
 
-@pytest.mark.parametrize(("path", "text"), generated().items(), ids=[path.name for path in generated()])
+@pytest.mark.parametrize(("path", "text"), render_files().items(), ids=[path.name for path in render_files()])
 def test_generated_file_is_current(path: Path, text: str) -> None:
     assert path.read_text(encoding="utf-8") == text, "run: python -m grafana"
 
 
-def test_there_is_no_dashboard_that_nobody_generates() -> None:
-    assert set(DASHBOARDS) <= set(generated())
-    assert len(DASHBOARDS) == len(PAGES)
+def test_no_stale_dashboard_files() -> None:
+    assert set(DASHBOARD_FILES) <= set(render_files())
+    assert len(DASHBOARD_FILES) == len(DASHBOARDS)
 
 
-@pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
-def test_the_sdk_reads_what_it_wrote(path: Path) -> None:
-    """Each field is one that Grafana's model knows, of the type that it knows."""
+@pytest.mark.parametrize("path", DASHBOARD_FILES, ids=lambda path: path.stem)
+def test_dashboard_round_trips_through_sdk(path: Path) -> None:
+    """A field that Grafana's model does not define would be lost."""
     register_default_plugins()
-    committed = load(path)
-    read = json.loads(json.dumps(model.Dashboard.from_json(committed), cls=JSONEncoder))
-    for link in read["links"]:
-        assert link.pop("placement") == "inControlsMenu"  # what the model puts in when it is left out, see layout.py
-    assert read == committed
+    committed = load_dashboard(path)
+    round_tripped = json.loads(json.dumps(model.Dashboard.from_json(committed), cls=JSONEncoder))
+    for link in round_tripped["links"]:
+        assert link.pop("placement") == "inControlsMenu"  # The model's default; see layout.py.
+    assert round_tripped == committed
 
 
-@pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
-def test_dashboard_keeps_to_the_conventions(path: Path) -> None:
-    committed = load(path)
+@pytest.mark.parametrize("path", DASHBOARD_FILES, ids=lambda path: path.stem)
+def test_dashboard_follows_conventions(path: Path) -> None:
+    committed = load_dashboard(path)
     assert committed["uid"] == f"paxos-{path.stem}"
     assert "id" not in committed
     assert "__inputs" not in committed
@@ -63,68 +63,71 @@ def test_dashboard_keeps_to_the_conventions(path: Path) -> None:
 
 def test_uids_and_titles_are_unique() -> None:
     for field in ("uid", "title"):
-        assert len({load(path)[field] for path in DASHBOARDS}) == len(DASHBOARDS)
+        assert len({load_dashboard(path)[field] for path in DASHBOARD_FILES}) == len(DASHBOARD_FILES)
 
 
-@pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
-def test_titles_and_ids_of_panels_are_unique(path: Path) -> None:
-    committed = load(path)
-    everything = [*panels(committed), *(row for row in committed["panels"] if row["type"] == "row")]
-    ids = [panel["id"] for panel in everything]
-    titles = [panel["title"] for panel in everything]
+@pytest.mark.parametrize("path", DASHBOARD_FILES, ids=lambda path: path.stem)
+def test_panel_titles_and_ids_are_unique(path: Path) -> None:
+    committed = load_dashboard(path)
+    panels_and_rows = [*list_panels(committed), *(row for row in committed["panels"] if row["type"] == "row")]
+    ids = [panel["id"] for panel in panels_and_rows]
+    titles = [panel["title"] for panel in panels_and_rows]
     assert len(set(ids)) == len(ids)
     assert len(set(titles)) == len(titles)
 
 
 def cells(panel: Json) -> set[tuple[int, int]]:
-    """Cells of the grid that a panel covers."""
-    where = panel["gridPos"]
-    columns, rows = range(where["x"], where["x"] + where["w"]), range(where["y"], where["y"] + where["h"])
+    """Return the grid cells that a panel covers."""
+    position = panel["gridPos"]
+    columns, rows = (
+        range(position["x"], position["x"] + position["w"]),
+        range(position["y"], position["y"] + position["h"]),
+    )
     return {(x, y) for x in columns for y in rows}
 
 
-@pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
-def test_panels_cover_the_page_without_overlap_or_hole(path: Path) -> None:
+@pytest.mark.parametrize("path", DASHBOARD_FILES, ids=lambda path: path.stem)
+def test_panels_fill_grid_without_overlaps_or_gaps(path: Path) -> None:
     covered: set[tuple[int, int]] = set()
-    for panel in load(path)["panels"]:
+    for panel in load_dashboard(path)["panels"]:
         assert not covered & cells(panel), f"{panel['title']} overlaps another panel"
         covered |= cells(panel)
     height = 1 + max(y for _, y in covered)
     assert covered == {(x, y) for x in range(COLUMNS) for y in range(height)}
 
 
-@pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
-def test_panels_come_in_the_order_in_which_they_are_read(path: Path) -> None:
-    places = [(panel["gridPos"]["y"], panel["gridPos"]["x"]) for panel in load(path)["panels"]]
-    assert all(before < after for before, after in pairwise(places))
+@pytest.mark.parametrize("path", DASHBOARD_FILES, ids=lambda path: path.stem)
+def test_panels_are_in_reading_order(path: Path) -> None:
+    positions = [(panel["gridPos"]["y"], panel["gridPos"]["x"]) for panel in load_dashboard(path)["panels"]]
+    assert all(before < after for before, after in pairwise(positions))
 
 
-@pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
-def test_page_begins_with_a_heading_and_ends_with_the_health_of_scrapes(path: Path) -> None:
-    committed = load(path)["panels"]
+@pytest.mark.parametrize("path", DASHBOARD_FILES, ids=lambda path: path.stem)
+def test_dashboard_starts_with_row_and_ends_with_scrape_health(path: Path) -> None:
+    committed = load_dashboard(path)["panels"]
     assert committed[0]["type"] == "row"
     assert [panel["title"] for panel in committed[-3:]] == [
-        "Can these numbers be believed?",
+        "Scrape health",
         "Scrapes",
-        "Time to scrape",
+        "Scrape duration",
     ]
 
 
-def test_the_first_screen_of_the_overview_says_who_leads_whether_all_is_well_and_since_when() -> None:
-    """A screen of 1080 pixels shows about 24 rows of the grid; the answers stand in the first seven."""
-    overview = load(HERE / "dashboards" / FOLDER / "overview.json")
-    first = [panel["title"] for panel in panels(overview) if panel["gridPos"]["y"] < 7]
-    assert first[:4] == ["Health", "State since", "Leader", "Leads since"]
-    assert first[4:] == ["Answers", "p99 latency", "Nodes down", "Alerts"]
+def test_overview_shows_key_status_first() -> None:
+    """A 1080-pixel screen shows about 24 grid rows. The key panels must be in the first seven."""
+    overview = load_dashboard(HERE / "dashboards" / FOLDER / "overview.json")
+    first = [panel["title"] for panel in list_panels(overview) if panel["gridPos"]["y"] < 7]
+    assert first[:4] == ["Health", "Health changed", "Leader", "Leader since"]
+    assert first[4:] == ["Throughput", "p99 latency", "Nodes down", "Alerts"]
 
 
-@pytest.mark.parametrize("panel", [each for _, each in PANELS], ids=[where for where, _ in PANELS])
-def test_panel_has_one_sentence(panel: Json) -> None:
+@pytest.mark.parametrize("panel", [panel for _, panel in PANELS], ids=[location for location, _ in PANELS])
+def test_panel_has_short_title_and_one_sentence_description(panel: Json) -> None:
     assert re.fullmatch(r"[A-Z][^.!?]*\.", panel["description"])
     assert len(panel["title"]) <= 32
 
 
-@pytest.mark.parametrize("panel", [each for _, each in PLOTS], ids=[where for where, _ in PLOTS])
+@pytest.mark.parametrize("panel", [panel for _, panel in PLOTS], ids=[location for location, _ in PLOTS])
 def test_panel_has_a_unit_thresholds_and_legends(panel: Json) -> None:
     defaults = panel["fieldConfig"]["defaults"]
     assert defaults["unit"] in UNITS
@@ -139,45 +142,47 @@ def test_panel_has_a_unit_thresholds_and_legends(panel: Json) -> None:
         assert panel["options"]["legend"]["showLegend"]
         style = defaults["custom"]["thresholdsStyle"]["mode"]
         assert style == ("dashed" if values else "off")
-    if panel["type"] == "stat":  # a colour says whether it is good, unless it only names a time or a rate
+    if panel["type"] == "stat":  # Stat panels are color-coded unless they show a time or a rate.
         is_neutral = defaults["unit"] in ("dateTimeFromNow", "reqps")
         assert is_neutral or values or defaults["mappings"]
 
 
-@pytest.mark.parametrize("panel", [each for _, each in PLOTS], ids=[where for where, _ in PLOTS])
-def test_queries_of_a_panel_are_told_apart(panel: Json) -> None:
+@pytest.mark.parametrize("panel", [panel for _, panel in PLOTS], ids=[location for location, _ in PLOTS])
+def test_panel_queries_have_unique_ref_ids(panel: Json) -> None:
     refs = [target["refId"] for target in panel["targets"]]
     assert refs == sorted(set(refs))
     for target in panel["targets"]:
         assert target["instant"] != target["range"]
 
 
-def test_marks_are_drawn_where_nodes_say() -> None:
+def test_annotations_use_reported_timestamps() -> None:
     """The unit of "series value as timestamp" is milliseconds."""
-    for path in DASHBOARDS:
-        for mark in load(path)["annotations"]["list"]:
-            assert mark["useValueForTime"] is True
-            assert "* 1000" in mark["expr"]
+    for path in DASHBOARD_FILES:
+        for annotation in load_dashboard(path)["annotations"]["list"]:
+            assert annotation["useValueForTime"] is True
+            assert "* 1000" in annotation["expr"]
 
 
-def test_a_shelf_that_is_not_as_wide_as_the_page_is_refused() -> None:
-    page = Page(uid="paxos-x", title="X", story="", sections=(section("one", shelf(8, (12, CPU), (13, CPU))),))
+def test_row_with_wrong_width_is_rejected() -> None:
+    spec = DashboardSpec(
+        uid="paxos-x", title="X", description="", sections=(section("one", panel_row(8, (12, CPU), (13, CPU))),)
+    )
     with pytest.raises(ValueError, match="24 columns"):
-        dashboard(page)
+        build_dashboard(spec)
 
 
 def provisioning(kind: str) -> Any:
     return yaml.safe_load((HERE / "provisioning" / kind / "paxos.yml").read_text(encoding="utf-8"))
 
 
-def test_the_data_source_is_provisioned_as_the_panels_name_it() -> None:
+def test_provisioned_data_source_matches_panels() -> None:
     assert provisioning("datasources")["apiVersion"] == 1
     (source,) = provisioning("datasources")["datasources"]
     assert (source["uid"], source["type"], source["access"]) == ("paxos-prometheus", "prometheus", "proxy")
     assert source["jsonData"] == {"timeInterval": "1s", "httpMethod": "POST"}
 
 
-def test_the_dashboards_are_provisioned_from_files() -> None:
+def test_dashboards_are_provisioned_from_files() -> None:
     assert provisioning("dashboards")["apiVersion"] == 1
     (provider,) = provisioning("dashboards")["providers"]
     assert provider["type"] == "file"
@@ -187,31 +192,35 @@ def test_the_dashboards_are_provisioned_from_files() -> None:
     assert "folder" not in provider
 
 
-def test_the_sdk_is_pinned_exactly() -> None:
+def test_sdk_version_is_pinned() -> None:
     """An unpinned install resolves to models of an old Grafana."""
     text = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     assert re.findall(r'"grafana-foundation-sdk([^"]*)"', text) == ["==0.0.21"]
 
 
-def test_only_panels_about_nodes_have_their_colours() -> None:
-    for where, panel in PLOTS:
+def test_node_colors_apply_only_to_per_node_panels() -> None:
+    for location, panel in PLOTS:
         if "^node" in json.dumps(panel["fieldConfig"]):
-            assert any(target["legendFormat"].startswith("node") for target in panel["targets"]), where
+            assert any(target["legendFormat"].startswith("node") for target in panel["targets"]), location
 
 
-def test_no_two_outcomes_of_requests_without_an_answer_have_one_colour() -> None:
+def test_failure_outcomes_have_distinct_colors() -> None:
     unserved = set(OUTCOMES) - {"ok", "rejected", "duplicate"}
-    colours = LABEL_COLOURS["{{outcome}}"]
-    assert len({colours[names] for names in colours for one in unserved if re.match(names, one)}) == len(unserved)
+    colors = LABEL_COLORS["{{outcome}}"]
+    assert len({colors[names] for names in colors for outcome in unserved if re.match(names, outcome)}) == len(unserved)
 
 
-def test_panels_about_a_bench_say_when_none_runs() -> None:
-    for where, panel in PLOTS:
+def test_benchmark_panels_have_no_data_text() -> None:
+    for location, panel in PLOTS:
         if all("bankclient_" in target["expr"] for target in panel["targets"]):
-            assert panel["fieldConfig"]["defaults"].get("noValue"), where
+            assert panel["fieldConfig"]["defaults"].get("noValue"), location
 
 
-def test_runbooks_name_panels_where_they_are() -> None:
-    there = {(panel["title"], load(path)["title"]) for path in DASHBOARDS for panel in panels(load(path))}
-    named = re.findall(r"\*([^*]+)\* \(dashboard \*([^*]+)\*\)", (ROOT / "docs/runbooks.md").read_text())
-    assert {(panel, f"Paxos: {page}") for panel, page in named} <= there
+def test_runbooks_reference_existing_panels() -> None:
+    existing = {
+        (panel["title"], load_dashboard(path)["title"])
+        for path in DASHBOARD_FILES
+        for panel in list_panels(load_dashboard(path))
+    }
+    referenced = re.findall(r"\*([^*]+)\* \(dashboard \*([^*]+)\*\)", (ROOT / "docs/runbooks.md").read_text())
+    assert {(panel, f"Paxos: {page}") for panel, page in referenced} <= existing

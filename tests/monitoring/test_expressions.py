@@ -1,13 +1,13 @@
-"""Whatever dashboards and rules ask for exists: metric, labels and, where they are declared, values of labels."""
+"""Check that dashboards and rules reference only existing metrics, labels and label values."""
 
 import pytest
 import yaml
 
-from prometheus.__main__ import FOLDER
-from tests.monitoring.expressions import Expression, known, of_dashboards, of_rules
-from tests.monitoring.promql_names import Selector, named
+from prometheus.__main__ import RULES_DIR
+from tests.monitoring.expressions import Expression, dashboard_expressions, known_series, rule_expressions
+from tests.monitoring.promql_names import Selector, find_references
 
-KNOWN = known()
+KNOWN_SERIES = known_series()
 
 SELECTORS = [
     ("up", [Selector("up", ())]),
@@ -21,52 +21,54 @@ SELECTORS = [
 
 
 @pytest.mark.parametrize(("expr", "selectors"), SELECTORS, ids=[case[0] for case in SELECTORS])
-def test_names_are_found(expr: str, selectors: list[Selector]) -> None:
-    assert named(expr).selectors == selectors
+def test_scanner_extracts_selectors(expr: str, selectors: list[Selector]) -> None:
+    assert find_references(expr).selectors == selectors
 
 
-def test_labels_of_groupings_are_found() -> None:
-    assert named("sum by (a, b) (x) and on (c) y * on (d) group_left (e) z").labels == set("abcde")
+def test_scanner_extracts_grouping_labels() -> None:
+    assert find_references("sum by (a, b) (x) and on (c) y * on (d) group_left (e) z").labels == set("abcde")
 
 
-ALL = [*of_dashboards(), *of_rules("record"), *of_rules("alert")]
+EXPRESSIONS = [*dashboard_expressions(), *rule_expressions("record"), *rule_expressions("alert")]
 
 
-@pytest.mark.parametrize("expression", ALL, ids=[each.where for each in ALL])
-def test_what_is_asked_for_exists(expression: Expression) -> None:
-    found = named(expression.expr)
-    assert found.selectors
+@pytest.mark.parametrize("expression", EXPRESSIONS, ids=[entry.location for entry in EXPRESSIONS])
+def test_referenced_series_exist(expression: Expression) -> None:
+    references = find_references(expression.expr)
+    assert references.selectors
     labels = {"peer"} if "label_replace" in expression.expr else set()
-    for metric, matchers in found.selectors:
-        assert metric in KNOWN, f"there is no metric {metric}"
-        labels |= set(KNOWN[metric])
-        for label, sign, value in matchers:
-            assert label in KNOWN[metric], f"{metric} has no label {label}"
-            values = KNOWN[metric][label]
+    for metric, matchers in references.selectors:
+        assert metric in KNOWN_SERIES, f"unknown metric {metric}"
+        labels |= set(KNOWN_SERIES[metric])
+        for label, operator, value in matchers:
+            assert label in KNOWN_SERIES[metric], f"{metric} has no label {label}"
+            values = KNOWN_SERIES[metric][label]
             if values is not None:
-                wanted = value.split("|") if sign in ("=~", "!~") else [value]
-                assert set(wanted) <= set(values), f"{metric}: {label} is one of {values}"
-    assert found.labels <= labels
+                matched_values = value.split("|") if operator in ("=~", "!~") else [value]
+                assert set(matched_values) <= set(values), f"{metric}: {label} is one of {values}"
+    assert references.labels <= labels
 
 
-@pytest.mark.parametrize("expression", ALL, ids=[each.where for each in ALL])
-def test_only_jobs_are_named_that_are_scraped(expression: Expression) -> None:
-    configuration = yaml.safe_load((FOLDER.parent / "prometheus.yml").read_text(encoding="utf-8"))
+@pytest.mark.parametrize("expression", EXPRESSIONS, ids=[entry.location for entry in EXPRESSIONS])
+def test_referenced_jobs_are_scraped(expression: Expression) -> None:
+    configuration = yaml.safe_load((RULES_DIR.parent / "prometheus.yml").read_text(encoding="utf-8"))
     jobs = {job["job_name"] for job in configuration["scrape_configs"]}
-    for _, matchers in named(expression.expr).selectors:
+    for _, matchers in find_references(expression.expr).selectors:
         assert {value for label, _, value in matchers if label == "job"} <= jobs
 
 
-@pytest.mark.parametrize("expression", of_dashboards(), ids=[each.where for each in of_dashboards()])
-def test_panels_keep_to_the_chosen_cluster(expression: Expression) -> None:
-    """… except those that compare engines: they are of different clusters."""
+@pytest.mark.parametrize(
+    "expression", dashboard_expressions(), ids=[entry.location for entry in dashboard_expressions()]
+)
+def test_panels_filter_by_selected_cluster(expression: Expression) -> None:
+    """Engine comparison panels are exempt because they span clusters."""
     if "group_left (engine)" in expression.expr:
         return
-    for metric, matchers in named(expression.expr).selectors:
+    for metric, matchers in find_references(expression.expr).selectors:
         assert ("cluster", "=", "$cluster") in matchers, metric
 
 
-def test_slots_and_leaders_of_nodes_are_never_added_up() -> None:
-    for each in ALL:
+def test_slot_and_leader_gauges_are_never_summed() -> None:
+    for entry in EXPRESSIONS:
         for metric in ("paxos_decided_slot", "paxos_applied_slot", "paxos_known_leader_id", "paxos_round"):
-            assert f"({metric}" not in each.expr or "sum" not in each.expr.partition(metric)[0][-20:], each.where
+            assert f"({metric}" not in entry.expr or "sum" not in entry.expr.partition(metric)[0][-20:], entry.location

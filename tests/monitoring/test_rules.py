@@ -1,4 +1,4 @@
-"""The rule files: current, valid, named by the conventions, each alert with its page."""
+"""Tests for the freshness, validity and conventions of the rule files."""
 
 import re
 import shutil
@@ -8,95 +8,97 @@ from pathlib import Path
 import pytest
 import yaml
 
-from paxos_twisted.security.ca import issue
-from prometheus.__main__ import FOLDER, generated
-from prometheus.alerts import ALERTS, RUNBOOKS
-from prometheus.recording import RECORDINGS
-from prometheus.rules import SEVERITIES, Alert, Recording, runbook_url
-from prometheus.thresholds import EVALUATION_S, JOB, MACHINES, SCRAPE_TIMEOUT_S
+from paxos_twisted.security.ca import issue_certificates
+from prometheus.__main__ import RULES_DIR, render_files
+from prometheus.alerts import ALERTS, RUNBOOK_URL
+from prometheus.recording import RECORDING_RULES
+from prometheus.rules import SEVERITIES, AlertRule, RecordingRule, runbook_url
+from prometheus.thresholds import EVALUATION_INTERVAL_S, HOST_JOB, JOB, SCRAPE_TIMEOUT_S
 
-HOME = FOLDER.parent
-ROOT = HOME.parent
+PROMETHEUS_DIR = RULES_DIR.parent
+ROOT = PROMETHEUS_DIR.parent
 
-PROMISED = """
+EXPECTED_ALERTS = """
 PaxosNoLeader PaxosQuorumLost PaxosNodeDown PaxosLeaderFlapping PaxosCommitStalled PaxosClientLatencyHigh
 PaxosFsyncSlow PaxosReactorBlocked PaxosReplicaLagging PaxosStateDiverged PaxosDiskNearlyFull PaxosClockSkew
-PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUntried
+PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUnverified
 """
 
 
 def run(*command: str) -> str:
-    """What a program prints when it succeeds."""
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    """Run a command, assert that it succeeds and return its output."""
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
-@pytest.mark.parametrize(("path", "text"), generated().items(), ids=[path.name for path in generated()])
+@pytest.mark.parametrize(("path", "text"), render_files().items(), ids=[path.name for path in render_files()])
 def test_generated_file_is_current(path: Path, text: str) -> None:
     assert path.read_text(encoding="utf-8") == text, "run: python -m prometheus"
 
 
-def test_there_is_no_rule_file_that_nobody_generates() -> None:
-    assert set(FOLDER.iterdir()) == {path for path in generated() if path.parent == FOLDER}
+def test_no_stale_rule_files() -> None:
+    assert set(RULES_DIR.iterdir()) == {path for path in render_files() if path.parent == RULES_DIR}
 
 
 @pytest.mark.requires("promtool")
 def test_prometheus_accepts_the_rules() -> None:
-    assert f"{len(ALERTS)} rules found" in run("promtool", "check", "rules", *map(str, FOLDER.iterdir()))
+    assert f"{len(ALERTS)} rules found" in run("promtool", "check", "rules", *map(str, RULES_DIR.iterdir()))
 
 
 @pytest.mark.requires("promtool")
 def test_prometheus_accepts_its_configuration_with_targets(tmp_path: Path) -> None:
-    shutil.copytree(HOME / "rules", tmp_path / "rules")
-    shutil.copy(HOME / "prometheus.yml", tmp_path)
-    issue(tmp_path / "certs", "demo", {}, ["prometheus"])
+    shutil.copytree(PROMETHEUS_DIR / "rules", tmp_path / "rules")
+    shutil.copy(PROMETHEUS_DIR / "prometheus.yml", tmp_path)
+    issue_certificates(tmp_path / "certs", "demo", {}, ["prometheus"])
     (tmp_path / "targets").mkdir()
-    for job in (JOB, MACHINES, "bankclient", "alertmanager"):
+    for job in (JOB, HOST_JOB, "bankclient", "alertmanager"):
         (tmp_path / "targets" / f"{job}.yml").write_text("- targets: ['127.0.0.1:9100']\n", encoding="utf-8")
     assert "WARNING" not in run("promtool", "check", "config", str(tmp_path / "prometheus.yml"))
 
 
 @pytest.mark.requires("amtool")
 def test_alertmanager_accepts_the_example() -> None:
-    run("amtool", "check-config", str(HOME / "alertmanager.yml"))
+    run("amtool", "check-config", str(PROMETHEUS_DIR / "alertmanager.yml"))
 
 
-def test_alertmanager_mutes_only_alerts_that_exist() -> None:
-    text = (HOME / "alertmanager.yml").read_text(encoding="utf-8")
+def test_inhibit_rules_reference_existing_alerts() -> None:
+    text = (PROMETHEUS_DIR / "alertmanager.yml").read_text(encoding="utf-8")
     assert set(re.findall(r"Paxos\w+", text)) - {"Paxos"} <= {alert.name for alert in ALERTS}
 
 
-def test_times_of_scrapes_are_those_that_the_rules_count_on() -> None:
-    configuration = yaml.safe_load((HOME / "prometheus.yml").read_text(encoding="utf-8"))["global"]
-    assert configuration["scrape_interval"] == configuration["evaluation_interval"] == f"{EVALUATION_S}s"
+def test_scrape_timing_matches_thresholds() -> None:
+    configuration = yaml.safe_load((PROMETHEUS_DIR / "prometheus.yml").read_text(encoding="utf-8"))["global"]
+    assert configuration["scrape_interval"] == configuration["evaluation_interval"] == f"{EVALUATION_INTERVAL_S}s"
     assert configuration["scrape_timeout"] == f"{SCRAPE_TIMEOUT_S * 1000:g}ms"
 
 
-def test_every_promised_alert_is_there() -> None:
-    assert {alert.name for alert in ALERTS} == set(PROMISED.split())
+def test_expected_alerts_are_defined() -> None:
+    assert {alert.name for alert in ALERTS} == set(EXPECTED_ALERTS.split())
 
 
 @pytest.mark.parametrize("alert", ALERTS, ids=lambda alert: alert.name)
-def test_alert_keeps_to_the_conventions(alert: Alert) -> None:
+def test_alert_follows_conventions(alert: AlertRule) -> None:
     assert re.fullmatch(r"Paxos([A-Z][a-z]+)+", alert.name)
     assert alert.severity in SEVERITIES
     assert alert.description.endswith(".")
     assert not alert.summary.endswith(".")
 
 
-def test_each_alert_leads_to_its_section_of_the_runbooks() -> None:
-    assert re.fullmatch(r"https://.+/docs/runbooks\.md", RUNBOOKS), "a relative link is useless in a notification"
+def test_every_alert_has_a_runbook() -> None:
+    assert re.fullmatch(r"https://.+/docs/runbooks\.md", RUNBOOK_URL), "a relative link is useless in a notification"
     text = (ROOT / "docs/runbooks.md").read_text(encoding="utf-8")
     sections = re.findall(r"^## (\w+)\n\n\*\*Clients:\*\* ", text, re.MULTILINE)
-    assert {f"{RUNBOOKS}#{name.lower()}" for name in sections} == {runbook_url(alert, RUNBOOKS) for alert in ALERTS}
+    assert {f"{RUNBOOK_URL}#{name.lower()}" for name in sections} == {
+        runbook_url(alert, RUNBOOK_URL) for alert in ALERTS
+    }
 
 
-@pytest.mark.parametrize("rule", RECORDINGS, ids=lambda rule: rule.name)
-def test_recording_rule_keeps_to_the_conventions(rule: Recording) -> None:
+@pytest.mark.parametrize("rule", RECORDING_RULES, ids=lambda rule: rule.name)
+def test_recording_rule_follows_conventions(rule: RecordingRule) -> None:
     level, metric, operation = rule.name.split(":")
     assert level in ("node", "cluster")
     assert rule.labels == (("cluster", "node") if level == "node" else ("cluster",))
     assert re.fullmatch(r"paxos(_[a-z]+)+", metric)
     assert re.fullmatch(r"[a-z0-9]+(_[a-z0-9]+)*", operation)
-    assert rule.meaning.endswith(".")
+    assert rule.description.endswith(".")

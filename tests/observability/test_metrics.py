@@ -1,4 +1,4 @@
-"""The catalogue: every name keeps to the conventions, every label set is there from the start, the page is current."""
+"""Tests of the metric catalog, its naming conventions and its exposition."""
 
 import re
 import subprocess
@@ -12,13 +12,26 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 from paxos_twisted.consensus.events import LeaderChanged
-from paxos_twisted.observability.metric_types import Family, Group, Histogram, Labels, counter, histogram
-from paxos_twisted.observability.metrics import LEADER_CAUSES, THRESHOLDS, Metrics, catalogue, document
+from paxos_twisted.observability.metric_types import (
+    Histogram,
+    MetricFamily,
+    MetricGroup,
+    NodeLabels,
+    counter,
+    histogram,
+)
+from paxos_twisted.observability.metrics import (
+    ALERT_THRESHOLDS_S,
+    LEADER_CAUSES,
+    Metrics,
+    list_families,
+    render_reference,
+)
 from paxos_twisted.observability.registry import new_registry
 
 ROOT = Path(__file__).resolve().parents[2]
 
-LABELS = Labels(
+LABELS = NodeLabels(
     peers=("2", "3"),
     engine="multipaxos",
     app="bank",
@@ -26,10 +39,10 @@ LABELS = Labels(
     messages=("Prepare", "Promise", "Accept", "Learn"),
 )
 
-# Names that dashboards and alerts rely on. [conventions 5.1, "First catalogue"; engines and parts to come are left out]
-FIRST_CATALOGUE = """
+# Names that dashboards and alerts depend on.
+STABLE_NAMES = """
 paxos_build_info paxos_node_info paxos_is_leader paxos_known_leader_id paxos_round paxos_leader_changes_total
-paxos_suspicions_total paxos_restorations_total paxos_phase1_attempts_total paxos_phase1_duration_seconds
+paxos_suspicions_total paxos_suspicions_cleared_total paxos_phase1_attempts_total paxos_phase1_duration_seconds
 paxos_decided_slot paxos_applied_slot paxos_buffered_decisions paxos_slots_decided_total paxos_commit_duration_seconds
 paxos_apply_duration_seconds paxos_client_requests_total paxos_client_request_duration_seconds
 paxos_client_redirects_total paxos_client_connections paxos_messages_sent_total paxos_messages_received_total
@@ -42,13 +55,13 @@ paxos_failover_phase_seconds paxos_failover_phase_start_timestamp_seconds
 
 @pytest.fixture
 def metrics() -> Metrics:
-    made = Metrics(CollectorRegistry(), LABELS)
-    made.node.update(node="1", engine="multipaxos", app="bank", durability="fsync", policy="sticky")
-    return made
+    node_metrics = Metrics(CollectorRegistry(), LABELS)
+    node_metrics.node.update(node="1", engine="multipaxos", app="bank", durability="fsync", policy="sticky")
+    return node_metrics
 
 
-def values(metrics: Metrics) -> dict[str, float]:
-    """Every sample as a scrape sees it: "name{label=value,…}" -> number."""
+def scrape(metrics: Metrics) -> dict[str, float]:
+    """Scrape the metrics into a dict keyed by "name{label=value,…}"."""
     registry = CollectorRegistry()
     registry.register(metrics.collector)
     text = generate_latest(registry).decode()
@@ -61,17 +74,17 @@ def values(metrics: Metrics) -> dict[str, float]:
     return samples
 
 
-def test_catalogue_holds_the_promised_names() -> None:
-    assert set(FIRST_CATALOGUE.split()) - {family.name for family in catalogue()} == set()
+def test_catalog_contains_stable_names() -> None:
+    assert set(STABLE_NAMES.split()) - {family.name for family in list_families()} == set()
 
 
-@pytest.mark.parametrize("family", catalogue(), ids=lambda family: family.name)
-def test_family_keeps_to_the_conventions(family: Family) -> None:
+@pytest.mark.parametrize("family", list_families(), ids=lambda family: family.name)
+def test_family_follows_naming_conventions(family: MetricFamily) -> None:
     assert re.fullmatch(r"(paxos|chat|auction)_[a-z0-9]+(_[a-z0-9]+)*", family.name)
     assert family.name.endswith("_total") == (family.type == "counter")
     assert family.name.endswith("_info") == (family.type == "info")
     assert not re.search(r"(milliseconds|_ms|minutes|kilobytes)", family.name)
-    assert family.type != "histogram" or family.name.endswith(("_seconds", "_size"))  # a size counts things
+    assert family.type != "histogram" or family.name.endswith(("_seconds", "_size"))  # Sizes are unitless counts.
     assert set(family.labels) <= {
         "engine", "app", "op", "outcome", "peer", "type", "phase", "cause", "kind", "reason", "direction", "when",
         "side", "version", "revision", "python", "twisted", "node", "durability", "policy", "path", "state",
@@ -81,21 +94,23 @@ def test_family_keeps_to_the_conventions(family: Family) -> None:
 
 
 def test_names_are_unique() -> None:
-    names = [family.name for family in catalogue()]
+    names = [family.name for family in list_families()]
     assert len(set(names)) == len(names)
 
 
-@pytest.mark.parametrize("family", [family for family in catalogue() if family.bounds], ids=lambda family: family.name)
-def test_thresholds_of_alerts_are_bounds(family: Family) -> None:
+@pytest.mark.parametrize(
+    "family", [family for family in list_families() if family.bounds], ids=lambda family: family.name
+)
+def test_alert_thresholds_are_bucket_bounds(family: MetricFamily) -> None:
     assert list(family.bounds) == sorted(set(family.bounds))
-    covered = [threshold for threshold in THRESHOLDS if family.bounds[0] <= threshold <= family.bounds[-1]]
+    covered = [threshold for threshold in ALERT_THRESHOLDS_S if family.bounds[0] <= threshold <= family.bounds[-1]]
     assert set(covered) <= set(family.bounds)
     assert len(family.bounds) <= 16
 
 
-def test_every_label_set_is_there_from_the_start(metrics: Metrics) -> None:
-    samples = values(metrics)
-    for family in Metrics.declared:
+def test_all_label_combinations_are_initialized(metrics: Metrics) -> None:
+    samples = scrape(metrics)
+    for family in Metrics.families:
         assert any(key.startswith(family.name) for key in samples), family.name
     assert len([key for key in samples if key.startswith("paxos_client_requests_total")]) == 5 * 10
     assert len([key for key in samples if key.startswith("paxos_messages_sent_total")]) == 2 * 4
@@ -106,8 +121,8 @@ def test_every_label_set_is_there_from_the_start(metrics: Metrics) -> None:
     assert not [key for key in samples if "_created" in key]
 
 
-def test_numbers_of_hot_paths_arrive(metrics: Metrics) -> None:
-    before = values(metrics)
+def test_attribute_updates_appear_in_scrape(metrics: Metrics) -> None:
+    before = scrape(metrics)
     metrics.leader_changes["suspect"] += 1
     metrics.messages_sent["2", "Accept"] += 3
     metrics.client_requests["deposit", "ok"] += 5
@@ -116,7 +131,7 @@ def test_numbers_of_hot_paths_arrive(metrics: Metrics) -> None:
     metrics.failover_phase["detect"] = 0.25
     metrics.commit_duration.observe(0.0100, 2)
     metrics.peer_rtt["3"].observe(99.0)
-    after = values(metrics)
+    after = scrape(metrics)
     changed = {key: value for key, value in after.items() if value != before[key]}
     assert set(after) == set(before)
     assert {key: value for key, value in changed.items() if "_bucket" not in key} == {
@@ -132,34 +147,32 @@ def test_numbers_of_hot_paths_arrive(metrics: Metrics) -> None:
         "paxos_peer_rtt_seconds_sum{peer=3}": 99,
     }
     assert "paxos_commit_duration_seconds_bucket{app=bank,le=0.004}" not in changed
-    assert changed["paxos_commit_duration_seconds_bucket{app=bank,le=0.01}"] == 2  # bounds are inclusive
+    assert changed["paxos_commit_duration_seconds_bucket{app=bank,le=0.01}"] == 2  # Bounds are inclusive.
     assert changed["paxos_commit_duration_seconds_bucket{app=bank,le=+Inf}"] == 2
     assert changed["paxos_peer_rtt_seconds_bucket{le=+Inf,peer=3}"] == 1
 
 
-def test_value_that_was_not_declared_is_counted_and_stops_nothing(metrics: Metrics) -> None:
+def test_undeclared_label_value_is_counted(metrics: Metrics) -> None:
     metrics.leader_changes["eclipse"] += 1
-    assert values(metrics)["paxos_leader_changes_total{cause=eclipse}"] == 1
+    assert scrape(metrics)["paxos_leader_changes_total{cause=eclipse}"] == 1
 
 
 def test_gauges_are_refreshed_before_a_scrape(metrics: Metrics) -> None:
     def refresh() -> None:
         metrics.client_connections = 7
 
-    metrics.collector.before.append(refresh)
-    assert values(metrics)["paxos_client_connections{}"] == 7
+    metrics.collector.before_scrape.append(refresh)
+    assert scrape(metrics)["paxos_client_connections{}"] == 7
 
 
-def test_causes_of_the_engine_are_declared() -> None:
+def test_leader_change_causes_are_declared() -> None:
     doc = LeaderChanged.__doc__ or ""
     assert doc
     assert {"start", "suspect", "restore", "handover", "round", "quorum"} == set(LEADER_CAUSES)
 
 
-def test_an_engine_or_application_adds_its_own_families(metrics: Metrics) -> None:
-    class AuctionMetrics(Group):
-        """An auction."""
-
+def test_additional_group_is_exported(metrics: Metrics) -> None:
+    class AuctionMetrics(MetricGroup):
         bids: dict[str, int] = counter("auction_bids_total", "Bids.", outcome=("ok", "fail"))
         lead: Histogram = histogram("auction_lead_seconds", "Time in the lead.", (1.0, 2.0))
 
@@ -167,13 +180,13 @@ def test_an_engine_or_application_adds_its_own_families(metrics: Metrics) -> Non
     metrics.collector.groups.append(auction)
     auction.bids["ok"] += 1
     auction.lead.observe(1.5)
-    samples = values(metrics)
+    samples = scrape(metrics)
     assert samples["auction_bids_total{outcome=ok}"] == 1
     assert samples["auction_bids_total{outcome=fail}"] == 0
     assert samples["auction_lead_seconds_bucket{le=2.0}"] == 1
 
 
-def test_two_nodes_in_one_process_share_nothing(metrics: Metrics) -> None:
+def test_instances_do_not_share_values(metrics: Metrics) -> None:
     other = Metrics(CollectorRegistry(), LABELS)
     metrics.leader_changes["start"] += 1
     metrics.wal_errors += 1
@@ -181,7 +194,7 @@ def test_two_nodes_in_one_process_share_nothing(metrics: Metrics) -> None:
     assert other.wal_errors == 0
 
 
-def test_same_metrics_twice_in_a_registry_are_an_error() -> None:
+def test_duplicate_registration_is_rejected() -> None:
     registry = CollectorRegistry()
     Metrics(registry, LABELS)
     with pytest.raises(ValueError, match="Duplicated timeseries"):
@@ -189,22 +202,22 @@ def test_same_metrics_twice_in_a_registry_are_an_error() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(-1, 20), st.integers(1, 5))))
-def test_histogram_counts_like_a_slow_obvious_one(observations: list[tuple[float, int]]) -> None:
+def test_histogram_matches_naive_implementation(observations: list[tuple[float, int]]) -> None:
     bounds = (0.001, 0.01, 0.1, 1.0, 10.0)
-    fast = Histogram(bounds)
+    actual = Histogram(bounds)
     for value, count in observations:
-        fast.observe(value, count)
-    for text, total in fast.accumulated():
+        actual.observe(value, count)
+    for text, total in actual.get_cumulative_buckets():
         assert total == sum(count for value, count in observations if max(value, 0.0) <= float(text))
-    assert fast.sum == pytest.approx(sum(max(value, 0.0) * count for value, count in observations))
+    assert actual.sum == pytest.approx(sum(max(value, 0.0) * count for value, count in observations))
 
 
-def test_the_process_is_seen_where_proc_shows_processes_only(tmp_path: Path) -> None:
-    """As a deployed node sees it, see `ProcSubset=pid` in its unit."""
+def test_process_metrics_work_with_restricted_proc(tmp_path: Path) -> None:
+    """Deployed nodes run with systemd's `ProcSubset=pid`."""
     (tmp_path / "self").symlink_to("/proc/self")
     text = generate_latest(new_registry(str(tmp_path))).decode()
-    seen = dict(line.split() for line in text.splitlines() if line.startswith("process_"))
-    assert seen.keys() == {
+    samples = dict(line.split() for line in text.splitlines() if line.startswith("process_"))
+    assert samples.keys() == {
         "process_virtual_memory_bytes",
         "process_resident_memory_bytes",
         "process_start_time_seconds",
@@ -212,20 +225,20 @@ def test_the_process_is_seen_where_proc_shows_processes_only(tmp_path: Path) -> 
         "process_open_fds",
         "process_max_fds",
     }
-    assert all(float(value) > 0 for value in seen.values())
-    assert time.time() - 86_400 < float(seen["process_start_time_seconds"]) < time.time() + 1
+    assert all(float(value) > 0 for value in samples.values())
+    assert time.time() - 86_400 < float(samples["process_start_time_seconds"]) < time.time() + 1
 
 
-def test_page_is_current() -> None:
+def test_metrics_reference_is_current() -> None:
     page = (ROOT / "docs" / "metrics.md").read_text()
-    assert page == document(), "type: python -m paxos_twisted.observability.metrics > docs/metrics.md"
+    assert page == render_reference(), "run: python -m paxos_twisted.observability.metrics > docs/metrics.md"
 
 
 @pytest.mark.requires("promtool")
-def test_promtool_finds_nothing_to_say() -> None:
+def test_promtool_reports_no_problems() -> None:
     registry = new_registry()
     Metrics(registry, LABELS).fsync_duration.observe(0.001)
-    done = subprocess.run(
+    result = subprocess.run(
         ["promtool", "check", "metrics"], input=generate_latest(registry), capture_output=True, timeout=60, check=False
     )
-    assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
+    assert (result.returncode, result.stdout, result.stderr) == (0, b"", b"")

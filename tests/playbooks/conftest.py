@@ -1,4 +1,4 @@
-"""Lets the tests of the lab import what lies in the folder ansible, and shows at the end what clients have noticed."""
+"""Make the ansible directory importable, and add load test results to the pytest summary."""
 
 import sys
 from pathlib import Path

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.playbooks.test_playbooks import ANSIBLE, PLAYBOOKS, program, read, run
+from tests.playbooks.test_playbooks import ANSIBLE, PLAYBOOKS, find_program, read_yaml, run
 
 ROOT = ANSIBLE.parent
 
 
 def run_playbook(*args: str, code: int, cwd: Path = ANSIBLE) -> str:
     """Run ansible-playbook and return its output with whitespace normalized."""
-    return " ".join(run(program("ansible-playbook"), *args, code=code, cwd=cwd).split())
+    return " ".join(run(find_program("ansible-playbook"), *args, code=code, cwd=cwd).split())
 
 
 def test_both_ansible_configs_are_equivalent() -> None:
@@ -28,7 +28,7 @@ def test_both_ansible_configs_are_equivalent() -> None:
 
 @pytest.mark.parametrize("name", PLAYBOOKS)
 def test_every_playbook_checks_the_inventory_first(name: str) -> None:
-    while imported := read(ANSIBLE / name)[0].get("ansible.builtin.import_playbook"):
+    while imported := read_yaml(ANSIBLE / name)[0].get("ansible.builtin.import_playbook"):
         name = imported
     assert name == "check_inventory.yml"
 

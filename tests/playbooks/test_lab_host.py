@@ -15,17 +15,17 @@ FORWARDING_SCRIPT = """
 import sys
 from virtual import network
 from virtual.host import run
-from virtual.plan import RUN, Lab
+from virtual.plan import RUN_DIR, Lab
 
 run("mount", "-t", "tmpfs", "tmpfs", "/run")
-RUN.mkdir()
-lab, outside = Lab.of("10.201.0.0/24"), Lab.of("10.202.0.0/24")
+RUN_DIR.mkdir()
+lab, outside = Lab.from_subnet("10.201.0.0/24"), Lab.from_subnet("10.202.0.0/24")
 network.make_network(outside)
 run("iptables", "-P", "FORWARD", "DROP")
 network.make_network(lab)
 network.make_network(lab)
-network.plug(lab.machines[0])
-network.plug(outside.machines[0])
+network.attach(lab.machines[0])
+network.attach(outside.machines[0])
 probe = "import socket, errno; s = socket.socket(); s.settimeout(10); "
 probe += "print(errno.errorcode[s.connect_ex(('10.202.0.1', 9))])"
 print(run("ip", "netns", "exec", lab.machines[0].netns, sys.executable, "-c", probe), end="")
@@ -41,7 +41,7 @@ def test_debian_keyring_is_required(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.requires(root=True)
 def test_lab_traffic_passes_a_drop_policy_and_leaves_no_rules() -> None:
-    if not all(map(host.find, ("iptables", "nft", "ip"))) or not host.may_make_namespaces():
+    if not all(map(host.find_command, ("iptables", "nft", "ip"))) or not host.can_create_namespaces():
         pytest.skip("requires root, iptables, nftables and iproute2")
     command = ["unshare", "--mount", "--net", sys.executable, "-B", "-c", FORWARDING_SCRIPT]
     output = subprocess.check_output(command, cwd=ANSIBLE, text=True)
@@ -57,7 +57,7 @@ def test_power_cut_requires_passwordless_sudo(tmp_path: Path, sudo_status: int) 
         (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
         (tmp_path / name).chmod(0o755)
     result = subprocess.run(
-        [ansible, "-i", "inventories/virtual", "node1", "-m", "debug", "-a", "var=crash_test_power_cut"],
+        [ansible, "-i", "inventories/virtual", "node1", "-m", "debug", "-a", "var=crash_test_power_off_command"],
         cwd=ANSIBLE,
         env=os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"},
         stdin=subprocess.DEVNULL,

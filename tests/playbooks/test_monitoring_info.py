@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.playbooks.test_inventory_checks import load
+from tests.playbooks.test_inventory_checks import load_module
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.ansible
 
 @pytest.fixture(scope="module")
 def module() -> Any:
-    return load(ANSIBLE / "library/paxos_monitoring_info.py")
+    return load_module(ANSIBLE / "library/paxos_monitoring_info.py")
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.playbooks.test_playbooks import ANSIBLE, program, run
+from tests.playbooks.test_playbooks import ANSIBLE, find_program, run
 
 
 @pytest.mark.ansible
@@ -21,21 +21,21 @@ def test_roles_find_their_files_from_an_external_playbook(tmp_path: Path) -> Non
     play = {
         "hosts": "all",
         "vars": {
-            "cluster_security": "clear",
+            "cluster_security": "plaintext",
             "cluster_release": {"release": "0123456789ab"},
             "cluster_machine": {"facts": host_facts},
         },
         "roles": ["backup", "paxosnode"],
-        "tasks": [{"debug": {"var": name}} for name in ("cluster_certs", "cluster_source")],
+        "tasks": [{"debug": {"var": name}} for name in ("cluster_cert_dir", "cluster_source")],
         "handlers": [{"name": "Reload systemd", "debug": {}}],  # The test host may not run systemd.
     }
     (tmp_path / "hosts.yml").write_text(yaml.safe_dump({"paxosnodes": {"hosts": {"node1": node}}}))
     (tmp_path / "site.yml").write_text(yaml.safe_dump([play]))
     args = ("--check", "--diff", "-i", str(tmp_path / "hosts.yml"), str(tmp_path / "site.yml"))
-    output = run(program("ansible-playbook"), *args, code=0)
+    output = run(find_program("ansible-playbook"), *args, code=0)
     assert "+# Usage: paxos-backup DIRECTORY KEEP" in output
     assert '+  - {id: 1, address: "10.0.0.1:7101"' in output
     assert "+ExecStart=/opt/paxos-twisted/0123456789ab/bin/paxosnode" in output
     assert "Write the node's certificate, configuration and systemd unit" in output
-    assert f"cluster_certs: {ANSIBLE}/.secrets/{tmp_path.name}-lab\n" in output
+    assert f"cluster_cert_dir: {ANSIBLE}/.secrets/{tmp_path.name}-lab\n" in output
     assert f"cluster_source: {ANSIBLE.parent}\n" in output

@@ -1,8 +1,7 @@
-"""The whole of it, for real and shortened: make machines, deploy and deploy again, bad days, break the leader, find a
-bug, remove all.
+"""End-to-end tests of deployment, maintenance, failover and teardown in the virtual lab.
 
-Needs root, the Debian packages that `paxoslab` asks for, and Ansible (`make setup`). The tests of this file
-run in their order, on the same machines.
+They require root, the `paxoslab` prerequisites and Ansible (`make setup`). The tests share one lab and must run in file
+order.
 """
 
 import base64
@@ -31,32 +30,32 @@ from urllib.parse import urlencode
 import msgspec
 import pytest
 from virtual import host, image, machine, network
-from virtual.main import _traces
+from virtual.main import _find_leftovers
 from virtual.plan import Lab, LabError
 
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config import config
-from paxos_twisted.config.certificates import make_certificates
-from paxos_twisted.protocol.frames import frame
-from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, PeerHello, Rejected
+from paxos_twisted.config.certificates import ensure_certificates
+from paxos_twisted.protocol.frames import encode_frame
+from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, HandshakeRejected, PeerHello
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
-from tests.monitoring.expressions import of_dashboards
+from tests.monitoring.expressions import dashboard_expressions
 from tests.playbooks.grafana_repository import serve_repository
-from tests.playbooks.test_inventory_checks import load
+from tests.playbooks.test_inventory_checks import load_module
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
 SUBNET = "10.79.79.0/24"
-"""Not the one of the lab that a person may be using."""
+"""A non-default subnet, to avoid disturbing a developer's lab."""
 
 SECRETS = ANSIBLE / ".secrets" / "virtual-10.79.79"
 
-PROGRAMS = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}"
+SEARCH_PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}"
 
 SO_RCVBUFFORCE = 33
-"""Lets root have a buffer of any size."""
+"""The socket option that lets root exceed the receive buffer limit."""
 
 pytestmark = [pytest.mark.integration, pytest.mark.lab]
 
@@ -64,33 +63,33 @@ Run = Callable[..., str]
 Versions = dict[str, Future[tuple[str, ...]]]
 
 
-def reason_why_not() -> str | None:
-    """What is missing here, in a sentence."""
+def find_skip_reason() -> str | None:
+    """Return the reason this host cannot run the lab, or None."""
     try:
-        host.demand()
+        host.check_prerequisites()
     except LabError as error:
         return "; ".join(str(error).splitlines())
-    if shutil.which("ansible-playbook", path=PROGRAMS) is None:
-        return "ansible-playbook is not here; run: make setup"
+    if shutil.which("ansible-playbook", path=SEARCH_PATH) is None:
+        return "ansible-playbook is not installed; run: make setup"
     if not image.image_path().is_dir():
         try:
             urllib.request.urlopen(f"{image.MIRROR}/dists/{image.SUITE}/Release", timeout=15).close()
         except (OSError, urllib.error.URLError) as error:
-            return f"the Debian mirror that machines are made from cannot be reached: {image.MIRROR}: {error}"
+            return f"the Debian mirror cannot be reached: {image.MIRROR}: {error}"
     return None
 
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
-    """Runs a command in the folder ansible, with the lab made before and gone afterwards."""
-    why = reason_why_not()
-    if why is not None:
-        pytest.skip(why)
+    """Create the lab and yield a function that runs commands in the ansible directory."""
+    reason = find_skip_reason()
+    if reason is not None:
+        pytest.skip(reason)
     sockets = tmp_path_factory.mktemp("ssh")
     temporary = tmp_path_factory.mktemp("ansible")
     environ = {
         **os.environ,
-        "PATH": PROGRAMS,
+        "PATH": SEARCH_PATH,
         "PAXOSLAB_SUBNET": SUBNET,
         "PAXOSLAB_MEMBERS": "3",
         "ANSIBLE_SSH_CONTROL_PATH_DIR": str(sockets),
@@ -98,9 +97,9 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         "ANSIBLE_NOCOLOR": "1",
     }
 
-    def run(*words: str, code: int = 0, **environment: str) -> str:
-        done = subprocess.run(
-            words,
+    def run(*args: str, code: int = 0, **environment: str) -> str:
+        result = subprocess.run(
+            args,
             cwd=ANSIBLE,
             env=environ | environment,
             stdin=subprocess.DEVNULL,
@@ -109,10 +108,14 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
             timeout=1200,
             check=False,
         )
-        assert done.returncode == code, f"{' '.join(words)}: {done.returncode}\n{done.stdout[-6000:]}\n{done.stderr}"
-        for verdict in re.findall(r"\d+ commands answered, none failed; [a-z ]+ \d+ ms", " ".join(done.stdout.split())):
-            print(f"under load: {words[3]}: {verdict}")
-        return done.stdout
+        assert result.returncode == code, (
+            f"{' '.join(args)}: {result.returncode}\n{result.stdout[-6000:]}\n{result.stderr}"
+        )
+        for verdict in re.findall(
+            r"\d+ commands answered, none failed; [a-z ]+ \d+ ms", " ".join(result.stdout.split())
+        ):
+            print(f"under load: {args[3]}: {verdict}")
+        return result.stdout
 
     run("./paxoslab", "down")
     try:
@@ -123,48 +126,48 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
             subprocess.run(["ssh", "-o", f"ControlPath={path}", "-O", "exit", "lab"], capture_output=True, check=False)
         run("./paxoslab", "down")
         shutil.rmtree(SECRETS, ignore_errors=True)
-    assert _traces(Lab.of(SUBNET)) == []
+    assert _find_leftovers(Lab.from_subnet(SUBNET)) == []
 
 
 @pytest.fixture(scope="module", autouse=True)
 def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Versions]:
-    """The options that deploy the "next" version, and a "broken" one. They are built while the first tests wait."""
-    folder = tmp_path_factory.mktemp("versions")
-    for version, name in product(("next", "broken"), load(ANSIBLE / "tools" / "release.py").SOURCES):
-        place = folder / version / name
-        place.parent.mkdir(parents=True, exist_ok=True)
-        (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, place)
-    with (folder / "next/paxos_twisted/__init__.py").open("a") as file:
-        file.write("\nfrom paxos_twisted_lab.next_version import pretend\npretend()\n")
+    """Build the "next" and "broken" releases in the background, and yield futures of their deploy options."""
+    directory = tmp_path_factory.mktemp("versions")
+    for version, name in product(("next", "broken"), load_module(ANSIBLE / "tools" / "release.py").SOURCES):
+        path = directory / version / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, path)
+    with (directory / "next/paxos_twisted/__init__.py").open("a") as file:
+        file.write("\nfrom paxos_twisted_lab.next_version import emulate_future_version\nemulate_future_version()\n")
     # Disable request deduplication, so that retried commands are applied twice and failover_test.yml must fail.
-    with (folder / "broken/paxos_twisted/server/options.py").open("a") as file:
+    with (directory / "broken/paxos_twisted/server/options.py").open("a") as file:
         file.write("\nfrom paxos_twisted_lab.simulator.mutants import MUTANTS\n")
         file.write("MUTANTS['no-session-table'].patch(setattr)\n")
 
     def build(source: Path) -> tuple[str, ...]:
-        words = (f"--target=3.11-{platform.machine()}", f"--source={source}", f"--out={source}-built")
-        run("nice", sys.executable, "tools/release.py", *words)
+        args = (f"--target=3.11-{platform.machine()}", f"--source={source}", f"--out={source}-built")
+        run("nice", sys.executable, "tools/release.py", *args)
         return ("-e", f"cluster_source={source}", "-e", f"cluster_build_dir={source}-built")
 
     with ThreadPoolExecutor(1) as threads:
-        yield {name: threads.submit(build, folder / name) for name in ("next", "broken")}
+        yield {name: threads.submit(build, directory / name) for name in ("next", "broken")}
         threads.shutdown(cancel_futures=True)
 
 
-def playbook(name: str, *words: str) -> tuple[str, ...]:
+def playbook(name: str, *args: str) -> tuple[str, ...]:
     offline = ("-e", "grafana_repo=http://127.0.0.1:1")  # Behave the same with and without internet access.
-    return ("ansible-playbook", "-i", "inventories/virtual", f"{name}.yml", *offline, *words)
+    return ("ansible-playbook", "-i", "inventories/virtual", f"{name}.yml", *offline, *args)
 
 
-def recap(output: str) -> dict[str, dict[str, int]]:
-    """The numbers of PLAY RECAP, by host."""
+def parse_recap(output: str) -> dict[str, dict[str, int]]:
+    """Return the PLAY RECAP counters by host."""
     lines = output.partition("PLAY RECAP")[2].splitlines()
     rows = {line.split(" :")[0].strip(): re.findall(r"(\w+)=(\d+)", line) for line in lines if " : " in line}
     return {name: {key: int(value) for key, value in row} for name, row in rows.items()}
 
 
-def processes(run: Run) -> dict[str, str]:
-    """The node's process on each machine: the same number as before means that nobody has touched it."""
+def node_pids(run: Run) -> dict[str, str]:
+    """Return each node's PID, for detecting restarts."""
     show = ("sudo", "systemctl", "show", "--property=MainPID", "--value", "paxosnode.service")
     return {name: run("./paxoslab", "ssh", name, *show).strip() for name in ("node1", "node2", "node3")}
 
@@ -178,11 +181,11 @@ import collections, sys
 sys.version_info = collections.namedtuple("V", "major minor micro releaselevel serial")(3, 10, 12, "final", 0)
 PY
 """
-"""A Python that takes itself for an older one; Debian 12 has no such."""
+"""A script that installs a wrapper reporting Python 3.10, which Debian 12 does not ship."""
 
 
-def test_everything_that_is_wrong_with_bare_machines_is_told_at_once(run: Run, tmp_path: Path) -> None:
-    """A port that is taken, a full disk, a machine that is off, an old Python: a sentence each, and nothing touched."""
+def test_preflight_reports_all_host_problems(run: Run, tmp_path: Path) -> None:
+    """Cover a port conflict, a full disk, a powered-off host and an old Python in a single run."""
     listen = "sudo systemd-run --quiet --unit=squatter /usr/bin/python3 -m http.server 7101"
     run("./paxoslab", "ssh", "node1", listen)
     run("./paxoslab", "ssh", "node1", "until ss --listening --numeric --tcp | grep -q :7101; do sleep 0.1; done")
@@ -197,28 +200,28 @@ def test_everything_that_is_wrong_with_bare_machines_is_told_at_once(run: Run, t
     assert re.search(r"node2: has \d+ MB left at /var/lib/paxosnode, but a node needs 100 or more", text)
     assert "node3 cannot be reached: no response; check the address and that the host is up" in text
     assert "monitor: has Python 3.10.12 as /usr/bin/python3, and 3.11 is needed" in text
-    assert all(row["changed"] == 0 for row in recap(output).values())
+    assert all(row["changed"] == 0 for row in parse_recap(output).values())
     run("./paxoslab", "ssh", "node1", "sudo systemctl stop squatter.service")
     run("./paxoslab", "ssh", "node2", "sudo rm /var/lib/paxosnode/photos")
     run("./paxoslab", "boot", "node3")
 
 
-def test_a_wrong_key_is_told(run: Run, tmp_path: Path) -> None:
+def test_wrong_ssh_key_is_reported(run: Run, tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(tmp_path / "key")], check=True)
     (tmp_path / "ssh").mkdir()
-    wrong = ("-e", f"ansible_ssh_private_key_file={tmp_path / 'key'}")
-    output = run(*playbook("deploy", *wrong), code=2, ANSIBLE_SSH_CONTROL_PATH_DIR=str(tmp_path / "ssh"))
+    wrong_key = ("-e", f"ansible_ssh_private_key_file={tmp_path / 'key'}")
+    output = run(*playbook("deploy", *wrong_key), code=2, ANSIBLE_SSH_CONTROL_PATH_DIR=str(tmp_path / "ssh"))
     assert output.count("cannot be reached: SSH authentication failed; check ansible_user") >= 4
 
 
-def test_deploy_serves_and_a_second_run_changes_nothing(run: Run) -> None:
-    checked = recap(run(*playbook("deploy", "--check", "--diff")))
+def test_deploy_succeeds_and_is_idempotent(run: Run) -> None:
+    checked = parse_recap(run(*playbook("deploy", "--check", "--diff")))
     assert all(row["failed"] == 0 and row["changed"] > 0 for row in checked.values())
     first = run(*playbook("deploy"))
     assert "all nodes agree" in first
     assert "Skipping Grafana: monitor cannot download" in first
     assert re.search(r"Leader: +node\d.*http://10.79.79.100:9090.*Grafana:.*bankclient --bench", first, re.DOTALL)
-    second = recap(run(*playbook("deploy")))
+    second = parse_recap(run(*playbook("deploy")))
     assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0)
 
 
@@ -231,7 +234,7 @@ def run_roles(run: Run, directory: Path, roles: str, *options: str, entry: str =
     """Run the space-separated `roles` on the monitoring host, from a playbook outside the repository."""
     tasks = [{"include_role": {"name": role, "tasks_from": entry}} for role in roles.split()]
     (directory / "roles.yml").write_text(json.dumps([{"hosts": "monitoring", "become": True, "tasks": tasks}]))
-    paths = json.dumps({"cluster_certs": str(SECRETS), "cluster_source": str(ANSIBLE.parent)})
+    paths = json.dumps({"cluster_cert_dir": str(SECRETS), "cluster_source": str(ANSIBLE.parent)})
     return run(*playbook(str(directory / "roles"), "-e", paths, *options), code=code)
 
 
@@ -315,90 +318,91 @@ def test_existing_monitoring_services_are_left_unchanged(run: Run, tmp_path: Pat
         )
 
 
-def test_playbooks_can_look_without_touching(run: Run) -> None:
-    before = processes(run)
+def test_check_mode_does_not_restart_nodes(run: Run) -> None:
+    before = node_pids(run)
     verify = ("deploy", "--tags", "verify")
-    looks = [verify, ("rolling_restart", "--check"), ("backup", "--check")]
+    invocations = [verify, ("rolling_restart", "--check"), ("backup", "--check")]
     with ThreadPoolExecutor() as threads:
-        verified, *_ = threads.map(lambda words: run(*playbook(*words)), looks)
+        verified, *_ = threads.map(lambda args: run(*playbook(*args)), invocations)
     assert "all nodes agree" in verified
-    assert processes(run) == before
+    assert node_pids(run) == before
 
 
-def shown(page: str) -> set[str]:
-    """The metrics of a node that have values."""
+def metric_names(page: str) -> set[str]:
+    """Return the names of the metrics that have samples."""
     return {re.split(r"[ {]", line)[0] for line in page.splitlines() if line and not line.startswith("#")}
 
 
-def test_a_deployed_node_shows_the_metrics_of_a_local_one(run: Run, tmp_path: Path) -> None:
-    """Its unit hides most of the machine from it."""
+def test_deployed_node_exports_same_metrics_as_local_node(run: Run, tmp_path: Path) -> None:
+    """The systemd sandbox hides much of the host, which could break process metrics."""
     with LocalCluster.create(tmp_path / "local") as cluster:
         cluster.start()
-        cluster.wait_served()
-        local = shown(cluster.apis[cluster.members[0]].metrics())
+        cluster.wait_available()
+        local = metric_names(cluster.apis[cluster.members[0]].metrics())
     assert "process_cpu_seconds_total" in local
-    context = ssl.create_default_context(cafile=SECRETS / "ca.crt")  # as curl does: it looks at the address, too
+    context = ssl.create_default_context(cafile=SECRETS / "ca.crt")  # Verify the address too, as curl does.
     context.load_cert_chain(SECRETS / "prometheus.crt", SECRETS / "prometheus.key")
     with urllib.request.urlopen("https://10.79.79.1:7201/metrics", timeout=10, context=context) as page:
-        assert shown(page.read().decode()) == local
+        assert metric_names(page.read().decode()) == local
 
 
-def test_a_stranger_with_a_sniffer_and_the_configuration_gets_nothing(run: Run, tmp_path: Path) -> None:
-    def inside(words: str) -> str:
-        return run("./paxoslab", "ssh", "node1", f"sudo PAXOS_CONFIG=/etc/paxosnode/cluster.yml {words}")
+def test_eavesdropper_with_config_gains_no_access(run: Run, tmp_path: Path) -> None:
+    def run_on_node(command: str) -> str:
+        return run("./paxoslab", "ssh", "node1", f"sudo PAXOS_CONFIG=/etc/paxosnode/cluster.yml {command}")
 
-    before, account = processes(run), 4711471147
-    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as wire:
-        wire.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 26)
-        wire.bind((Lab.of(SUBNET).machine("node1").cable, 0))
-        wire.settimeout(60)
-        inside("paxosctl users add evelyn")
-        token = inside("paxosctl users token evelyn").strip()
-        inside(f"bankclient deposit {account} 100")
-        assert "it needs the right 'account 1'" in inside(f"PAXOS_TOKEN={token} bankclient withdraw 1 1 2>&1 || true")
+    before, account = node_pids(run), 4711471147
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as sniffer:
+        sniffer.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 26)
+        sniffer.bind((Lab.from_subnet(SUBNET).machine("node1").veth, 0))
+        sniffer.settimeout(60)
+        run_on_node("paxosctl user add evelyn")
+        token = run_on_node("paxosctl user token evelyn").strip()
+        run_on_node(f"bankclient deposit {account} 100")
+        assert "requires 'account 1'" in run_on_node(f"PAXOS_TOKEN={token} bankclient withdraw 1 1 2>&1 || true")
         urllib.request.urlopen("http://10.79.79.1:7201/livez", timeout=30).close()
-        while b"GET /livez" not in (packet := wire.recv(1 << 17)):  # this page is for everybody
-            assert not any(word in packet for word in (b"evelyn", token[-20:].encode(), account.to_bytes(8, "big")))
+        # This plaintext request marks the end of the capture.
+        while b"GET /livez" not in (packet := sniffer.recv(1 << 17)):
+            assert not any(item in packet for item in (b"evelyn", token[-20:].encode(), account.to_bytes(8, "big")))
 
-    (tmp_path / "cluster.yml").write_text(inside("cat /etc/paxosnode/cluster.yml"))
+    (tmp_path / "cluster.yml").write_text(run_on_node("cat /etc/paxosnode/cluster.yml"))
     stolen = config.load(tmp_path / "cluster.yml")
-    make_certificates(stolen)
-    guest, forger = (ssl._create_unverified_context() for _ in range(2))
-    forger.load_cert_chain(stolen.certs / "node-2.crt", stolen.certs / "node-2.key")
-    hellos = (
-        PeerHello(NEWEST, "virtual", NodeId(2), NodeId(1), stolen.shared.digest()),
+    ensure_certificates(stolen)
+    anonymous, forger = (ssl._create_unverified_context() for _ in range(2))
+    forger.load_cert_chain(stolen.cert_dir / "node-2.crt", stolen.cert_dir / "node-2.key")
+    handshakes = (
+        PeerHello(LATEST_FORMAT, "virtual", NodeId(2), NodeId(1), stolen.shared.digest()),
         ClientHello(PROTOCOL_VERSION, "virtual", "bank", 1, "evelyn:guess"),
     )
-    for context, hello in product((None, guest, forger), hellos):
+    for context, handshake in product((None, anonymous, forger), handshakes):
         plain = socket.create_connection(("10.79.79.1", 7101), timeout=30)
         outcome = pytest.raises((ssl.SSLError, ConnectionError)) if context is forger else nullcontext()
-        with context.wrap_socket(plain) if context else plain as line, outcome:
-            line.sendall(frame(msgspec.msgpack.encode(hello)))
-            told = msgspec.msgpack.decode(line.recv(4096)[4:], type=Rejected)
-            assert told.reason == ("certificate" if context else "security")
-    for page, order in ("status", None), ("admin/backup", b"{}"), ("admin/handover", b"{}"), ("admin/fault", b"{}"):
-        request = urllib.request.Request(f"https://10.79.79.1:7201/{page}", order, {"Content-Type": "application/json"})
+        with context.wrap_socket(plain) if context else plain as connection, outcome:
+            connection.sendall(encode_frame(msgspec.msgpack.encode(handshake)))
+            rejection = msgspec.msgpack.decode(connection.recv(4096)[4:], type=HandshakeRejected)
+            assert rejection.reason == ("certificate" if context else "security")
+    for page, body in ("status", None), ("admin/backup", b"{}"), ("admin/handover", b"{}"), ("admin/fault", b"{}"):
+        request = urllib.request.Request(f"https://10.79.79.1:7201/{page}", body, {"Content-Type": "application/json"})
         with pytest.raises(urllib.error.HTTPError, match="403") as refused:
-            urllib.request.urlopen(request, timeout=30, context=guest)
+            urllib.request.urlopen(request, timeout=30, context=anonymous)
         refused.value.close()
-    assert "balance 100" in inside(f"bankclient balance {account}")
-    assert processes(run) == before
+    assert "balance 100" in run_on_node(f"bankclient balance {account}")
+    assert node_pids(run) == before
 
 
-def test_a_data_disk_that_is_mounted_late_keeps_no_node_down(run: Run) -> None:
-    place = "/var/lib/paxosnode"
-    take = f"mkdir /mnt/disk && mount --bind {place} /mnt/disk && umount {place}"
-    give = f"mount --bind /mnt/disk {place} && umount /mnt/disk"
+def test_node_starts_after_late_disk_mount(run: Run) -> None:
+    path = "/var/lib/paxosnode"
+    unmount = f"mkdir /mnt/disk && mount --bind {path} /mnt/disk && umount {path}"
+    remount = f"mount --bind /mnt/disk {path} && umount /mnt/disk"
     refused = "until systemctl show --property=ExecMainStatus paxosnode | grep -q =2; do sleep 0.2; done"
     served = "until systemctl is-active --quiet paxosnode; do sleep 0.2; done"
-    script = (
-        f"systemctl stop paxosnode && {take} && systemctl start --no-block paxosnode && {refused} && {give} && {served}"
+    script = " && ".join(
+        ["systemctl stop paxosnode", unmount, "systemctl start --no-block paxosnode", refused, remount, served]
     )
     run("./paxoslab", "ssh", "node2", f"sudo timeout 120 sh -c '{script}'")
 
 
 @pytest.mark.parametrize(
-    ("settings", "sentence"),
+    ("settings", "message"),
     [
         pytest.param(
             ["cluster_port=7111"],
@@ -410,31 +414,39 @@ def test_a_data_disk_that_is_mounted_late_keeps_no_node_down(run: Run) -> None:
         ),
     ],
 )
-def test_a_live_cluster_is_left_as_it_is(run: Run, settings: list[str], sentence: str) -> None:
-    before = processes(run)
-    output = run(*playbook("deploy", *(word for setting in settings for word in ("-e", setting))), code=2)
-    assert sentence in " ".join(output.split())
+def test_unsafe_change_leaves_cluster_untouched(run: Run, settings: list[str], message: str) -> None:
+    before = node_pids(run)
+    output = run(*playbook("deploy", *(item for setting in settings for item in ("-e", setting))), code=2)
+    assert message in " ".join(output.split())
     assert "No changes were made" in output
-    assert processes(run) == before
+    assert node_pids(run) == before
 
 
-def test_a_node_whose_data_is_gone_or_not_its_own_is_not_started(run: Run) -> None:
-    before = processes(run)
+def test_node_with_missing_or_foreign_data_is_not_started(run: Run) -> None:
+    before = node_pids(run)
     data = "/var/lib/paxosnode"
     run("./paxoslab", "ssh", "node2", f"sudo systemctl stop paxosnode && sudo mv {data}/data {data}/away")
     output = run(*playbook("deploy"), code=2)
     assert "node2 has no data, but node1 and node3 have data." in output
     assert "Is its disk mounted?" in output
-    # The data of another node is found by the program itself.
+    # The node itself detects a data directory that belongs to another node.
     run("./paxoslab", "ssh", "node1", f"sudo tar -C {data} -cf - data > /tmp/data.tar && sudo chmod 644 /tmp/data.tar")
-    key, known = Lab.of(SUBNET).key, Lab.of(SUBNET).known_hosts
+    key, known_hosts = Lab.from_subnet(SUBNET).key, Lab.from_subnet(SUBNET).known_hosts
     archive = subprocess.run(
-        ["ssh", "-i", str(key), "-o", f"UserKnownHostsFile={known}", "lab@10.79.79.1", "cat /tmp/data.tar"],
+        ["ssh", "-i", str(key), "-o", f"UserKnownHostsFile={known_hosts}", "lab@10.79.79.1", "cat /tmp/data.tar"],
         capture_output=True,
         check=True,
     ).stdout
     subprocess.run(
-        ["ssh", "-i", str(key), "-o", f"UserKnownHostsFile={known}", "lab@10.79.79.2", f"sudo tar -C {data} -xf -"],
+        [
+            "ssh",
+            "-i",
+            str(key),
+            "-o",
+            f"UserKnownHostsFile={known_hosts}",
+            "lab@10.79.79.2",
+            f"sudo tar -C {data} -xf -",
+        ],
         input=archive,
         check=True,
     )
@@ -442,92 +454,95 @@ def test_a_node_whose_data_is_gone_or_not_its_own_is_not_started(run: Run) -> No
     assert f"node2: the data directory {data}/data cannot be used by node 2 of cluster virtual" in output
     run("./paxoslab", "ssh", "node2", f"sudo rm -r {data}/data && sudo mv {data}/away {data}/data")
     run("./paxoslab", "ssh", "node2", "sudo systemctl start paxosnode")
-    after = processes(run)
+    after = node_pids(run)
     assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
 
 
 @pytest.fixture
-def customer(run: Run) -> Iterator[None]:
-    """Pays in all the time, and sees by each balance that nothing was lost or done twice."""
-    is_over = threading.Event()
+def background_deposits(run: Run) -> Iterator[None]:
+    """Deposit continuously, checking each balance for lost or duplicated writes."""
+    stop = threading.Event()
 
-    def pay() -> None:
+    def deposit_until_stopped() -> None:
         nodes = ",".join(f"10.79.79.{number}:7101" for number in (1, 2, 3))
-        with connect(None, "bank", nodes=nodes, cluster="virtual", identity=str(SECRETS / "operator.crt")) as bank:
+        with connect(None, "bank", endpoints=nodes, cluster="virtual", identity=str(SECRETS / "operator.crt")) as bank:
             balance = bank.balance(8008)
-            while not is_over.wait(0.1):
+            while not stop.wait(0.1):
                 balance += 1
                 assert bank.deposit(8008, 1) == balance
 
     with ThreadPoolExecutor(1) as threads:
-        paying = threads.submit(pay)
+        future = threads.submit(deposit_until_stopped)
         yield
-        is_over.set()
-        paying.result()
+        stop.set()
+        future.result()
 
 
-@pytest.mark.usefixtures("customer")
-def test_a_lost_disk_is_replaced(run: Run) -> None:
-    before = processes(run)
+@pytest.mark.usefixtures("background_deposits")
+def test_lost_disk_is_replaced(run: Run) -> None:
+    before = node_pids(run)
     run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
     assert "The requested cluster change is unsafe" in run(
         *playbook("replace", "-e", "replace_node=node1"), code=2
-    )  # the wrong node
+    )  # Node 1 is not the node that lost its disk.
     assert "none failed" in run(*playbook("replace", "--skip-tags", "monitoring", "-e", "replace_node=node2"))
-    after = processes(run)
+    after = node_pids(run)
     assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
-    for name in after:  # and systemd takes none of them for one that stops
+    for name in after:  # No unit may be stuck in the deactivating state.
         assert run("./paxoslab", "ssh", name, "systemctl is-active paxosnode").strip() == "active"
 
 
-@pytest.mark.usefixtures("customer")
-def test_the_cluster_grows_and_shrinks_under_load(run: Run) -> None:
-    """The playbook itself judges what clients saw."""
-    before = processes(run)
+@pytest.mark.usefixtures("background_deposits")
+def test_cluster_scales_under_load(run: Run) -> None:
+    """The playbook checks the client history."""
+    before = node_pids(run)
     run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
     for members in ("5", "3"):
         output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
         assert "none failed" in output
-        told = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml members")
-        assert f"{members} members" in told
-    assert processes(run) == before
+        listing = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml member list")
+        assert f"{members} members" in listing
+    assert node_pids(run) == before
     assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
-    machine.discard(Lab.existing(SUBNET).machine("node5"))  # the tests go on with one that has left: node4
+    # Keep node4, so that later tests include a removed node.
+    machine.destroy(Lab.existing(SUBNET).machine("node5"))
 
 
-@pytest.mark.usefixtures("customer")
-def test_backups_are_made_and_tried_and_the_oldest_go(run: Run) -> None:
-    folder = "/var/backups/paxos-twisted"
-    run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {folder}/2001-01-01T000000Z.backup")
-    output = " ".join(run(*playbook("backup", "-e", "backup_keep=1")).split())  # it ends with restore.yml
-    assert "is good: cluster virtual" in output
+@pytest.mark.usefixtures("background_deposits")
+def test_backups_are_created_verified_and_pruned(run: Run) -> None:
+    directory = "/var/backups/paxos-twisted"
+    run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {directory}/2001-01-01T000000Z.backup")
+    # The playbook also runs restore.yml.
+    output = " ".join(run(*playbook("backup", "-e", "backup_retention_count=1")).split())
+    assert "is valid: cluster virtual" in output
     assert "the second cluster has the same state" in output
     assert output.count("none failed") == 2
-    look = f"sudo ls {folder}; cat /var/lib/prometheus/node-exporter/*.prom"
-    told = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_tried_timestamp_seconds \d+"
-    assert re.fullmatch(told, run("./paxoslab", "ssh", "monitor", look).strip())
+    command = f"sudo ls {directory}; cat /var/lib/prometheus/node-exporter/*.prom"
+    pattern = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_verified_timestamp_seconds \d+"
+    assert re.fullmatch(pattern, run("./paxoslab", "ssh", "monitor", command).strip())
 
 
 def test_certificates_are_renewed_under_load(run: Run) -> None:
-    before = processes(run)
+    before = node_pids(run)
     assert "none failed" in run(*playbook("renew"))
-    assert processes(run) == before
+    assert node_pids(run) == before
 
 
-@pytest.mark.usefixtures("customer")
-def test_another_version_comes_and_goes_under_load(run: Run, versions: Versions) -> None:
-    """The playbook itself judges what clients saw, and how often leadership moved."""
+@pytest.mark.usefixtures("background_deposits")
+def test_upgrade_and_rollback_under_load(run: Run, versions: Versions) -> None:
+    """The playbook checks the client history and the number of leader changes."""
     status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
-    for_good = ("-e", "upgrade_for_good=yes")  # nothing is new in this version: the shortest step that a load can have
-    for words, loads, count in ((versions["next"].result(), 1, 3), (for_good, 2, 0)):
-        output = run(*playbook("upgrade", *words))
+    # Finalizing is a no-op for this version, which tests the shortest possible load.
+    finalize = ("-e", "upgrade_finalize=yes")
+    for args, loads, count in ((versions["next"].result(), 1, 3), (finalize, 2, 0)):
+        output = run(*playbook("upgrade", *args))
         assert output.count("none failed") == loads
         assert run("./paxoslab", "ssh", "node1", status).count('"version": "0.3.0"') == count
 
 
 def empty_panels(metric_pattern: str, since: float) -> set[str]:
     """Return the panels that use a matching metric and have had no data in the deployed Prometheus since `since`."""
-    expressions = [entry for entry in of_dashboards() if re.search(metric_pattern, entry.expr)]
+    expressions = [entry for entry in dashboard_expressions() if re.search(metric_pattern, entry.expr)]
     assert expressions
     empty = set()
     for entry in expressions:
@@ -536,7 +551,7 @@ def empty_panels(metric_pattern: str, since: float) -> set[str]:
         with urllib.request.urlopen("http://10.79.79.100:9090/api/v1/query_range", form, timeout=60) as response:
             result = json.load(response)["data"]["result"]
         if all(value == "NaN" for series in result for _, value in series["values"]):
-            empty.add(entry.where)
+            empty.add(entry.location)
     return empty
 
 
@@ -549,16 +564,23 @@ def test_benchmark_without_options_fills_the_dashboard(run: Run) -> None:
     assert not empty_panels("bankclient_(?!failover)", started)
 
 
-def test_the_leader_is_killed_and_cut_off(run: Run, tmp_path: Path) -> None:
-    wanted = ["one-client", "three-clients", "lossy-clients", "leader-killed-lab", "leader-cut-off", "power-cut"]
-    scenarios = f"crash_test_scenarios={','.join(wanted)}"
+def test_failover_scenarios_pass(run: Run, tmp_path: Path) -> None:
+    scenario_names = [
+        "one-client",
+        "three-clients",
+        "lossy-clients",
+        "leader-killed-lab",
+        "leader-partitioned",
+        "power-loss",
+    ]
+    scenarios = f"crash_test_scenarios={','.join(scenario_names)}"
     started = time.time() + 5  # Exclude samples from the previous test's load.
-    output = run(*playbook("failover_test", "-e", scenarios, "-e", f"crash_test_folder={tmp_path}"))
+    output = run(*playbook("failover_test", "-e", scenarios, "-e", f"crash_test_report_dir={tmp_path}"))
     assert "violation" not in output
     report = json.loads((tmp_path / "report.json").read_text())
-    judged = {one["name"]: one["verdict"] for one in report["scenarios"]}
-    assert judged.keys() == set(wanted)
-    assert set(judged.values()) <= {"ok", "missed"}
+    verdicts = {scenario["name"]: scenario["verdict"] for scenario in report["scenarios"]}
+    assert verdicts.keys() == set(scenario_names)
+    assert set(verdicts.values()) <= {"ok", "missed"}
     assert output.index("Show the result of one-client") < output.index("Run scenario three-clients (2 of 6)")
     assert not empty_panels("bankclient_|paxos_failover_", started)
     assert_archive_has_no_secrets(tmp_path)
@@ -571,34 +593,34 @@ def assert_archive_has_no_secrets(directory: Path) -> None:
     assert not re.findall(rb'PRIVATE KEY|token": ?"|_TOKEN=|machines\.json|grafana-admin-password', archive)
 
 
-def test_a_story_is_played_on_machines(run: Run, tmp_path: Path) -> None:
-    """The same one as on processes. Ansible tells the program how to reach them."""
-    words = ("soak", "--rounds", "2", "--kind", "kill leader", "--kind", "deaf leader")
-    output = run("paxoscluster", *words, "--inventory", "inventories/virtual", "--output", "json", f"--dir={tmp_path}")
+def test_soak_experiment_runs_on_hosts(run: Run, tmp_path: Path) -> None:
+    """The experiment gets its connection details from the Ansible inventory."""
+    args = ("soak", "--rounds", "2", "--fault", "kill-leader", "--fault", "partition-leader-inbound")
+    output = run("paxoscluster", *args, "--inventory", "inventories/virtual", "--output", "json", f"--dir={tmp_path}")
     assert_archive_has_no_secrets(tmp_path)
-    assert json.loads(output)["facts"]["nodes"] == "3, each on a machine of its own"
+    assert json.loads(output)["environment"]["nodes"] == "3, each on its own host"
 
 
-def test_two_people_at_two_machines_one_of_them_redirected(run: Run) -> None:
-    """Each types transactions at a node that may not lead; one after the other they see the same account."""
+def test_clients_on_different_hosts_share_state(run: Run) -> None:
+    """Each client contacts its local node, which may redirect it to the leader."""
     for number, (name, balance) in enumerate([("node1", 100), ("node2", 200), ("node3", 300)], 1):
         config = "--config /etc/paxosnode/cluster.yml"
-        ask = f"sudo bankclient {config} --nodes 10.79.79.{number}:7101 --cluster virtual deposit 7007 100"
-        assert f"account 7007: balance {balance}" in run("./paxoslab", "ssh", name, ask)
+        command = f"sudo bankclient {config} --endpoints 10.79.79.{number}:7101 --cluster virtual deposit 7007 100"
+        assert f"account 7007: balance {balance}" in run("./paxoslab", "ssh", name, command)
 
 
-def test_the_lab_does_not_touch_other_networks(run: Run) -> None:
-    ours = network.traces(Lab.of(SUBNET))
-    assert ours and all("79-79" in trace or "79_79" in trace for trace in ours)
+def test_network_resources_are_scoped_to_subnet(run: Run) -> None:
+    resources = network.list_resources(Lab.from_subnet(SUBNET))
+    assert resources and all("79-79" in resource or "79_79" in resource for resource in resources)
 
 
-def test_a_new_cluster_begins_with_a_backup(run: Run, versions: Versions, tmp_path: Path) -> None:
-    """It gets the program with a bug that the next test needs, which saves a deployment."""
+def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_path: Path) -> None:
+    """This also installs the broken release for the next test, which saves a deployment."""
     paxosctl = "sudo -i paxosctl --output json"
     before = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/last.backup"))
     backup = tmp_path / "last.backup"
     backup.write_bytes(base64.b64decode(run("./paxoslab", "ssh", "monitor", "sudo base64 /tmp/last.backup")))
-    deploy = playbook("deploy", "--tags", "nodes", "-e", f"paxosnode_backup={backup}")
+    deploy = playbook("deploy", "--tags", "nodes", "-e", f"paxosnode_restore_from={backup}")
     assert "A backup can only be restored into a new cluster" in " ".join(run(*deploy, code=2).split())
     for name in ("node1", "node2", "node3"):
         run("./paxoslab", "ssh", name, "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
@@ -607,22 +629,22 @@ def test_a_new_cluster_begins_with_a_backup(run: Run, versions: Versions, tmp_pa
     assert after["digest"] == before["digest"]
 
 
-def test_a_program_with_a_bug_is_found_out(run: Run, tmp_path: Path) -> None:
-    """One safety rule is switched off: repeated requests are executed again. Clients that lose answers repeat them."""
-    words = ("-e", "crash_test_scenarios=lossy-clients", "-e", f"crash_test_folder={tmp_path / 'run'}")
-    output = run(*playbook("failover_test", *words), code=2)
-    assert "✗ each request took effect once" in output
+def test_failover_test_detects_injected_bug(run: Run, tmp_path: Path) -> None:
+    """With deduplication disabled, retries after lost replies are applied twice."""
+    args = ("-e", "crash_test_scenarios=lossy-clients", "-e", f"crash_test_report_dir={tmp_path / 'run'}")
+    output = run(*playbook("failover_test", *args), code=2)
+    assert "✗ each request was applied exactly once" in output
     assert "A check failed" in output
 
 
-def test_destroy_leaves_nothing_of_ours_and_takes_nothing_of_others(run: Run) -> None:
-    theirs = ["/etc/prometheus/rules/theirs.yml", "/opt/paxos-twisted/theirs"]
-    run("./paxoslab", "ssh", "monitor", f"sudo touch {' '.join(theirs)}")
+def test_destroy_removes_only_managed_files(run: Run) -> None:
+    unrelated = ["/etc/prometheus/rules/theirs.yml", "/opt/paxos-twisted/theirs"]
+    run("./paxoslab", "ssh", "monitor", f"sudo touch {' '.join(unrelated)}")
     run(*playbook("destroy", "-e", "confirm=yes"))
-    places = "/opt/paxos-twisted/* /etc/paxos* /var/lib/paxosnode/data /usr/local/bin/* /usr/local/lib/paxos*"
-    watching = "/etc/prometheus/certs/* /etc/prometheus/rules/* /etc/prometheus/targets/* /etc/grafana/paxos"
-    look = f"sudo sh -c 'ls -d {places} {watching} 2>/dev/null'"
-    for name, left in ("node1", []), ("node4", []), ("monitor", theirs):
-        said = run("./paxoslab", "ssh", name, f"{look}; systemctl is-active paxosnode || true")
-        assert said.split() == [*left, "inactive"]
+    installed_paths = "/opt/paxos-twisted/* /etc/paxos* /var/lib/paxosnode/data /usr/local/bin/* /usr/local/lib/paxos*"
+    monitoring_paths = "/etc/prometheus/certs/* /etc/prometheus/rules/* /etc/prometheus/targets/* /etc/grafana/paxos"
+    command = f"sudo sh -c 'ls -d {installed_paths} {monitoring_paths} 2>/dev/null'"
+    for name, expected in ("node1", []), ("node4", []), ("monitor", unrelated):
+        output = run("./paxoslab", "ssh", name, f"{command}; systemctl is-active paxosnode || true")
+        assert output.split() == [*expected, "inactive"]
     assert not SECRETS.exists()

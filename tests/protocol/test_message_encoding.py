@@ -1,6 +1,6 @@
-"""Golden bytes: what is on the wire today can be read by what is written tomorrow. [docs/wire.md]
+"""Golden encodings of all client and handshake messages.
 
-A change here is a change of the protocol: it needs a new PROTOCOL_VERSION.
+Changing any of these bytes changes the protocol and requires a new `PROTOCOL_VERSION`.
 """
 
 from typing import Any
@@ -10,43 +10,43 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, BankOp, BankResult, BankSeries
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, BankOp, BankOpBatch, BankResult
 from paxos_twisted.apps.chat.state_machine import Message
 from paxos_twisted.apps.kv.state_machine import Get
-from paxos_twisted.cli.docgen import messages_of
+from paxos_twisted.cli.docgen import find_messages
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol import client, handshake
 from paxos_twisted.protocol.client import (
-    FINAL_REFUSALS,
-    Answer,
-    AnswerBundle,
-    Answers,
-    Bundle,
+    FINAL_REJECTIONS,
     Events,
-    Follow,
-    Members,
+    MembershipUpdate,
     NoLeader,
+    OpBatchReply,
+    OpReply,
+    OutcomeUnknown,
     ProtocolError,
-    Read,
-    Reads,
+    ReadRequest,
+    ReadRequestBatch,
     Redirect,
-    Refused,
     Reply,
-    Unfollow,
-    Unknown,
-    body_of,
+    ReplyBatch,
+    RequestBatch,
+    RequestRejected,
+    Subscribe,
+    Unsubscribe,
+    extract_run,
 )
-from paxos_twisted.protocol.command import NOOP, Command, Series
+from paxos_twisted.protocol.command import NOOP, Command, OpBatch
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
-    ClientGreeting,
+    ClientHandshakeReply,
     ClientHello,
     ClientWelcome,
+    HandshakeRejected,
     Hello,
-    PeerGreeting,
+    PeerHandshakeReply,
     PeerHello,
     PeerWelcome,
-    Rejected,
     UserWelcome,
 )
 
@@ -58,53 +58,55 @@ GOLDEN = [
         id="Command with a transfer",
     ),
     pytest.param(
-        Answer(7, 3, BankResult(17, 100)),  # type: ignore[arg-type]
-        Answer[BankResult],
+        OpReply(7, 3, BankResult(17, 100)),  # type: ignore[arg-type]
+        OpReply[BankResult],
         "94 02 07 03 94 11 64 c0 c0",
-        id="Answer with a balance",
+        id="OpReply with a balance",
     ),
     pytest.param(
-        Series(7, 41, 3, 3, BankSeries.of([BankOp(DEPOSIT, 17, 100), BankOp(TRANSFER, 17, 90, 18)])),  # type: ignore[arg-type]
-        Series[BankSeries],
+        OpBatch(7, 41, 3, 3, BankOpBatch.from_ops([BankOp(DEPOSIT, 17, 100), BankOp(TRANSFER, 17, 90, 18)])),  # type: ignore[arg-type]
+        OpBatch[BankOpBatch],
         "96 0b 07 29 03 03 94 92 01 03 92 11 11 92 64 5a 92 00 12",
-        id="Series of two transactions",
+        id="OpBatch of two transactions",
     ),
     pytest.param(
-        Answers(7, 3, (100, (10, 0, 90))),  # type: ignore[arg-type]
-        Answers[BankSeries.told_type],
+        OpBatchReply(7, 3, (100, (10, 0, 90))),  # type: ignore[arg-type]
+        OpBatchReply[BankOpBatch.compact_result_type],
         "94 0c 07 03 92 64 93 0a 00 5a",
-        id="Answers with a balance and a transfer",
+        id="OpBatchReply with a balance and a transfer",
     ),
     pytest.param(
-        Bundle((Command(7, 41, 3, 2, BankOp(TRANSFER, 17, 100, 18)), Command(8, 41, 1, 1, BankOp(0, 17)))),  # type: ignore[arg-type]
-        Bundle[BankOp],
+        RequestBatch((Command(7, 41, 3, 2, BankOp(TRANSFER, 17, 100, 18)), Command(8, 41, 1, 1, BankOp(0, 17)))),  # type: ignore[arg-type]
+        RequestBatch[BankOp],
         "92 0d 92 96 01 07 29 03 02 94 03 11 64 12 96 01 08 29 01 01 94 00 11 00 00",
-        id="Bundle of two commands",
+        id="RequestBatch of two commands",
     ),
-    pytest.param(Members(("a:1",), (4,)), Members, "93 10 91 a3 61 3a 31 91 04", id="Members"),
     pytest.param(
-        AnswerBundle((Answer(7, 3, BankResult(17, 100)), Answer(8, 1, BankResult(17, 100)))),  # type: ignore[arg-type]
-        AnswerBundle[BankResult],
+        MembershipUpdate(("a:1",), (4,)), MembershipUpdate, "93 10 91 a3 61 3a 31 91 04", id="MembershipUpdate"
+    ),
+    pytest.param(
+        ReplyBatch((OpReply(7, 3, BankResult(17, 100)), OpReply(8, 1, BankResult(17, 100)))),  # type: ignore[arg-type]
+        ReplyBatch[BankResult],
         "92 0e 92 94 02 07 03 94 11 64 c0 c0 94 02 08 01 94 11 64 c0 c0",
-        id="AnswerBundle of two answers",
+        id="ReplyBatch of two replies",
     ),
     pytest.param(
-        Answer(7, 3, BankResult(17, 0, "no")),  # type: ignore[arg-type]
-        Answer[BankResult],
+        OpReply(7, 3, BankResult(17, 0, "no")),  # type: ignore[arg-type]
+        OpReply[BankResult],
         "94 02 07 03 94 11 00 a26e6f c0",
-        id="Answer with an error",
+        id="OpReply with an error",
     ),
     pytest.param(
-        Answer(7, 3, BankResult(17, 0, None, 100)),  # type: ignore[arg-type]
-        Answer[BankResult],
+        OpReply(7, 3, BankResult(17, 0, None, 100)),  # type: ignore[arg-type]
+        OpReply[BankResult],
         "94 02 07 03 94 11 00 c0 64",
-        id="Answer with both balances of a transfer",
+        id="OpReply with both balances of a transfer",
     ),
     pytest.param(
-        Refused(7, 3, "stale", "t"),  # type: ignore[arg-type]
+        RequestRejected(7, 3, "stale", "t"),  # type: ignore[arg-type]
         Reply,
         "95 03 07 03 a57374616c65 a174",
-        id="Refused",
+        id="RequestRejected",
     ),
     pytest.param(
         Redirect(7, 0, 2, "127.0.0.1:7102"),  # type: ignore[arg-type]
@@ -113,16 +115,16 @@ GOLDEN = [
         id="Redirect",
     ),
     pytest.param(NoLeader(7, 3, 50, "t"), Reply, "95 05 07 03 32 a174", id="NoLeader"),  # type: ignore[arg-type]
-    pytest.param(Unknown(7, 3, "t"), Reply, "94 06 07 03 a174", id="Unknown"),  # type: ignore[arg-type]
+    pytest.param(OutcomeUnknown(7, 3, "t"), Reply, "94 06 07 03 a174", id="OutcomeUnknown"),  # type: ignore[arg-type]
     pytest.param(ProtocolError("t"), Reply | ProtocolError, "92 07 a174", id="ProtocolError"),
     pytest.param(
-        Reads(-1, (Read(7, 3, Get("a")),)),  # type: ignore[arg-type]
-        Reads[Get],
+        ReadRequestBatch(-1, (ReadRequest(7, 3, Get("a")),)),  # type: ignore[arg-type]
+        ReadRequestBatch[Get],
         "93 0f ff 91 93 07 03 92 00 a161",
-        id="Reads",
+        id="ReadRequestBatch",
     ),
-    pytest.param(Follow("hall", -10), Follow | Unfollow, "93 08 a468616c6c f6", id="Follow"),
-    pytest.param(Unfollow("hall"), Follow | Unfollow, "92 09 a468616c6c", id="Unfollow"),
+    pytest.param(Subscribe("hall", -10), Subscribe | Unsubscribe, "93 08 a468616c6c f6", id="Subscribe"),
+    pytest.param(Unsubscribe("hall"), Subscribe | Unsubscribe, "92 09 a468616c6c", id="Unsubscribe"),
     pytest.param(
         Events("hall", 17, 3, (Message(bytes(16), 5, "a", "b"),)),
         Events[Message],
@@ -137,13 +139,13 @@ GOLDEN = [
     ),
     pytest.param(
         ClientWelcome(1, "demo", 2, 41, 16384),  # type: ignore[arg-type]
-        ClientGreeting,
+        ClientHandshakeReply,
         "97 65 01 a464656d6f 02 29 cd4000 c2",
         id="ClientWelcome",
     ),
     pytest.param(
         UserWelcome(1, "demo", 2, 41, 16384, True, 3),  # type: ignore[arg-type]
-        ClientGreeting,
+        ClientHandshakeReply,
         "98 69 01 a464656d6f 02 29 cd4000 c3 03",
         id="UserWelcome",
     ),
@@ -153,56 +155,63 @@ GOLDEN = [
         "98 66 01 a464656d6f 01 02 a173 00 a0",
         id="PeerHello",
     ),
-    pytest.param(PeerWelcome(1, 2), PeerGreeting, "93 67 01 02", id="PeerWelcome"),  # type: ignore[arg-type]
-    pytest.param(Rejected("full", "t"), ClientGreeting, "93 68 a466756c6c a174", id="Rejected to a client"),
-    pytest.param(Rejected("full", "t"), PeerGreeting, "93 68 a466756c6c a174", id="Rejected to a peer"),
+    pytest.param(PeerWelcome(1, 2), PeerHandshakeReply, "93 67 01 02", id="PeerWelcome"),  # type: ignore[arg-type]
+    pytest.param(
+        HandshakeRejected("full", "t"),
+        ClientHandshakeReply,
+        "93 68 a466756c6c a174",
+        id="HandshakeRejected to a client",
+    ),
+    pytest.param(
+        HandshakeRejected("full", "t"), PeerHandshakeReply, "93 68 a466756c6c a174", id="HandshakeRejected to a peer"
+    ),
 ]
 
 
 @pytest.mark.parametrize(("message", "type_", "golden"), GOLDEN)
-def test_message_has_these_bytes_and_is_read_from_them(message: Any, type_: Any, golden: str) -> None:
+def test_message_matches_golden_encoding(message: Any, type_: Any, golden: str) -> None:
     data = bytes.fromhex(golden)
     assert msgspec.msgpack.encode(message).hex(" ") == data.hex(" ")
     assert msgspec.msgpack.decode(data, type=type_) == message
 
 
 @given(st.lists(st.integers(0, 2**63 - 1), min_size=1, max_size=40))
-def test_a_bundle_holds_the_bytes_of_its_commands_whoever_has_made_it(clients: list[int]) -> None:
-    commands = tuple(Command(ClientId(number), 41, 3, 2, BankOp(TRANSFER, 17, 100, 18)) for number in clients)
+def test_extract_run_accepts_short_and_long_array_headers(clients: list[int]) -> None:
+    commands = tuple(Command(ClientId(client_id), 41, 3, 2, BankOp(TRANSFER, 17, 100, 18)) for client_id in clients)
     body = b"".join(map(msgspec.msgpack.encode, commands))
-    with_long_head = b"\x92\x0d\xdc" + len(commands).to_bytes(2, "big") + body
-    for payload in (msgspec.msgpack.encode(Bundle(commands)), with_long_head):
-        assert msgspec.msgpack.decode(payload, type=Bundle[BankOp]) == Bundle(commands)
-        assert body_of(payload) == body
+    with_long_header = b"\x92\x0d\xdc" + len(commands).to_bytes(2, "big") + body
+    for payload in (msgspec.msgpack.encode(RequestBatch(commands)), with_long_header):
+        assert msgspec.msgpack.decode(payload, type=RequestBatch[BankOp]) == RequestBatch(commands)
+        assert extract_run(payload) == body
 
 
-def test_a_bundle_must_begin_as_the_wire_says() -> None:
+def test_extract_run_rejects_noncanonical_prefix() -> None:
     payload = bytes.fromhex("dc0002 0d 91 96 01 07 29 03 02 94 03 11 64 12")
-    assert msgspec.msgpack.decode(payload, type=Bundle[BankOp]).commands[0].seq == 3
+    assert msgspec.msgpack.decode(payload, type=RequestBatch[BankOp]).commands[0].seq == 3
     with pytest.raises(ValueError, match="92 0d"):
-        body_of(payload)
+        extract_run(payload)
 
 
-def test_a_no_op_is_nil() -> None:
+def test_noop_is_msgpack_nil() -> None:
     assert NOOP == msgspec.msgpack.encode(None) == b"\xc0"
 
 
-def test_this_is_protocol_version_2() -> None:
+def test_protocol_version_is_2() -> None:
     assert PROTOCOL_VERSION == 2
 
 
 def test_every_message_has_golden_bytes() -> None:
-    shown = {type(parameters.values[0]) for parameters in GOLDEN}
-    assert {Command, *messages_of(client), *messages_of(handshake)} <= shown
+    covered = {type(parameters.values[0]) for parameters in GOLDEN}
+    assert {Command, *find_messages(client), *find_messages(handshake)} <= covered
 
 
-def test_no_two_messages_share_a_tag() -> None:
-    messages: list[type[msgspec.Struct]] = [Command, *messages_of(client), *messages_of(handshake)]
+def test_message_tags_are_unique() -> None:
+    messages: list[type[msgspec.Struct]] = [Command, *find_messages(client), *find_messages(handshake)]
     assert len({message.__struct_config__.tag for message in messages}) == len(messages)
 
 
-def test_temporary_refusals_are_not_final() -> None:
-    assert FINAL_REFUSALS.isdisjoint({"overloaded", "disk-full"})
+def test_transient_rejections_are_not_final() -> None:
+    assert FINAL_REJECTIONS.isdisjoint({"overloaded", "disk-full"})
 
 
 @pytest.mark.parametrize(
@@ -213,7 +222,7 @@ def test_temporary_refusals_are_not_final() -> None:
         pytest.param({"client": -1}, id="a negative client id"),
     ],
 )
-def test_a_hello_with_such_a_field_is_refused(field: dict[str, Any]) -> None:
+def test_hello_with_invalid_field_is_rejected(field: dict[str, Any]) -> None:
     hello = msgspec.structs.replace(ClientHello(1, "demo", "bank", 7), **field)
     with pytest.raises(msgspec.ValidationError):
         msgspec.msgpack.decode(msgspec.msgpack.encode(hello), type=Hello)

@@ -1,120 +1,122 @@
-"""What stays, and who waits, while a peer comes back."""
+"""Tests for log retention, client throttling and snapshot download while a peer catches up."""
 
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.state_transfer import (
-    PIECES_AHEAD,
-    PIECES_UNSAVED_MAX,
+    CHUNKS_IN_FLIGHT_MAX,
+    CHUNKS_UNSAVED_MAX,
     RETRIES_MAX,
     RETRY_MS,
-    Incoming,
     SnapshotData,
+    SnapshotDownload,
     SnapshotOffer,
 )
-from paxos_twisted.replica.catch_up_throttle import HELP_MS, Laggards
+from paxos_twisted.replica.catch_up_throttle import TRANSFER_WINDOW_MS, CatchUpThrottle
 
 MIB = 1024 * 1024
 
 
-def test_whatever_clients_write_a_peer_arrives_and_the_log_is_bounded() -> None:
-    """Clients write as fast as they may, a peer takes 10 MB a second of a state of 400 MB, and of the log behind it."""
-    laggards = Laggards(LIMITS)
-    state, log, told, now_ms, pieces = 400 * MIB, LIMITS.log_kept_bytes // 2, 0, 0, 0
-    longest, wait = log, 0
-    waits = []
-    while told < log:
+def test_peer_catches_up_under_load_with_bounded_log() -> None:
+    """Clients write as fast as allowed while a peer fetches a 400 MB snapshot and then the log at 10 MB/s."""
+    throttle = CatchUpThrottle(LIMITS)
+    state_bytes, log_bytes, sent_bytes, now_ms, chunks_sent = 400 * MIB, LIMITS.log_retention_bytes // 2, 0, 0, 0
+    max_log_bytes, stall_ms = log_bytes, 0
+    stalls_ms = []
+    while sent_bytes < log_bytes:
         now_ms += 20
-        if pieces * MIB // 5 < state:
-            laggards.on_piece(pieces, MIB // 5, now_ms)
-            pieces += 1
+        if chunks_sent * MIB // 5 < state_bytes:
+            throttle.on_chunk_sent(chunks_sent, MIB // 5, now_ms)
+            chunks_sent += 1
         else:
-            told += MIB // 5
-        laggards.on_tick(told, now_ms)
-        assert laggards.need_log(log)
-        if laggards.are_outrun(log):
-            wait += 20
+            sent_bytes += MIB // 5
+        throttle.on_tick(sent_bytes, now_ms)
+        assert throttle.should_retain_log(log_bytes)
+        if throttle.should_throttle(log_bytes):
+            stall_ms += 20
         else:
-            waits.append(wait)
-            wait = 0
-            log += 2 * MIB
-        longest = max(longest, log)
+            stalls_ms.append(stall_ms)
+            stall_ms = 0
+            log_bytes += 2 * MIB
+        max_log_bytes = max(max_log_bytes, log_bytes)
         assert now_ms < 10 * 60 * 1000
-    assert longest <= 2 * LIMITS.log_kept_bytes + state + 4 * MIB
-    assert max(waits) <= 400  # for its next MiB or two, never for the whole
+    assert max_log_bytes <= 2 * LIMITS.log_retention_bytes + state_bytes + 4 * MIB
+    assert max(stalls_ms) <= 400  # Each stall lasts for a few MiB of the transfer, not all of it.
 
 
-def test_nobody_waits_for_a_peer_that_hardly_takes_anything() -> None:
-    laggards = Laggards(LIMITS)
-    log = 2 * LIMITS.log_kept_bytes
-    for now_ms in range(0, 2 * HELP_MS, 100):
-        laggards.on_piece(now_ms // 100, LIMITS.slowest_bytes // 50, now_ms)
-        laggards.on_tick(0, now_ms)
-    assert not laggards.are_outrun(log)
-    assert not laggards.need_log(log)
-    assert laggards.need_log(LIMITS.log_kept_bytes - 1)  # while there is room, it stays all the same
+def test_slow_peer_does_not_throttle_clients() -> None:
+    throttle = CatchUpThrottle(LIMITS)
+    log_bytes = 2 * LIMITS.log_retention_bytes
+    for now_ms in range(0, 2 * TRANSFER_WINDOW_MS, 100):
+        throttle.on_chunk_sent(now_ms // 100, LIMITS.min_transfer_bytes // 50, now_ms)
+        throttle.on_tick(0, now_ms)
+    assert not throttle.should_throttle(log_bytes)
+    assert not throttle.should_retain_log(log_bytes)
+    assert throttle.should_retain_log(
+        LIMITS.log_retention_bytes - 1
+    )  # The log is still retained within the normal limit.
 
 
-def test_who_starts_again_and_again_gets_no_more_room_for_it() -> None:
-    laggards = Laggards(LIMITS)
+def test_restarted_download_does_not_count_as_progress() -> None:
+    throttle = CatchUpThrottle(LIMITS)
     now_ms = 0
     for _ in range(5):
         for index in range(100):
             now_ms += 20
-            laggards.on_piece(index, MIB, now_ms)
-            laggards.on_tick(0, now_ms)
-    assert not laggards.need_log(LIMITS.log_kept_bytes)
+            throttle.on_chunk_sent(index, MIB, now_ms)
+            throttle.on_tick(0, now_ms)
+    assert not throttle.should_retain_log(LIMITS.log_retention_bytes)
 
 
-def test_a_peer_that_asks_for_nothing_more_is_forgotten() -> None:
-    laggards = Laggards(LIMITS)
-    laggards.on_piece(0, MIB, 0)
-    laggards.on_tick(0, HELP_MS - 1)
-    assert laggards.need_log(0)
-    laggards.on_tick(0, HELP_MS)
-    assert not laggards.need_log(0)
+def test_idle_peer_stops_log_retention() -> None:
+    throttle = CatchUpThrottle(LIMITS)
+    throttle.on_chunk_sent(0, MIB, 0)
+    throttle.on_tick(0, TRANSFER_WINDOW_MS - 1)
+    assert throttle.should_retain_log(0)
+    throttle.on_tick(0, TRANSFER_WINDOW_MS)
+    assert not throttle.should_retain_log(0)
 
 
-def piece(index: int, slot: int = 9) -> SnapshotData:
+def make_chunk(index: int, slot: int = 9) -> SnapshotData:
     return SnapshotData(NodeId(1), slot, index, b"%d" % index)
 
 
-def test_a_few_pieces_are_asked_for_ahead_and_no_more_than_the_disk_takes() -> None:
-    incoming = Incoming(SnapshotOffer(NodeId(1), 9, 1000, "digest"), 0)
-    asked = list(incoming.next_pieces())
-    assert asked == list(range(PIECES_AHEAD))
-    for index in range(PIECES_UNSAVED_MAX):
-        assert [one.index for one in incoming.on_data(piece(index), 0)] == [index]
-        asked += incoming.next_pieces()
-    assert asked == list(range(PIECES_UNSAVED_MAX))  # nothing is on disk
-    incoming.on_saved(0)
-    incoming.on_saved(0)
-    assert list(incoming.next_pieces()) == [PIECES_UNSAVED_MAX, PIECES_UNSAVED_MAX + 1]
+def test_chunk_requests_are_pipelined_up_to_disk_backlog() -> None:
+    download = SnapshotDownload(SnapshotOffer(NodeId(1), 9, 1000, "digest"), 0)
+    requested = list(download.next_chunks())
+    assert requested == list(range(CHUNKS_IN_FLIGHT_MAX))
+    for index in range(CHUNKS_UNSAVED_MAX):
+        assert [chunk.index for chunk in download.on_data(make_chunk(index), 0)] == [index]
+        requested += download.next_chunks()
+    assert requested == list(range(CHUNKS_UNSAVED_MAX))  # No chunk is durable yet.
+    download.on_saved(0)
+    download.on_saved(0)
+    assert list(download.next_chunks()) == [CHUNKS_UNSAVED_MAX, CHUNKS_UNSAVED_MAX + 1]
 
 
-def test_pieces_that_overtake_others_wait_for_them_and_what_is_lost_is_asked_for_again() -> None:
-    incoming = Incoming(SnapshotOffer(NodeId(1), 9, 4, "digest"), 0)
-    assert list(incoming.next_pieces()) == [0, 1, 2, 3]
-    assert incoming.on_data(piece(2), 10) == []
-    assert incoming.on_data(piece(0, slot=8), 10) == []
-    assert [one.data for one in incoming.on_data(piece(0), 10)] == [b"0"]
-    assert not incoming.is_overdue(RETRY_MS)
-    assert incoming.is_overdue(10 + RETRY_MS)
-    assert list(incoming.next_pieces()) == [1, 2, 3]
-    assert [one.data for one in incoming.on_data(piece(1), 600)] == [b"1", b"2"]
-    assert [one.data for one in incoming.on_data(piece(3), 600)] == [b"3"]
-    assert incoming.on_data(piece(3), 600) == []
+def test_reordered_chunks_are_buffered_and_lost_chunks_retried() -> None:
+    download = SnapshotDownload(SnapshotOffer(NodeId(1), 9, 4, "digest"), 0)
+    assert list(download.next_chunks()) == [0, 1, 2, 3]
+    assert download.on_data(make_chunk(2), 10) == []
+    assert download.on_data(make_chunk(0, slot=8), 10) == []
+    assert [chunk.data for chunk in download.on_data(make_chunk(0), 10)] == [b"0"]
+    assert not download.poll_retry(RETRY_MS)
+    assert download.poll_retry(10 + RETRY_MS)
+    assert list(download.next_chunks()) == [1, 2, 3]
+    assert [chunk.data for chunk in download.on_data(make_chunk(1), 600)] == [b"1", b"2"]
+    assert [chunk.data for chunk in download.on_data(make_chunk(3), 600)] == [b"3"]
+    assert download.on_data(make_chunk(3), 600) == []
     for _ in range(4):
-        assert not incoming.is_complete
-        incoming.on_saved(700)
-    assert incoming.is_complete
+        assert not download.is_complete
+        download.on_saved(700)
+    assert download.is_complete
 
 
-def test_a_sender_that_says_nothing_is_given_up() -> None:
-    incoming = Incoming(SnapshotOffer(NodeId(1), 9, 4, "digest"), 0)
-    asked = 0
+def test_download_from_unresponsive_sender_is_abandoned() -> None:
+    download = SnapshotDownload(SnapshotOffer(NodeId(1), 9, 4, "digest"), 0)
+    retries = 0
     for now_ms in range(0, 100 * RETRY_MS, RETRY_MS):
-        incoming.next_pieces()
-        asked += incoming.is_overdue(now_ms)
-        if incoming.is_hopeless:
+        download.next_chunks()
+        retries += download.poll_retry(now_ms)
+        if download.retries_exhausted:
             break
-    assert asked == RETRIES_MAX + 1
+    assert retries == RETRIES_MAX + 1

@@ -1,4 +1,4 @@
-"""The driver with an instant world: its order of doing things, its replies, its guard, its snapshots."""
+"""Tests for the driver's ordering, batching, replies and snapshots, using in-memory I/O."""
 
 import itertools
 import random
@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankSeries
-from paxos_twisted.common.limits import DISK_RESERVE_BYTES, LIMITS, ORDERS_ROOM_BYTES, PRICE_FOR_LITTLE, Limits
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankOpBatch
+from paxos_twisted.common.limits import ADMIN_RESERVE_BYTES, CHEAP_RESERVE_COST, DISK_RESERVE_BYTES, LIMITS, Limits
 from paxos_twisted.common.types import ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun, DiskState, LinkState
 from paxos_twisted.consensus.epaxos.replica import EPaxos
@@ -17,12 +17,21 @@ from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
-from paxos_twisted.consensus.records import Record, SnapshotPiece, SnapshotTaken, Voted
-from paxos_twisted.consensus.state_transfer import SlowDown
-from paxos_twisted.protocol.client import Answer, Answers, NoLeader, Redirect, Refused, Reply, Unknown, reply_to
-from paxos_twisted.protocol.command import Command, Series
-from paxos_twisted.replica import proposal_queue as intake_module
-from paxos_twisted.replica.driver import SLOW_MS, TICK_MS, Driver
+from paxos_twisted.consensus.records import Record, SnapshotChunkRecord, SnapshotCompleteRecord, VoteRecord
+from paxos_twisted.consensus.state_transfer import Throttle
+from paxos_twisted.protocol.client import (
+    NoLeader,
+    OpBatchReply,
+    OpReply,
+    OutcomeUnknown,
+    Redirect,
+    Reply,
+    RequestRejected,
+    make_reply,
+)
+from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.replica import proposal_queue
+from paxos_twisted.replica.driver import THROTTLE_DURATION_MS, TICK_MS, Driver
 from paxos_twisted.replica.request_handler import RETRY_AFTER_MS
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -31,78 +40,80 @@ MEMBERS = (NodeId(1), NodeId(2), NodeId(3))
 CLIENT = ClientId(77)
 
 
-class World:
-    """Disk, network, clients and shell of one node, all remembering what they were asked."""
+class FakeHost:
+    """Recording fake for one node's disk, network, reply sink and driver host."""
 
-    def __init__(self, cluster: "Instant", node: NodeId) -> None:
+    def __init__(self, cluster: "InMemoryCluster", node: NodeId) -> None:
         self.cluster = cluster
         self.node = node
         self.connected: set[int] = {CLIENT}
         self.replies: list[Reply] = []
         self.records: list[Record] = []
         self.pending: list[int] = []
-        self.is_stuck = False
-        self.room_bytes = 1 << 40
-        self.is_rotten = False
-        self.wants_flush = False
-        self.stopped = ""
+        self.is_disk_stalled = False
+        self.free_bytes = 1 << 40
+        self.is_snapshot_corrupt = False
+        self.flush_requested = False
+        self.stop_reason = ""
         self.events: list[Event] = []
 
     def submit(self, write_no: int, records: Sequence[Record]) -> None:
         self.records += records
         self.pending.append(write_no)
 
-    def read_piece(self, slot: int, index: int, then: Callable[[bytes | None], None]) -> None:
-        pieces = [r.data for r in self.records if isinstance(r, SnapshotPiece) and (r.slot, r.index) == (slot, index)]
-        then(pieces[-1] if pieces and not self.is_rotten else None)
+    def read_chunk(self, slot: int, index: int, callback: Callable[[bytes | None], None]) -> None:
+        chunks = [
+            r.data for r in self.records if isinstance(r, SnapshotChunkRecord) and (r.slot, r.index) == (slot, index)
+        ]
+        callback(chunks[-1] if chunks and not self.is_snapshot_corrupt else None)
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
         for receiver in receivers:
             self.cluster.messages.append((self.node, receiver, message))
 
-    def answer(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
+    def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
         for command, result in zip(commands, results, strict=True):
             if command is not None:
-                self.reply(command.client, reply_to(command, result))
+                self.reply(command.client, make_reply(command, result))
 
     def reply(self, client: int, reply: Reply) -> None:
         if client in self.connected:
             self.replies.append(reply)
 
-    def hurry(self, *, is_write_awaited: bool) -> None:
+    def flush_io(self, *, is_write_awaited: bool) -> None:
         pass
 
     def flush_soon(self) -> None:
-        self.wants_flush = True
+        self.flush_requested = True
 
     def stop(self, reason: str) -> None:
-        self.stopped = reason
+        self.stop_reason = reason
 
     def on_event(self, event: Event) -> None:
         self.events.append(event)
 
 
-class Instant:
-    """Three nodes whose disks and links take no time."""
+class InMemoryCluster:
+    """Three-node cluster with zero disk and network latency."""
 
-    def __init__(self, snapshot_every: int = 10**9, limits: Limits = LIMITS, **settings: Any) -> None:
+    def __init__(self, snapshot_interval_slots: int = 10**9, limits: Limits = LIMITS, **settings: Any) -> None:
         self.messages: list[tuple[NodeId, NodeId, Any]] = []
-        self.worlds: dict[NodeId, World] = {}
+        self.hosts: dict[NodeId, FakeHost] = {}
         self.drivers: dict[NodeId, Driver] = {}
-        self.away: set[NodeId] = set()
+        self.isolated: set[NodeId] = set()
         self.now_ms = 0
         for node in MEMBERS:
-            world = self.worlds[node] = World(self, node)
+            host = self.hosts[node] = FakeHost(self, node)
             self.drivers[node] = Driver(
                 node=node,
                 engine=MultiPaxos(node, MEMBERS, Settings(limits=limits, **settings), random.Random(node)),
                 state=ReplicatedState(Bank(), 10**6),
-                disk=world,
-                network=world,
-                clients=world,
-                shell=world,
+                disk=host,
+                network=host,
+                clients=host,
+                host=host,
                 addresses={other: f"host{other}:1" for other in MEMBERS},
-                snapshot_every=snapshot_every,
+                snapshot_interval_slots=snapshot_interval_slots,
                 limits=limits,
             )
         for node in MEMBERS:
@@ -112,24 +123,24 @@ class Instant:
 
     def settle(self) -> None:
         for _ in range(10_000):
-            moved = False
+            made_progress = False
             for node, driver in self.drivers.items():
-                world = self.worlds[node]
-                if world.wants_flush:
-                    world.wants_flush, moved = False, True
+                host = self.hosts[node]
+                if host.flush_requested:
+                    host.flush_requested, made_progress = False, True
                     driver.flush()
-                if world.pending and not world.is_stuck:
-                    write_no, moved = world.pending[-1], True
-                    world.pending.clear()
+                if host.pending and not host.is_disk_stalled:
+                    write_no, made_progress = host.pending[-1], True
+                    host.pending.clear()
                     driver.on_persisted(write_no)
             messages, self.messages[:] = self.messages[:], []
             for src, dst, message in messages:
-                if not {src, dst} & self.away:
-                    moved = True
+                if not {src, dst} & self.isolated:
+                    made_progress = True
                     self.drivers[dst].on_message(src, message)
-            if not moved:
+            if not made_progress:
                 return
-        raise AssertionError("the cluster does not come to rest")
+        raise AssertionError("the cluster did not quiesce")
 
     def run(self, ms: int) -> None:
         for _ in range(ms // TICK_MS):
@@ -140,177 +151,179 @@ class Instant:
 
     @property
     def leader(self) -> NodeId:
-        (leader,) = {d.leader for node, d in self.drivers.items() if node not in self.away}
+        (leader,) = {d.leader for node, d in self.drivers.items() if node not in self.isolated}
         return leader
 
 
-def command(seq: int, account: int = 1) -> tuple[bytes, Command[BankOp]]:
+def make_command(seq: int, account: int = 1) -> tuple[bytes, Command[BankOp]]:
     request = Command(CLIENT, 0, seq, 1, BankOp(DEPOSIT, account, 10))
     return msgspec.msgpack.encode(request), request
 
 
-def lead(limits: Limits = LIMITS, **settings: Any) -> tuple[Instant, Driver, World]:
-    cluster = Instant(limits=limits, **settings)
+def start_cluster(limits: Limits = LIMITS, **settings: Any) -> tuple[InMemoryCluster, Driver, FakeHost]:
+    cluster = InMemoryCluster(limits=limits, **settings)
     cluster.run(1000)
     leader = cluster.leader
-    return cluster, cluster.drivers[leader], cluster.worlds[leader]
+    return cluster, cluster.drivers[leader], cluster.hosts[leader]
 
 
-def turn(driver: Driver, world: World) -> bool:
-    """The end of a turn of the reactor. Returns whether another one is wanted at once."""
-    world.wants_flush = False
+def end_turn(driver: Driver, host: FakeHost) -> bool:
+    """Flush the driver, and return whether it requested another flush."""
+    host.flush_requested = False
     driver.flush()
-    return world.wants_flush
+    return host.flush_requested
 
 
-def test_the_commands_of_one_turn_make_one_run_one_record_and_one_accept_per_peer() -> None:
-    cluster, driver, world = lead()
-    world.records.clear()
+def test_commands_in_one_turn_share_one_record_and_accept() -> None:
+    cluster, driver, host = start_cluster()
+    host.records.clear()
     for seq in range(1, 6):
-        driver.on_request(*command(seq))
-    assert turn(driver, world)  # others may be about to ask as well
-    assert not turn(driver, world)
-    assert [(type(r), r.count) for r in world.records if isinstance(r, Voted)] == [(Voted, 5)]
+        driver.on_request(*make_command(seq))
+    assert end_turn(driver, host)  # The proposal is deferred in case more requests arrive.
+    assert not end_turn(driver, host)
+    assert [(type(r), r.count) for r in host.records if isinstance(r, VoteRecord)] == [(VoteRecord, 5)]
     accepts = [(dst, m.count) for _, dst, m in cluster.messages if isinstance(m, Accept)]
     assert sorted(accepts) == [(node, 5) for node in MEMBERS if node != driver.node]
     cluster.settle()
-    assert [reply.result.balance for reply in world.replies if isinstance(reply, Answer)] == [10, 20, 30, 40, 50]
+    assert [reply.result.balance for reply in host.replies if isinstance(reply, OpReply)] == [10, 20, 30, 40, 50]
 
 
-@pytest.mark.parametrize(("commands", "ms", "runs"), [(1, 0, [2]), (0, 0, []), (0, intake_module.QUIET_MS, [1])])
-def test_a_seal_goes_with_the_next_commands_if_any_come(commands: int, ms: int, runs: list[int]) -> None:
-    cluster, driver, world = lead()
-    driver.on_request(*command(1))
+@pytest.mark.parametrize(
+    ("commands", "ms", "runs"), [(1, 0, [2]), (0, 0, []), (0, proposal_queue.PIGGYBACK_TIMEOUT_MS, [1])]
+)
+def test_reconfiguration_is_piggybacked_on_next_run(commands: int, ms: int, runs: list[int]) -> None:
+    cluster, driver, host = start_cluster()
+    driver.on_request(*make_command(1))
     cluster.settle()
-    world.records.clear()
-    world.is_stuck, cluster.away, told = True, set(MEMBERS), []
-    driver.seal((), then=lambda: told.append(driver.intake.waiting))
+    host.records.clear()
+    host.is_disk_stalled, cluster.isolated, pending_counts = True, set(MEMBERS), []
+    driver.propose_reconfiguration((), on_proposed=lambda: pending_counts.append(driver.proposal_queue.pending_count))
     cluster.run(ms)
     for seq in range(commands):
-        driver.on_request(*command(2 + seq))
+        driver.on_request(*make_command(2 + seq))
     cluster.settle()
-    assert [record.count for record in world.records if isinstance(record, Voted)] == told == runs
+    assert [record.count for record in host.records if isinstance(record, VoteRecord)] == pending_counts == runs
 
 
-def test_clients_wait_when_too_many_bytes_are_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
-    """… and runs that come back under other bytes, because the window has cut them, are not kept for ever."""
-    cluster, driver, _ = lead(alpha=3)
-    size = len(command(1)[0])
-    monkeypatch.setattr(intake_module, "PROPOSED_BYTES_MAX", 100 * size)
-    cluster.away = set(MEMBERS) - {driver.node}
+def test_admission_stops_at_pending_bytes_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also check that cache entries for runs split by the window are evicted."""
+    cluster, driver, _ = start_cluster(alpha=3)
+    size = len(make_command(1)[0])
+    monkeypatch.setattr(proposal_queue, "PROPOSED_BYTES_MAX", 100 * size)
+    cluster.isolated = set(MEMBERS) - {driver.node}
     for seq in range(1, 1000, 10):
-        if driver.intake.room <= 0:
+        if driver.proposal_queue.admission_budget <= 0:
             break
         for number in range(seq, seq + 10):
-            driver.on_request(*command(number))
+            driver.on_request(*make_command(number))
         cluster.run(TICK_MS)
-    assert driver.engine.waiting in range(95, 115)
-    cluster.away = set()
+    assert driver.engine.pending_count in range(95, 115)
+    cluster.isolated = set()
     cluster.run(5000)
-    assert driver.intake.room > 0
-    assert driver.engine.waiting == 0
-    assert sum(map(len, driver.intake._decoded)) <= 100 * size
+    assert driver.proposal_queue.admission_budget > 0
+    assert driver.engine.pending_count == 0
+    assert sum(map(len, driver.proposal_queue._decoded)) <= 100 * size
 
 
-def test_heartbeats_are_answered_while_much_is_applied() -> None:
-    cluster, leader, _ = lead(Limits(price_at_once=10))
+def test_heartbeats_are_answered_while_applying_backlog() -> None:
+    cluster, leader, _ = start_cluster(Limits(apply_cost_per_turn=10))
     follower = cluster.drivers[next(node for node in MEMBERS if node != leader.node)]
-    first, world = follower.state.applied + 1, cluster.worlds[follower.node]
-    body = b"".join(command(seq)[0] for seq in range(1, 96))
-    follower.backlog.add(DecidedRun(Slot(first), 95, body), None)
+    first, host = follower.state.applied + 1, cluster.hosts[follower.node]
+    body = b"".join(make_command(seq)[0] for seq in range(1, 96))
+    follower.apply_queue.add(DecidedRun(Slot(first), 95, body), None)
     for turns in range(1, 10):
         follower.on_message(leader.node, HeartbeatRequest(leader.node, turns, -1, -1, 0, 0))
-        assert turn(follower, world), "another turn is wanted"
+        assert end_turn(follower, host), "the driver should request another flush"
         assert follower.state.applied == first + 10 * turns - 1
         assert [message.stamp for _, _, message in cluster.messages if type(message) is HeartbeatReply][-1] == turns
-    assert not turn(follower, world)
+    assert not end_turn(follower, host)
     assert follower.state.applied == first + 94
 
 
-def test_no_client_gets_further_ahead_than_others_can_wait_for() -> None:
-    cluster, driver, _ = lead(Limits(price_open=100))
-    assert driver.intake.room == 100
-    raw, request = command(1)
+def test_admission_budget_tracks_inflight_cost() -> None:
+    cluster, driver, _ = start_cluster(Limits(inflight_cost=100))
+    assert driver.proposal_queue.admission_budget == 100
+    raw, request = make_command(1)
     driver.on_requests(raw, (request,), 70)
-    assert driver.intake.room == 30
-    raw, request = command(2)
+    assert driver.proposal_queue.admission_budget == 30
+    raw, request = make_command(2)
     driver.on_requests(raw, (request,), 70)
-    assert driver.intake.room == -40, "there is still some for those who ask for little"
+    assert driver.proposal_queue.admission_budget == -40, "the reserve for cheap requests should remain"
     cluster.run(TICK_MS)
-    assert driver.intake.room == 100
+    assert driver.proposal_queue.admission_budget == 100
 
 
-def test_much_to_do_is_a_megabyte_or_thousands_of_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(intake_module, "BUSY_COMMANDS", 20)
-    cluster, driver, _ = lead()
-    cluster.away = set(MEMBERS) - {driver.node}
+def test_node_is_busy_above_byte_or_command_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proposal_queue, "BUSY_COMMANDS", 20)
+    cluster, driver, _ = start_cluster()
+    cluster.isolated = set(MEMBERS) - {driver.node}
     for seq in range(1, 20):
-        driver.on_request(*command(seq))
+        driver.on_request(*make_command(seq))
     cluster.run(TICK_MS)
-    assert not driver.intake.has_much_to_do
-    driver.intake.limits = Limits(run_bytes=10 * len(command(1)[0]))
-    assert driver.intake.has_much_to_do
-    driver.intake.limits = LIMITS
-    monkeypatch.setattr(intake_module, "BUSY_COMMANDS", 19)
-    assert driver.intake.has_much_to_do
+    assert not driver.proposal_queue.is_busy
+    driver.proposal_queue.limits = Limits(run_bytes=10 * len(make_command(1)[0]))
+    assert driver.proposal_queue.is_busy
+    driver.proposal_queue.limits = LIMITS
+    monkeypatch.setattr(proposal_queue, "BUSY_COMMANDS", 19)
+    assert driver.proposal_queue.is_busy
 
 
-def test_a_run_waits_as_long_as_each_turn_brings_a_quarter_more() -> None:
-    _, driver, world = lead()
+def test_proposal_is_deferred_while_batch_keeps_growing() -> None:
+    _, driver, host = start_cluster()
     proposed: list[int] = []
     driver.engine.on_propose = lambda batch: proposed.append(batch.count)  # type: ignore[method-assign]
     seqs = itertools.count(1)
 
-    def ask(count: int) -> bool:
+    def send_requests(count: int) -> bool:
         for _ in range(count):
-            driver.on_request(*command(next(seqs)))
-        return turn(driver, world)
+            driver.on_request(*make_command(next(seqs)))
+        return end_turn(driver, host)
 
-    assert not ask(1)  # nobody else is here: nothing to wait for
-    assert [ask(4), ask(2), ask(3), ask(2)] == [True, True, True, False]
+    assert not send_requests(1)  # A lone client is not delayed.
+    assert [send_requests(4), send_requests(2), send_requests(3), send_requests(2)] == [True, True, True, False]
     assert proposed == [1, 11]
-    assert [ask(1), ask(0)] == [True, False]  # there were several just now
-    assert not ask(1)
+    assert [send_requests(1), send_requests(0)] == [True, False]  # The previous run had several commands.
+    assert not send_requests(1)
     assert proposed == [1, 11, 1, 1]
 
 
 @pytest.mark.parametrize(("run_bytes", "runs"), [(1000, [5]), (30, [2, 2, 1])], ids=["one run", "too long for a run"])
-def test_commands_that_came_together_are_cut_only_where_a_run_is_full(
+def test_request_batch_is_split_only_at_run_size_limit(
     run_bytes: int, runs: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster, driver, world = lead(Limits(run_bytes=run_bytes))
+    cluster, driver, host = start_cluster(Limits(run_bytes=run_bytes))
     proposed: list[int] = []
     propose = driver.engine.on_propose
     monkeypatch.setattr(driver.engine, "on_propose", lambda batch: (proposed.append(batch.count), propose(batch)))
-    raws, commands = zip(*map(command, range(1, 6)), strict=True)
-    driver.on_requests(b"".join(raws), commands)
+    encoded, commands = zip(*map(make_command, range(1, 6)), strict=True)
+    driver.on_requests(b"".join(encoded), commands)
     driver.flush()
     cluster.settle()
     assert proposed == runs
-    assert [reply.result.balance for reply in world.replies if isinstance(reply, Answer)] == [10, 20, 30, 40, 50]
+    assert [reply.result.balance for reply in host.replies if isinstance(reply, OpReply)] == [10, 20, 30, 40, 50]
 
 
-def test_a_learn_leaves_only_when_the_vote_is_durable() -> None:
-    cluster, driver, _ = lead()
+def test_learn_is_sent_only_after_vote_is_durable() -> None:
+    cluster, driver, _ = start_cluster()
     follower = next(node for node in MEMBERS if node != driver.node)
-    cluster.worlds[follower].is_stuck = True
-    driver.on_request(*command(1))
+    cluster.hosts[follower].is_disk_stalled = True
+    driver.on_request(*make_command(1))
     driver.flush()
     (accept,) = [m for _, dst, m in cluster.messages if isinstance(m, Accept) and dst == follower]
     cluster.drivers[follower].on_message(driver.node, accept)
     cluster.drivers[follower].flush()
     assert not [m for src, _, m in cluster.messages if isinstance(m, Learn) and src == follower]
-    cluster.worlds[follower].is_stuck = False
+    cluster.hosts[follower].is_disk_stalled = False
     cluster.settle()
     assert driver.state.applied == 0
-    cluster.run(TICK_MS)  # with which the leader tells it
+    cluster.run(TICK_MS)  # The leader announces the decision on its next tick.
     assert cluster.drivers[follower].state.applied == 0
 
 
-def test_a_promise_leaves_only_when_it_is_durable() -> None:
-    cluster = Instant()
-    for world in cluster.worlds.values():
-        world.is_stuck = True
+def test_promise_is_sent_only_after_it_is_durable() -> None:
+    cluster = InMemoryCluster()
+    for host in cluster.hosts.values():
+        host.is_disk_stalled = True
     sent: list[Any] = []
     for _ in range(20):
         cluster.now_ms += TICK_MS
@@ -321,37 +334,39 @@ def test_a_promise_leaves_only_when_it_is_durable() -> None:
     assert not [m for m in sent if isinstance(m, Promise)]
 
 
-def test_a_follower_directs_clients_to_the_leader() -> None:
-    cluster, driver, _ = lead()
+def test_follower_redirects_to_leader() -> None:
+    cluster, driver, _ = start_cluster()
     follower = next(node for node in MEMBERS if node != driver.node)
-    cluster.drivers[follower].on_request(*command(1))
-    assert cluster.worlds[follower].replies == [Redirect(CLIENT, 1, driver.node, f"host{driver.node}:1")]
+    cluster.drivers[follower].on_request(*make_command(1))
+    assert cluster.hosts[follower].replies == [Redirect(CLIENT, 1, driver.node, f"host{driver.node}:1")]
 
 
-def test_without_a_leader_clients_are_told_so() -> None:
-    cluster = Instant()
+def test_request_without_leader_gets_no_leader_reply() -> None:
+    cluster = InMemoryCluster()
     driver = cluster.drivers[NodeId(1)]
-    driver.on_request(*command(1))
-    (reply,) = cluster.worlds[NodeId(1)].replies
+    driver.on_request(*make_command(1))
+    (reply,) = cluster.hosts[NodeId(1)].replies
     assert isinstance(reply, NoLeader)
     assert reply.retry_after_ms > 0
 
 
-def test_a_deposed_leader_tells_each_client_once_that_the_outcome_is_unknown() -> None:
-    cluster, driver, world = lead()
-    cluster.away.add(driver.node)  # cut off: nothing it proposes can be decided
+def test_deposed_leader_reports_unknown_outcome_once_per_request() -> None:
+    cluster, driver, host = start_cluster()
+    cluster.isolated.add(driver.node)  # Partition the leader so that its proposals cannot be decided.
     for seq in range(1, 4):
-        driver.on_request(*command(seq))
+        driver.on_request(*make_command(seq))
     cluster.run(3000)
-    assert [(type(reply), reply.seq) for reply in world.replies if reply.seq] == [(Unknown, seq) for seq in (1, 2, 3)]
+    assert [(type(reply), reply.seq) for reply in host.replies if reply.seq] == [
+        (OutcomeUnknown, seq) for seq in (1, 2, 3)
+    ]
 
 
-@pytest.mark.parametrize("policy", ["sticky", "lab"])
-def test_a_repeated_request_gets_its_first_answer_at_the_next_leader(policy: str) -> None:
-    cluster, driver, world = lead(policy=policy)
-    driver.on_request(*command(1))
+@pytest.mark.parametrize("policy", ["sticky", "monarchical"])
+def test_retry_at_new_leader_returns_original_result(policy: str) -> None:
+    cluster, driver, host = start_cluster(policy=policy)
+    driver.on_request(*make_command(1))
     cluster.settle()
-    cluster.away.add(driver.node)
+    cluster.isolated.add(driver.node)
     for node in MEMBERS:
         if node != driver.node:
             cluster.drivers[node].on_link(driver.node, LinkState.LOST)
@@ -359,146 +374,148 @@ def test_a_repeated_request_gets_its_first_answer_at_the_next_leader(policy: str
     cluster.run(1000)
     successor = cluster.leader
     assert successor != driver.node
-    cluster.drivers[successor].on_request(*command(1))
+    cluster.drivers[successor].on_request(*make_command(1))
     cluster.settle()
-    assert cluster.worlds[successor].replies[-1] == world.replies[-1]
+    assert cluster.hosts[successor].replies[-1] == host.replies[-1]
     assert cluster.drivers[successor].state.duplicates == 1
 
 
-def test_a_full_disk_refuses_moves_leadership_and_recovers() -> None:
-    cluster, driver, _ = lead()
+def test_full_disk_moves_leadership_and_node_recovers() -> None:
+    cluster, driver, _ = start_cluster()
     driver.on_disk(DiskState.FULL)
     cluster.run(500)
     assert cluster.leader != driver.node
     driver.on_disk(DiskState.GOOD)
-    cluster.drivers[cluster.leader].on_request(*command(1))
+    cluster.drivers[cluster.leader].on_request(*make_command(1))
     cluster.run(500)
     assert {d.state.applied for d in cluster.drivers.values()} == {0}
 
 
-def test_while_a_node_catches_up_a_few_little_requests_are_taken_in_each_tick() -> None:
-    cluster, driver, _ = lead()
+def test_throttled_node_admits_limited_cheap_requests_per_tick() -> None:
+    cluster, driver, _ = start_cluster()
     other = next(node for node in MEMBERS if node != driver.node)
     seqs = itertools.count(1)
     for _ in range(3):
-        driver.on_message(other, SlowDown(other))
-        assert driver.intake.is_outrun
-        taken = 0
-        while -PRICE_FOR_LITTLE < driver.intake.room <= 0:
-            raw, request = command(next(seqs))
+        driver.on_message(other, Throttle(other))
+        assert driver.proposal_queue.is_throttled
+        admitted = 0
+        while -CHEAP_RESERVE_COST < driver.proposal_queue.admission_budget <= 0:
+            raw, request = make_command(next(seqs))
             driver.on_requests(raw, [request])
             cluster.settle()
-            taken += 1
-        assert taken == LIMITS.price_slowed
+            admitted += 1
+        assert admitted == LIMITS.throttled_cost_per_tick
         cluster.run(TICK_MS)
-    cluster.run(SLOW_MS)
-    assert (driver.intake.is_outrun, driver.intake.room) == (False, LIMITS.price_open)
+    cluster.run(THROTTLE_DURATION_MS)
+    assert (driver.proposal_queue.is_throttled, driver.proposal_queue.admission_budget) == (False, LIMITS.inflight_cost)
 
 
-def test_with_nearly_full_disks_one_can_still_read_and_make_room() -> None:
-    cluster, driver, world = lead()
+def test_low_disk_space_rejects_only_growing_operations() -> None:
+    cluster, driver, host = start_cluster()
     other = next(node for node in MEMBERS if node != driver.node)
-    driver.on_request(*command(1))
-    cluster.worlds[other].room_bytes = ORDERS_ROOM_BYTES
+    driver.on_request(*make_command(1))
+    cluster.hosts[other].free_bytes = ADMIN_RESERVE_BYTES
     cluster.run(TICK_MS)
-    driver.on_requests(command(2)[0], (command(2)[1],))
+    driver.on_requests(make_command(2)[0], (make_command(2)[1],))
     cluster.run(TICK_MS)
-    assert [type(reply) for reply in world.replies] == [Answer, Answer], "a majority has room"
-    world.replies.clear()
-    world.room_bytes = ORDERS_ROOM_BYTES
+    assert [type(reply) for reply in host.replies] == [OpReply, OpReply], "a majority still has free space"
+    host.replies.clear()
+    host.free_bytes = ADMIN_RESERVE_BYTES
     cluster.run(TICK_MS)
-    asked = [
+    requests = [
         Command(CLIENT, 0, seq, 1, op)
         for seq, op in enumerate(
             [BankOp(DEPOSIT, 1, 10), BankOp(BALANCE, 1), BankOp(WITHDRAW, 1, 5), BankOp(TRANSFER, 1, 1, 2)], 3
         )
     ]
-    driver.on_requests(b"".join(map(msgspec.msgpack.encode, asked)), asked)
+    driver.on_requests(b"".join(map(msgspec.msgpack.encode, requests)), requests)
     cluster.run(TICK_MS)
-    refused = [reply.seq for reply in world.replies if isinstance(reply, Refused) and reply.reason == "disk-full"]
-    assert refused == [3, 6]
-    assert [reply.result.balance for reply in world.replies if isinstance(reply, Answer)] == [20, 15]
-    driver.on_requests(msgspec.msgpack.encode(asked[0]), asked[:1])
-    assert not driver.intake._raws
-    world.room_bytes = 1 << 40
+    rejected = [
+        reply.seq for reply in host.replies if isinstance(reply, RequestRejected) and reply.reason == "disk-full"
+    ]
+    assert rejected == [3, 6]
+    assert [reply.result.balance for reply in host.replies if isinstance(reply, OpReply)] == [20, 15]
+    driver.on_requests(msgspec.msgpack.encode(requests[0]), requests[:1])
+    assert not driver.proposal_queue._bodies
+    host.free_bytes = 1 << 40
     cluster.run(TICK_MS)
-    driver.on_requests(msgspec.msgpack.encode(asked[0]), asked[:1])
+    driver.on_requests(msgspec.msgpack.encode(requests[0]), requests[:1])
     cluster.run(TICK_MS)
-    assert isinstance(world.replies[-1], Answer)
+    assert isinstance(host.replies[-1], OpReply)
 
 
-def nearly_full(room_bytes: int) -> tuple[Instant, Driver, World]:
-    cluster, driver, world = lead()
-    for each in cluster.worlds.values():
-        each.room_bytes = room_bytes
+def start_low_space_cluster(free_bytes: int) -> tuple[InMemoryCluster, Driver, FakeHost]:
+    cluster, driver, host = start_cluster()
+    for node_host in cluster.hosts.values():
+        node_host.free_bytes = free_bytes
     cluster.run(2 * TICK_MS)
-    return cluster, driver, world
+    return cluster, driver, host
 
 
 def withdraw(driver: Driver, seq: int, count: int) -> None:
-    request = Series(CLIENT, 0, seq, seq, BankSeries.of([BankOp(WITHDRAW, 1, 5)] * count))
+    request = OpBatch(CLIENT, 0, seq, seq, BankOpBatch.from_ops([BankOp(WITHDRAW, 1, 5)] * count))
     driver.on_request(msgspec.msgpack.encode(request), request)
 
 
 @pytest.mark.parametrize(
-    ("room_bytes", "count", "kind"),
+    ("free_bytes", "count", "reply_type"),
     [
-        pytest.param(ORDERS_ROOM_BYTES, 2, Answers, id="a short request is taken"),
-        pytest.param(ORDERS_ROOM_BYTES, 2000, Refused, id="a long one would fill the log"),
-        pytest.param(ORDERS_ROOM_BYTES - 1, 2, Refused, id="the last room is for orders"),
+        pytest.param(ADMIN_RESERVE_BYTES, 2, OpBatchReply, id="small request is accepted"),
+        pytest.param(ADMIN_RESERVE_BYTES, 2000, RequestRejected, id="large request is rejected"),
+        pytest.param(ADMIN_RESERVE_BYTES - 1, 2, RequestRejected, id="admin reserve is protected"),
     ],
 )
-def test_what_adds_nothing_to_the_state_needs_room_in_the_log(room_bytes: int, count: int, kind: type) -> None:
-    cluster, driver, world = nearly_full(room_bytes)
+def test_low_disk_space_limits_non_growing_requests(free_bytes: int, count: int, reply_type: type) -> None:
+    cluster, driver, host = start_low_space_cluster(free_bytes)
     withdraw(driver, 1, count)
     cluster.run(TICK_MS)
-    assert [type(reply) for reply in world.replies] == [kind]
+    assert [type(reply) for reply in host.replies] == [reply_type]
 
 
-def test_clients_cannot_use_up_the_room_of_the_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.replica.snapshots.SHORT_LOG_BYTES", 200)
-    cluster, driver, world = nearly_full(DISK_RESERVE_BYTES - 1)
-    slow = next(each for each in cluster.worlds.values() if each is not world)
-    slow.is_stuck = True  # the snapshot of a follower takes long
+def test_low_disk_space_blocks_writes_until_snapshot_completes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.replica.snapshots.LOW_SPACE_LOG_BYTES", 200)
+    cluster, driver, host = start_low_space_cluster(DISK_RESERVE_BYTES - 1)
+    slow_host = next(node_host for node_host in cluster.hosts.values() if node_host is not host)
+    slow_host.is_disk_stalled = True  # Stall one follower's snapshot.
     for seq in range(1, 10):
         withdraw(driver, seq, 100)
         cluster.run(3 * TICK_MS)
-    assert [type(world.replies[at]) for at in (0, -1)] == [Answers, Refused]
-    slow.is_stuck = False
+    assert [type(host.replies[index]) for index in (0, -1)] == [OpBatchReply, RequestRejected]
+    slow_host.is_disk_stalled = False
     cluster.run(10 * TICK_MS)
-    assert all(each.snapshots.newest is not None for each in cluster.drivers.values())
+    assert all(node_driver.snapshots.latest is not None for node_driver in cluster.drivers.values())
     withdraw(driver, 10, 100)
     cluster.settle()
-    assert type(world.replies[-1]) is Answers
+    assert type(host.replies[-1]) is OpBatchReply
 
 
-def test_all_disks_full_is_said_in_words() -> None:
-    cluster, leader, world = lead()
+def test_request_is_rejected_when_all_disks_are_full() -> None:
+    cluster, leader, host = start_cluster()
     for driver in cluster.drivers.values():
         driver.on_disk(DiskState.FULL)
     cluster.run(200)
-    leader.on_request(*command(1))
+    leader.on_request(*make_command(1))
     cluster.run(TICK_MS)
-    reply = world.replies[-1]
-    assert isinstance(reply, Refused)
+    reply = host.replies[-1]
+    assert isinstance(reply, RequestRejected)
     assert reply.reason == "disk-full"
 
 
-def test_a_full_disk_sends_clients_elsewhere_where_every_node_serves(monkeypatch: pytest.MonkeyPatch) -> None:
-    _, driver, world = lead()
+def test_leaderless_node_with_full_disk_sends_clients_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
+    _, driver, host = start_cluster()
     monkeypatch.setattr(driver, "is_ordered", False)
     driver.on_disk(DiskState.FULL)
     driver.engine.resign("disk-full")
-    driver.on_request(*command(1))
-    assert world.replies[-1] == NoLeader(
+    driver.on_request(*make_command(1))
+    assert host.replies[-1] == NoLeader(
         CLIENT, 1, RETRY_AFTER_MS, f"node {driver.node} cannot serve now; its disk is full"
     )
 
 
-def test_a_node_that_was_away_past_truncation_gets_the_snapshot() -> None:
-    cluster, driver, _ = lead(snapshot_every=20)
-    late = next(node for node in MEMBERS if node != driver.node)
-    cluster.away.add(late)
+def test_node_behind_compacted_log_installs_snapshot() -> None:
+    cluster, driver, _ = start_cluster(snapshot_interval_slots=20)
+    lagging = next(node for node in MEMBERS if node != driver.node)
+    cluster.isolated.add(lagging)
     for seq in range(1, 12_001):
         request = Command(CLIENT, 0, seq, max(1, seq - 5), BankOp(DEPOSIT, seq % 50, 10))
         driver.on_request(msgspec.msgpack.encode(request), request)
@@ -507,24 +524,24 @@ def test_a_node_that_was_away_past_truncation_gets_the_snapshot() -> None:
             cluster.run(TICK_MS)
     cluster.run(2000)
     assert driver.engine.status()["log"]["first_slot"] > 0
-    cluster.away.clear()
+    cluster.isolated.clear()
     cluster.run(4000)
     digests = set()
     for other in cluster.drivers.values():
         assert other.state.applied == 11_999
-        picture = other.state.photograph()
-        while picture.next_piece() is not None:
+        builder = other.state.begin_snapshot()
+        while builder.next_chunk() is not None:
             pass
-        digests.add(picture.digest())
+        digests.add(builder.digest())
     assert len(digests) == 1
-    installed = [r for r in cluster.worlds[late].records if isinstance(r, SnapshotTaken)]
+    installed = [r for r in cluster.hosts[lagging].records if isinstance(r, SnapshotCompleteRecord)]
     assert installed
 
 
-def test_a_snapshot_that_cannot_be_read_is_fetched_from_another_node_and_replaced() -> None:
-    cluster, driver, _ = lead(snapshot_every=20)
-    late, other = (node for node in MEMBERS if node != driver.node)
-    cluster.away.add(late)
+def test_corrupt_snapshot_is_fetched_elsewhere_and_replaced() -> None:
+    cluster, driver, _ = start_cluster(snapshot_interval_slots=20)
+    lagging, other = (node for node in MEMBERS if node != driver.node)
+    cluster.isolated.add(lagging)
     for seq in range(1, 12_001):
         request = Command(CLIENT, 0, seq, max(1, seq - 5), BankOp(DEPOSIT, seq % 50, 10))
         driver.on_request(msgspec.msgpack.encode(request), request)
@@ -532,128 +549,129 @@ def test_a_snapshot_that_cannot_be_read_is_fetched_from_another_node_and_replace
             cluster.settle()
             cluster.run(TICK_MS)
     cluster.run(2000)
-    taken = driver.snapshots.newest
-    assert taken is not None
-    cluster.worlds[driver.node].is_rotten = True
-    cluster.away = {other}
+    snapshot = driver.snapshots.latest
+    assert snapshot is not None
+    cluster.hosts[driver.node].is_snapshot_corrupt = True
+    cluster.isolated = {other}
     cluster.run(2000)
-    assert cluster.drivers[late].state.applied < 11_999
-    cluster.away.clear()
+    assert cluster.drivers[lagging].state.applied < 11_999
+    cluster.isolated.clear()
     cluster.run(4000)
-    assert cluster.drivers[late].state.applied == 11_999
-    assert cluster.drivers[other].snapshots.newest is not None
+    assert cluster.drivers[lagging].state.applied == 11_999
+    assert cluster.drivers[other].snapshots.latest is not None
 
-    cluster.worlds[driver.node].is_rotten = False
+    cluster.hosts[driver.node].is_snapshot_corrupt = False
     request = Command(CLIENT, 0, 12_001, 12_000, BankOp(DEPOSIT, 1, 10))
     driver.on_request(msgspec.msgpack.encode(request), request)
     cluster.run(2000)
-    assert driver.snapshots.newest.slot > taken.slot, "the unreadable one was kept"
+    assert driver.snapshots.latest.slot > snapshot.slot, "the corrupt snapshot was not replaced"
 
 
-def test_a_replica_that_was_shut_out_gives_its_state_with_all_that_it_has_executed() -> None:
-    """Whoever goes on with that state would execute it again."""
+def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
+    """Otherwise, a node that installs the snapshot would execute those commands again."""
     node, bank = MEMBERS[0], Bank()
-    cluster = Instant()
-    world = cluster.worlds[node]
+    cluster = InMemoryCluster()
+    host = cluster.hosts[node]
     engine = EPaxos(node, (node,), EPaxosSettings(), random.Random(0), application=bank)
     driver = Driver(
-        node=node, engine=engine, state=ReplicatedState(bank, 10**6, is_ordered=False), disk=world, network=world,
-        clients=world, shell=world, addresses={node: "host:1"}, snapshot_every=10**9,
+        node=node, engine=engine, state=ReplicatedState(bank, 10**6, is_ordered=False), disk=host, network=host,
+        clients=host, host=host, addresses={node: "host:1"}, snapshot_interval_slots=10**9,
     )  # fmt: skip
     cluster.drivers = {node: driver}
     cluster.messages.clear()
     cluster.run(1000)
-    driver.on_request(*command(1))
+    driver.on_request(*make_command(1))
     cluster.run(100)
     assert driver.state.applied == 0
-    driver.participation.leave("it has forgotten something")
-    parts: list[bytes] = []
-    driver.photograph(lambda picture: parts.append(picture._engine_part))
-    assert parts == [engine.snapshot_part()]
+    driver.join_guard.leave("lost durable state")
+    engine_states: list[bytes] = []
+    driver.begin_snapshot(lambda builder: engine_states.append(builder._engine_state))
+    assert engine_states == [engine.snapshot_state()]
 
 
-def runs_behind(slot: int, world: World) -> list[tuple[int, int]]:
-    """(distance from `slot`, count) of each run that this node voted for."""
-    return [(r.slot - slot, r.count) for r in world.records if isinstance(r, Voted) and r.slot > slot]
+def voted_runs_after(slot: int, host: FakeHost) -> list[tuple[int, int]]:
+    """Return the `(offset from slot, count)` of each later run that the node voted for."""
+    return [(r.slot - slot, r.count) for r in host.records if isinstance(r, VoteRecord) and r.slot > slot]
 
 
-def test_what_comes_while_a_run_is_being_decided_goes_together_in_the_next() -> None:
-    cluster, driver, world = lead()
-    before = driver.state.applied
+def test_requests_are_batched_while_run_is_in_flight() -> None:
+    cluster, driver, host = start_cluster()
+    start_slot = driver.state.applied
     for seq in (1, 2, 3, 4):
-        driver.on_request(*command(seq))
+        driver.on_request(*make_command(seq))
         driver.flush()
-    assert runs_behind(before, world) == [(1, 1)]
+    assert voted_runs_after(start_slot, host) == [(1, 1)]
     cluster.settle()
-    assert runs_behind(before, world) == [(1, 1), (2, 3)]
-    assert len([reply for reply in world.replies if isinstance(reply, Answer)]) == 4
+    assert voted_runs_after(start_slot, host) == [(1, 1), (2, 3)]
+    assert len([reply for reply in host.replies if isinstance(reply, OpReply)]) == 4
 
 
-def test_it_waits_for_no_more_than_a_tick_however_far_the_others_are() -> None:
-    cluster, driver, world = lead()
-    before = driver.state.applied
+def test_batching_delay_is_at_most_one_tick() -> None:
+    cluster, driver, host = start_cluster()
+    start_slot = driver.state.applied
     for seq in (1, 2, 3):
-        driver.on_request(*command(seq))
+        driver.on_request(*make_command(seq))
         driver.flush()
-    cluster.messages.clear()  # they are on their way for long
+    cluster.messages.clear()  # Simulate a slow network.
     driver.on_tick(cluster.now_ms + TICK_MS)
-    while turn(driver, world):
+    while end_turn(driver, host):
         pass
-    assert runs_behind(before, world) == [(1, 1), (2, 2)]
+    assert voted_runs_after(start_slot, host) == [(1, 1), (2, 2)]
 
 
-def series(seq: int, count: int) -> tuple[bytes, Series[BankSeries]]:
-    request = Series(CLIENT, 0, seq, seq, BankSeries.of([BankOp(DEPOSIT, 1, 10)] * count))
+def make_op_batch(seq: int, count: int) -> tuple[bytes, OpBatch[BankOpBatch]]:
+    request = OpBatch(CLIENT, 0, seq, seq, BankOpBatch.from_ops([BankOp(DEPOSIT, 1, 10)] * count))
     return msgspec.msgpack.encode(request), request
 
 
-def test_a_series_is_one_run_of_its_own_one_slot_each_and_one_answer() -> None:
-    _, driver, world = lead()
-    before = driver.state.applied
-    driver.on_request(*command(1))
-    driver.on_request(*series(2, 100))
-    driver.on_request(*command(3))
-    world.cluster.settle()
-    assert runs_behind(before, world) == [(1, 1), (2, 100), (102, 1)]
-    assert driver.state.applied == before + 102
-    first, many, last = [reply for reply in world.replies if isinstance(reply, Answer | Answers)]
-    assert isinstance(first, Answer)
-    assert isinstance(many, Answers)
-    assert isinstance(last, Answer)
-    balances = msgspec.msgpack.decode(msgspec.msgpack.encode(many), type=Answers[int]).result
+def test_op_batch_gets_own_run_and_single_reply() -> None:
+    _, driver, host = start_cluster()
+    start_slot = driver.state.applied
+    driver.on_request(*make_command(1))
+    driver.on_request(*make_op_batch(2, 100))
+    driver.on_request(*make_command(3))
+    host.cluster.settle()
+    assert voted_runs_after(start_slot, host) == [(1, 1), (2, 100), (102, 1)]
+    assert driver.state.applied == start_slot + 102
+    first, batch_reply, last = [reply for reply in host.replies if isinstance(reply, OpReply | OpBatchReply)]
+    assert isinstance(first, OpReply)
+    assert isinstance(batch_reply, OpBatchReply)
+    assert isinstance(last, OpReply)
+    balances = msgspec.msgpack.decode(msgspec.msgpack.encode(batch_reply), type=OpBatchReply[int]).result
     assert list(balances) == [10 * number for number in range(2, 102)]
     assert (first.result.balance, last.result.balance) == (10, 1020)
 
 
-def test_a_series_survives_its_leader_and_is_applied_once() -> None:
-    cluster, driver, world = lead()
-    driver.on_request(*series(1, 1000))
+def test_op_batch_is_applied_once_across_leader_change() -> None:
+    cluster, driver, host = start_cluster()
+    driver.on_request(*make_op_batch(1, 1000))
     driver.flush()
     for src, dst, message in [m for m in cluster.messages if isinstance(m[2], Accept)]:
-        cluster.drivers[dst].on_message(src, message)  # both have it; nobody says so before the leader is gone
+        # Both followers accept, but the leader fails before learning of it.
+        cluster.drivers[dst].on_message(src, message)
     cluster.messages.clear()
-    cluster.away.add(driver.node)
+    cluster.isolated.add(driver.node)
     for node, other in cluster.drivers.items():
         if node != driver.node:
             other.on_link(driver.node, LinkState.LOST)
             other.on_link(driver.node, LinkState.REFUSED)
     cluster.run(2000)
-    heir = cluster.drivers[cluster.leader]
-    assert heir.node != driver.node
-    world = cluster.worlds[heir.node]
-    world.replies.clear()
-    heir.on_request(*series(1, 1000))
+    new_leader = cluster.drivers[cluster.leader]
+    assert new_leader.node != driver.node
+    host = cluster.hosts[new_leader.node]
+    host.replies.clear()
+    new_leader.on_request(*make_op_batch(1, 1000))
     cluster.settle()
-    answer = [reply for reply in world.replies if isinstance(reply, Answers)][-1]
-    balances = msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=Answers[int]).result
+    batch_reply = [reply for reply in host.replies if isinstance(reply, OpBatchReply)][-1]
+    balances = msgspec.msgpack.decode(msgspec.msgpack.encode(batch_reply), type=OpBatchReply[int]).result
     assert list(balances) == [10 * number for number in range(1, 1001)]
-    assert heir.state.application.accounts.get(1) == 10_000  # type: ignore[attr-defined]
+    assert new_leader.state.application.accounts.get(1) == 10_000  # type: ignore[attr-defined]
 
 
-class BrokenFeeds:
-    """Followers of an application that cannot say what they should be told."""
+class FailingPublisher:
+    """Event publisher whose methods all raise."""
 
-    is_followed = True
+    has_subscribers = True
 
     def on_applied(self, commands: Any, results: Any) -> None:
         raise ValueError("no topic")
@@ -665,66 +683,66 @@ class BrokenFeeds:
         raise ValueError("no events")
 
 
-def test_whatever_fails_behind_an_operation_clients_are_answered() -> None:
-    cluster, driver, world = lead()
+def test_failing_observers_do_not_prevent_replies() -> None:
+    cluster, driver, host = start_cluster()
 
     def broken_log(slot: int, commands: Any) -> None:
         raise KeyError(slot)
 
-    driver.applier.feeds, driver.on_applied = BrokenFeeds(), broken_log
-    driver.on_request(*command(1))
+    driver.applier.subscriptions, driver.on_applied = FailingPublisher(), broken_log
+    driver.on_request(*make_command(1))
     cluster.settle()
-    assert [reply.result.balance for reply in world.replies if isinstance(reply, Answer)] == [10]
-    failures = [event for event in world.events if isinstance(event, ApplicationFailed)]
-    assert {failure.place for failure in failures} == {"feed", "log"}
+    assert [reply.result.balance for reply in host.replies if isinstance(reply, OpReply)] == [10]
+    failures = [event for event in host.events if isinstance(event, ApplicationFailed)]
+    assert {failure.phase for failure in failures} == {"subscription", "log"}
     assert any("KeyError" in failure.text and "Command(" in failure.text for failure in failures)
 
 
-def test_an_operation_at_which_the_application_fails_is_refused_and_logged_by_every_node(
+def test_application_exception_is_rejected_and_reported_on_all_nodes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    cluster, driver, world = lead()
+    cluster, driver, host = start_cluster()
 
     def apply(self: Bank, op: BankOp, client: int) -> Any:
-        raise ValueError("a mistake")
+        raise ValueError("application bug")
 
     monkeypatch.setattr(Bank, "apply", apply)
     for other in cluster.drivers.values():
         other.state.application.apply = apply.__get__(other.state.application)  # type: ignore[method-assign]
-    driver.on_request(*command(1))
+    driver.on_request(*make_command(1))
     cluster.run(100)
-    (reply,) = world.replies
-    assert isinstance(reply, Refused)
+    (reply,) = host.replies
+    assert isinstance(reply, RequestRejected)
     assert reply.reason == "failed"
-    for each in cluster.worlds.values():
-        assert [event.place for event in each.events if isinstance(event, ApplicationFailed)] == ["apply"]
+    for node_host in cluster.hosts.values():
+        assert [event.phase for event in node_host.events if isinstance(event, ApplicationFailed)] == ["apply"]
 
 
-def test_an_operation_that_cannot_be_stamped_is_refused_and_not_proposed() -> None:
-    _, driver, world = lead()
+def test_stamp_failure_rejects_request_without_proposing() -> None:
+    _, driver, host = start_cluster()
 
     def stamp(command: Command[Any]) -> Any:
         raise ValueError("no time")
 
-    driver.reception._stamp = stamp
-    driver.on_request(*command(1))
-    assert [reply.reason for reply in world.replies if isinstance(reply, Refused)] == ["failed"]
-    assert driver.engine.waiting == 0
+    driver.request_handler._stamp = stamp
+    driver.on_request(*make_command(1))
+    assert [reply.reason for reply in host.replies if isinstance(reply, RequestRejected)] == ["failed"]
+    assert driver.engine.pending_count == 0
 
 
-def test_an_application_that_cannot_say_what_grows_gets_no_room_of_the_last(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster, driver, world = lead()
-    for each in cluster.worlds.values():
-        each.room_bytes = ORDERS_ROOM_BYTES
+def test_failing_growth_check_rejects_request_on_low_disk_space(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, driver, host = start_cluster()
+    for node_host in cluster.hosts.values():
+        node_host.free_bytes = ADMIN_RESERVE_BYTES
     cluster.run(1000)
-    assert not driver.reports.may_grow
+    assert not driver.progress_reporter.quorum_has_space
 
-    def grows(self: Bank, op: BankOp) -> bool:
-        raise ValueError("a mistake")
+    def may_grow_state(self: Bank, op: BankOp) -> bool:
+        raise ValueError("application bug")
 
-    monkeypatch.setattr(Bank, "grows", grows)
-    raw, request = command(1)
+    monkeypatch.setattr(Bank, "may_grow_state", may_grow_state)
+    raw, request = make_command(1)
     driver.on_requests(raw, [request])
-    driver.on_request(*series(2, 3))
-    assert [reply.reason for reply in world.replies if isinstance(reply, Refused)] == ["disk-full"] * 2
-    assert {event.place for event in world.events if isinstance(event, ApplicationFailed)} == {"propose"}
+    driver.on_request(*make_op_batch(2, 3))
+    assert [reply.reason for reply in host.replies if isinstance(reply, RequestRejected)] == ["disk-full"] * 2
+    assert {event.phase for event in host.events if isinstance(event, ApplicationFailed)} == {"propose"}

@@ -1,4 +1,4 @@
-"""Who may take part: a few nodes that introduce themselves to each other, over links and disks that the test rules."""
+"""Tests for the join protocol, with links and disks controlled by the test."""
 
 import itertools
 from collections.abc import Iterable, Sequence
@@ -11,172 +11,182 @@ import pytest
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, LinkState
-from paxos_twisted.consensus.events import Event, Joined, PeerRefused, Shut, Waiting
-from paxos_twisted.consensus.node_metadata import Introduction, PeerSeen, Standing, standing_in, what_is_missing
-from paxos_twisted.consensus.records import Promised, Record
-from paxos_twisted.protocol.command import Seat
-from paxos_twisted.replica.join_guard import PATIENCE_MS, REPEAT_MS, Part, Participation
-from paxos_twisted.replica.writes import Writes
-from paxos_twisted.storage.checksum import Seal
+from paxos_twisted.consensus.events import Event, Joined, JoinPending, NodeFenced, PeerRejected
+from paxos_twisted.consensus.node_metadata import (
+    JoinHandshake,
+    NodeMetadata,
+    PeerWatermark,
+    detect_state_loss,
+    metadata_for_epoch,
+)
+from paxos_twisted.consensus.records import PromiseRecord, Record
+from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.replica.join_guard import RETRANSMIT_INTERVAL_MS, WAIT_WARNING_DELAY_MS, JoinGuard, JoinState
+from paxos_twisted.replica.writes import WriteQueue
+from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted.storage.database import connect, read_all
-from paxos_twisted.storage.directory import DATABASE, begin, create, place_of
+from paxos_twisted.storage.directory import DATABASE_FILE, bootstrap, create, get_file_id
 
 ONE, TWO, THREE = MEMBERS = (NodeId(1), NodeId(2), NodeId(3))
 
 
-class Directory:
-    """What outlives a process."""
+class FakeDataDirectory:
+    """The durable state of a node."""
 
-    def __init__(self, identity: str) -> None:
-        self.identity = identity
-        self.standing = Standing()
+    def __init__(self, storage_id: str) -> None:
+        self.storage_id = storage_id
+        self.metadata = NodeMetadata()
         self.records = 0
-        self.place = "here"
+        self.file_id = "original"
 
-    def copy(self) -> "Directory":
-        """What `cp -a` makes of it."""
-        copy = Directory(self.identity)
-        copy.standing, copy.records, copy.place = self.standing, self.records, "there"
+    def copy(self) -> "FakeDataDirectory":
+        """Return a copy with a different file ID, as `cp -a` would create."""
+        copy = FakeDataDirectory(self.storage_id)
+        copy.metadata, copy.records, copy.file_id = self.metadata, self.records, "copy"
         return copy
 
 
-class Node:
-    """One process."""
+class FakeNode:
+    """A running node with a fake disk and network."""
 
-    def __init__(self, town: "Town", node: NodeId, goes_on: bool) -> None:
-        self.town, self.node = town, node
-        self.directory = town.directories[node]
+    def __init__(self, cluster: "FakeCluster", node: NodeId, is_epoch_transition: bool) -> None:
+        self.cluster, self.node = cluster, node
+        self.directory = cluster.directories[node]
         self.events: list[Event] = []
-        self.told: list[tuple[NodeId, LinkState]] = []
-        self.stopped = ""
-        self.is_disk_stuck = False
+        self.link_events: list[tuple[NodeId, LinkState]] = []
+        self.stop_reason = ""
+        self.is_disk_stalled = False
         self._pending: list[tuple[int, Sequence[Record]]] = []
-        self.writes = Writes(self, self.directory.records, lambda: None)
-        self.part = Participation(
+        self.writes = WriteQueue(self, self.directory.records, lambda: None)
+        self.guard = JoinGuard(
             node=node,
-            others=tuple(other for other in MEMBERS if other != node),
-            identity=self.directory.identity,
-            place=self.directory.place,
-            standing=self.directory.standing,
+            peers=tuple(other for other in MEMBERS if other != node),
+            storage_id=self.directory.storage_id,
+            file_id=self.directory.file_id,
+            metadata=self.directory.metadata,
             writes=self.writes,
             network=self,
-            on_link=lambda peer, state: self.told.append((peer, state)),
+            on_link=lambda peer, state: self.link_events.append((peer, state)),
             on_event=self.events.append,
             stop=self.stop,
-            word=lambda: f"word {next(town.words)}",
-            goes_on=goes_on,
+            make_nonce=lambda: f"nonce {next(cluster.nonces)}",
+            is_epoch_transition=is_epoch_transition,
         )
 
     def stop(self, reason: str) -> None:
-        self.stopped = reason
+        self.stop_reason = reason
 
     def submit(self, write_no: int, records: Sequence[Record]) -> None:
         self._pending.append((write_no, records))
 
-    def read_piece(self, *_: Any) -> None:
+    def read_chunk(self, *_: Any) -> None:
         raise AssertionError
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        self.town.messages += [(self, receiver, message) for receiver in receivers]
+        self.cluster.messages += [(self, receiver, message) for receiver in receivers]
 
     def write(self, count: int) -> None:
-        """The engine votes so often."""
+        """Submit `count` engine records."""
         for _ in range(count):
-            self.writes.submit([Promised(7)], 1)
+            self.writes.submit([PromiseRecord(7)], 1)
 
     def sync(self) -> bool:
-        """The disk gets what was submitted; whether there was anything."""
+        """Make the submitted writes durable, and return whether there were any."""
         self.writes.submit((), 0)
-        if self.is_disk_stuck or not self._pending:
+        if self.is_disk_stalled or not self._pending:
             return False
         pending, self._pending = self._pending, []
         for _, records in pending:
             for record in records:
-                if isinstance(record, Standing):
-                    self.directory.standing = record
+                if isinstance(record, NodeMetadata):
+                    self.directory.metadata = record
                 else:
                     self.directory.records += 1
         self.writes.on_persisted(pending[-1][0])
-        for action in self.writes.due():
-            action()
+        for callback in self.writes.pop_ready_callbacks():
+            callback()
         return True
 
 
-class Town:
-    """Nodes, links and disks. Messages arrive at once, unless they are lost."""
+class FakeCluster:
+    """Cluster of join guards connected by zero-latency links."""
 
     def __init__(self, *running: NodeId) -> None:
-        self.directories = {node: Directory(f"disk {node}") for node in MEMBERS}
-        self.nodes: dict[NodeId, Node] = {}
-        self.messages: list[tuple[Node, NodeId, Any]] = []
-        self.words = itertools.count()
+        self.directories = {node: FakeDataDirectory(f"disk {node}") for node in MEMBERS}
+        self.nodes: dict[NodeId, FakeNode] = {}
+        self.messages: list[tuple[FakeNode, NodeId, Any]] = []
+        self.nonces = itertools.count()
         self.now_ms = 0
         self.start(*running)
 
-    def start(self, *nodes: NodeId, goes_on: bool = False, is_disk_stuck: bool = False) -> None:
+    def start(self, *nodes: NodeId, is_epoch_transition: bool = False, is_disk_stalled: bool = False) -> None:
         for node in nodes:
-            self.nodes[node] = Node(self, node, goes_on)
-            self.nodes[node].is_disk_stuck = is_disk_stuck
+            self.nodes[node] = FakeNode(self, node, is_epoch_transition)
+            self.nodes[node].is_disk_stalled = is_disk_stalled
             for other in self.nodes:
                 if other != node:
-                    self.nodes[node].part.on_link(other, LinkState.UP)
-                    self.nodes[other].part.on_link(node, LinkState.UP)
+                    self.nodes[node].guard.on_link(other, LinkState.UP)
+                    self.nodes[other].guard.on_link(node, LinkState.UP)
         self.settle()
 
     def stop(self, *nodes: NodeId) -> None:
         for node in nodes:
             del self.nodes[node]
             for other in self.nodes.values():
-                other.part.on_link(node, LinkState.LOST)
+                other.guard.on_link(node, LinkState.LOST)
         self.settle()
 
-    def cross(self, *nodes: NodeId, is_disk_stuck: bool = False) -> None:
-        """These have applied a seal that names all, and go on in the next epoch."""
-        seats = tuple(Seat(node, "", "", directory.identity) for node, directory in self.directories.items())
+    def switch_epoch(self, *nodes: NodeId, is_disk_stalled: bool = False) -> None:
+        """Move `nodes` to the next epoch, which has the same members."""
+        members = tuple(MemberInfo(node, "", "", directory.storage_id) for node, directory in self.directories.items())
         for node in nodes:
-            part = self.nodes[node].part
-            standing = standing_in(part.standing.epoch + 1, seats, node, part.identity, part.standing, part.place)
-            self.directories[node].standing = msgspec.structs.replace(part.go_on(standing), place=part.place)
+            guard = self.nodes[node].guard
+            metadata = metadata_for_epoch(
+                guard.metadata.epoch + 1, members, node, guard.storage_id, guard.metadata, guard.file_id
+            )
+            self.directories[node].metadata = msgspec.structs.replace(
+                guard.prepare_next_epoch(metadata), file_id=guard.file_id
+            )
         for node in nodes:
             del self.nodes[node]
-        self.start(*nodes, goes_on=True, is_disk_stuck=is_disk_stuck)
+        self.start(*nodes, is_epoch_transition=True, is_disk_stalled=is_disk_stalled)
 
     def settle(self) -> None:
         for _ in range(100):
             messages, self.messages = self.messages, []
             for sender, receiver, message in messages:
-                is_there = self.nodes.get(sender.node) is sender and receiver in self.nodes
-                if is_there and isinstance(message, Introduction):
-                    self.nodes[receiver].part.on_introduction(message)
+                is_deliverable = self.nodes.get(sender.node) is sender and receiver in self.nodes
+                if is_deliverable and isinstance(message, JoinHandshake):
+                    self.nodes[receiver].guard.on_handshake(message)
             is_written = [node.sync() for node in list(self.nodes.values())]
             if not messages and not any(is_written):
                 return
-        raise AssertionError("they talk for ever")
+        raise AssertionError("the handshakes did not quiesce")
 
     def step(self) -> None:
-        """All disks sync once, and what was sent until then arrives."""
+        """Sync each disk once and deliver the messages sent so far."""
         for node in list(self.nodes.values()):
             node.sync()
         messages, self.messages = self.messages, []
         for sender, receiver, message in messages:
             if self.nodes.get(sender.node) is sender:
-                self.nodes[receiver].part.on_introduction(message)
+                self.nodes[receiver].guard.on_handshake(message)
 
-    def wait(self, ms: int = 2 * REPEAT_MS) -> None:
-        for _ in range(0, ms, REPEAT_MS // 2):
-            self.now_ms += REPEAT_MS // 2
+    def wait(self, ms: int = 2 * RETRANSMIT_INTERVAL_MS) -> None:
+        for _ in range(0, ms, RETRANSMIT_INTERVAL_MS // 2):
+            self.now_ms += RETRANSMIT_INTERVAL_MS // 2
             for node in list(self.nodes.values()):
-                node.part.on_tick(self.now_ms)
+                node.guard.on_tick(self.now_ms)
             self.settle()
 
     def members(self) -> list[NodeId]:
-        """Who takes part."""
-        return [number for number, node in sorted(self.nodes.items()) if node.part.takes_part]
+        """Return the IDs of the participating nodes."""
+        return [node_id for node_id, node in sorted(self.nodes.items()) if node.guard.is_participating]
 
-    def friends(self, node: NodeId) -> list[NodeId]:
-        """Whom messages of `node` reach."""
+    def reachable_peers(self, node: NodeId) -> list[NodeId]:
+        """Return the peers that engine messages from `node` reach."""
         self.messages.clear()
-        self.nodes[node].part.send(tuple(other for other in MEMBERS if other != node), "a vote")
+        self.nodes[node].guard.send(tuple(other for other in MEMBERS if other != node), "a vote")
         reached = [receiver for _, receiver, _ in self.messages]
         self.messages.clear()
         return reached
@@ -185,432 +195,452 @@ class Town:
         return [event for event in self.nodes[node].events if isinstance(event, kind)]
 
 
-def test_a_new_cluster_begins_when_all_its_nodes_are_there() -> None:
-    town = Town(ONE, TWO)
-    town.wait(PATIENCE_MS + 500)
-    assert town.members() == []
-    assert town.nodes[ONE].part.problem() == "a new cluster begins when all its nodes are there: waiting for 3"
-    assert len(town.events(ONE, Waiting)) == 1, "it says so once"
-    town.start(THREE)
-    assert town.members() == [ONE, TWO, THREE]
-    assert [town.friends(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
-    assert len(town.events(ONE, Joined)) == 1
-    assert town.nodes[ONE].told == [(TWO, LinkState.UP), (THREE, LinkState.UP)]
+def test_bootstrap_waits_for_all_nodes() -> None:
+    cluster = FakeCluster(ONE, TWO)
+    cluster.wait(WAIT_WARNING_DELAY_MS + 500)
+    assert cluster.members() == []
+    assert cluster.nodes[ONE].guard.describe_problem() == "bootstrap requires all nodes: waiting for 3"
+    assert len(cluster.events(ONE, JoinPending)) == 1, "the wait should be logged once"
+    cluster.start(THREE)
+    assert cluster.members() == [ONE, TWO, THREE]
+    assert [cluster.reachable_peers(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
+    assert len(cluster.events(ONE, Joined)) == 1
+    assert cluster.nodes[ONE].link_events == [(TWO, LinkState.UP), (THREE, LinkState.UP)]
 
 
-def test_nodes_that_were_made_from_different_backups_begin_no_cluster() -> None:
-    town = Town()
+def test_nodes_restored_from_different_backups_do_not_bootstrap() -> None:
+    cluster = FakeCluster()
     for node, backup in ((ONE, "a"), (TWO, "a"), (THREE, "b")):
-        town.directories[node].identity += f"+{backup}"
-    town.start(*MEMBERS)
-    assert town.members() == []
-    assert town.nodes[ONE].part.problem() == (
-        "node 1 does not serve: node 3 begins with another state: restore the same backup at all nodes"
+        cluster.directories[node].storage_id += f"+{backup}"
+    cluster.start(*MEMBERS)
+    assert cluster.members() == []
+    assert cluster.nodes[ONE].guard.describe_problem() == (
+        "node 1 cannot join: node 3 has a different initial state; restore the same backup on all nodes"
     )
-    town.stop(THREE)
-    town.directories[THREE] = Directory("disk 3+a")
-    town.start(THREE)
-    assert town.members() == [ONE, TWO, THREE]
+    cluster.stop(THREE)
+    cluster.directories[THREE] = FakeDataDirectory("disk 3+a")
+    cluster.start(THREE)
+    assert cluster.members() == [ONE, TWO, THREE]
 
 
-@pytest.mark.parametrize("moment", range(12))
+@pytest.mark.parametrize("crash_step", range(12))
 @pytest.mark.parametrize("victims", [(ONE,), (ONE, TWO), MEMBERS], ids=["one", "two", "all"])
-def test_a_crash_while_a_cluster_begins_does_no_harm(moment: int, victims: tuple[NodeId, ...]) -> None:
-    town = Town()
-    town.settle = lambda: None  # type: ignore[method-assign]
-    town.start(*MEMBERS)
-    for _ in range(moment):
-        town.step()
-    del town.settle
-    town.stop(*victims)
-    town.start(*victims)
-    town.wait()
-    assert town.members() == [ONE, TWO, THREE]
+def test_bootstrap_survives_crash_at_any_step(crash_step: int, victims: tuple[NodeId, ...]) -> None:
+    cluster = FakeCluster()
+    cluster.settle = lambda: None  # type: ignore[method-assign]
+    cluster.start(*MEMBERS)
+    for _ in range(crash_step):
+        cluster.step()
+    del cluster.settle
+    cluster.stop(*victims)
+    cluster.start(*victims)
+    cluster.wait()
+    assert cluster.members() == [ONE, TWO, THREE]
 
 
-def test_who_missed_the_beginning_takes_part_when_a_member_says_that_there_was_one() -> None:
-    """Node 3 had noted down with whom the cluster begins, and lost power just before it heard that it had begun."""
-    town = Town()
-    town.settle = lambda: None  # type: ignore[method-assign]
-    town.start(*MEMBERS)
-    while not town.directories[THREE].standing.founders:
-        town.step()
-    del town.settle
-    town.nodes[THREE].is_disk_stuck = True
-    town.settle()
-    assert town.friends(ONE) == [TWO]
-    assert not town.directories[THREE].standing.is_member
-    town.stop(*MEMBERS)
-    town.start(ONE, THREE)  # node 2 is lost for good
-    town.wait()
-    assert town.members() == [ONE, THREE]
-    assert town.friends(ONE) == [THREE]
-    assert town.friends(THREE) == [ONE]
+def test_node_that_missed_bootstrap_joins_with_one_confirmation() -> None:
+    """Node 3 persists the initial members but loses power before it records that it has joined."""
+    cluster = FakeCluster()
+    cluster.settle = lambda: None  # type: ignore[method-assign]
+    cluster.start(*MEMBERS)
+    while not cluster.directories[THREE].metadata.initial_members:
+        cluster.step()
+    del cluster.settle
+    cluster.nodes[THREE].is_disk_stalled = True
+    cluster.settle()
+    assert cluster.reachable_peers(ONE) == [TWO]
+    assert not cluster.directories[THREE].metadata.is_member
+    cluster.stop(*MEMBERS)
+    cluster.start(ONE, THREE)  # Node 2 is permanently lost.
+    cluster.wait()
+    assert cluster.members() == [ONE, THREE]
+    assert cluster.reachable_peers(ONE) == [THREE]
+    assert cluster.reachable_peers(THREE) == [ONE]
 
 
-def test_a_copy_from_before_the_beginning_needs_everybodys_word() -> None:
-    """What the original has promised since, the only node that is up need not know."""
-    town = Town()
-    town.settle = lambda: None  # type: ignore[method-assign]
-    town.start(*MEMBERS)
-    while not town.directories[THREE].standing.founders:
-        town.step()
-    del town.settle
-    copy = town.directories[THREE].copy()
-    town.settle()
-    town.stop(*MEMBERS)
-    town.directories[THREE] = copy
-    two = town.directories[TWO]
-    two.standing = msgspec.structs.replace(two.standing, peers=())  # it stopped before it heard of node 3's start
-    town.start(TWO, THREE)
-    town.wait()
-    assert town.members() == [TWO]
-    town.start(ONE)
-    assert town.nodes[THREE].part.part is Part.FORGOTTEN
+def test_copy_made_before_bootstrap_needs_all_confirmations() -> None:
+    """The only running peer may not know what the original has promised since."""
+    cluster = FakeCluster()
+    cluster.settle = lambda: None  # type: ignore[method-assign]
+    cluster.start(*MEMBERS)
+    while not cluster.directories[THREE].metadata.initial_members:
+        cluster.step()
+    del cluster.settle
+    copy = cluster.directories[THREE].copy()
+    cluster.settle()
+    cluster.stop(*MEMBERS)
+    cluster.directories[THREE] = copy
+    directory2 = cluster.directories[TWO]
+    # Node 2 stopped before it recorded node 3's incarnation.
+    directory2.metadata = msgspec.structs.replace(directory2.metadata, peers=())
+    cluster.start(TWO, THREE)
+    cluster.wait()
+    assert cluster.members() == [TWO]
+    cluster.start(ONE)
+    assert cluster.nodes[THREE].guard.state is JoinState.FENCED
 
 
-def test_directories_that_one_hand_has_made_need_not_wait_for_all_nodes(tmp_path: Path) -> None:
-    made = {node: (tmp_path / str(node), create(tmp_path / str(node), "demo", node)) for node in MEMBERS}
-    begin(made, "demo")
-    town = Town()
-    for node, (path, identity) in made.items():
-        directory = town.directories[node] = Directory(identity)
-        with closing(connect(path / DATABASE)) as database:
-            row = read_all(database, Seal("demo", node, identity)).standing
+def test_offline_bootstrap_does_not_wait_for_all_nodes(tmp_path: Path) -> None:
+    directories = {node: (tmp_path / str(node), create(tmp_path / str(node), "demo", node)) for node in MEMBERS}
+    bootstrap(directories, "demo")
+    cluster = FakeCluster()
+    for node, (path, storage_id) in directories.items():
+        directory = cluster.directories[node] = FakeDataDirectory(storage_id)
+        with closing(connect(path / DATABASE_FILE)) as database:
+            row = read_all(database, ChecksumCodec("demo", node, storage_id)).metadata
         assert row is not None
-        directory.standing, directory.place = (
-            Seal("demo", node, identity).unseal_standing(row),
-            place_of(path / DATABASE),
+        directory.metadata, directory.file_id = (
+            ChecksumCodec("demo", node, storage_id).decode_metadata(row),
+            get_file_id(path / DATABASE_FILE),
         )
-    town.start(ONE, TWO)
-    assert town.members() == [ONE, TWO]
-    assert town.friends(ONE) == [TWO]
-    town.directories[THREE] = Directory("new 3")
-    town.start(THREE)
-    assert town.nodes[THREE].part.part is Part.FORGOTTEN
+    cluster.start(ONE, TWO)
+    assert cluster.members() == [ONE, TWO]
+    assert cluster.reachable_peers(ONE) == [TWO]
+    cluster.directories[THREE] = FakeDataDirectory("new 3")
+    cluster.start(THREE)
+    assert cluster.nodes[THREE].guard.state is JoinState.FENCED
 
 
-def test_nodes_that_restart_wait_for_no_majority_of_words() -> None:
-    town = Town(*MEMBERS)
-    town.stop(*MEMBERS)
-    town.start(ONE, TWO)
-    assert town.members() == [ONE, TWO]
-    assert town.friends(ONE) == [TWO]
+def test_restarted_nodes_do_not_wait_for_all_peers() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(*MEMBERS)
+    cluster.start(ONE, TWO)
+    assert cluster.members() == [ONE, TWO]
+    assert cluster.reachable_peers(ONE) == [TWO]
 
 
-def test_two_that_have_lost_their_disks_are_no_cluster_beside_the_third() -> None:
-    town = Town(*MEMBERS)
-    town.stop(*MEMBERS)
-    town.directories[ONE], town.directories[TWO] = Directory("new 1"), Directory("new 2")
-    town.start(ONE, TWO)
-    town.wait()
-    assert town.members() == []
-    town.start(THREE)
-    town.wait()
-    assert town.members() == [THREE]
-    assert town.friends(THREE) == []
-    assert "another data directory than before" in town.nodes[ONE].part.problem()
-    assert len(town.events(ONE, Shut)) == 1
-    town.stop(THREE)
-    town.stop(ONE, TWO)
-    town.start(ONE, TWO)
-    assert [town.nodes[node].part.part for node in (ONE, TWO)] == [Part.FORGOTTEN] * 2, "that is durable"
+def test_majority_with_lost_disks_cannot_form_new_cluster() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(*MEMBERS)
+    cluster.directories[ONE], cluster.directories[TWO] = FakeDataDirectory("new 1"), FakeDataDirectory("new 2")
+    cluster.start(ONE, TWO)
+    cluster.wait()
+    assert cluster.members() == []
+    cluster.start(THREE)
+    cluster.wait()
+    assert cluster.members() == [THREE]
+    assert cluster.reachable_peers(THREE) == []
+    assert "a different data directory than before" in cluster.nodes[ONE].guard.describe_problem()
+    assert len(cluster.events(ONE, NodeFenced)) == 1
+    cluster.stop(THREE)
+    cluster.stop(ONE, TWO)
+    cluster.start(ONE, TWO)
+    assert [cluster.nodes[node].guard.state for node in (ONE, TWO)] == [JoinState.FENCED] * 2, (
+        "fencing should be durable"
+    )
 
 
-def test_nodes_of_two_clusters_of_one_name_leave_each_other_alone() -> None:
-    """Somebody has begun anew, and one node still has its old data directory. Nobody can say which cluster is right."""
-    town, other = Town(*MEMBERS), Town()
-    town.stop(*MEMBERS)
-    other.directories = {node: Directory(f"other disk {node}") for node in MEMBERS}
+def test_clusters_with_same_name_ignore_each_other() -> None:
+    """One node kept its old data directory when the cluster was recreated. Neither side may fence the other."""
+    cluster, other = FakeCluster(*MEMBERS), FakeCluster()
+    cluster.stop(*MEMBERS)
+    other.directories = {node: FakeDataDirectory(f"other disk {node}") for node in MEMBERS}
     other.start(*MEMBERS)
     other.stop(*MEMBERS)
-    town.directories[THREE] = other.directories[THREE]
-    town.start(*MEMBERS)
-    assert town.members() == [ONE, TWO, THREE]
-    assert [town.friends(node) for node in MEMBERS] == [[TWO], [ONE], []]
-    assert "has begun a cluster of this name with other data directories" in town.nodes[THREE].part.problems()[0]
+    cluster.directories[THREE] = other.directories[THREE]
+    cluster.start(*MEMBERS)
+    assert cluster.members() == [ONE, TWO, THREE]
+    assert [cluster.reachable_peers(node) for node in MEMBERS] == [[TWO], [ONE], []]
+    assert (
+        "bootstrapped a cluster with the same name but different data directories"
+        in cluster.nodes[THREE].guard.list_problems()[0]
+    )
 
 
-def test_a_disk_that_is_lost_while_a_cluster_begins_keeps_it_from_beginning() -> None:
-    town = Town(*MEMBERS)
-    town.stop(*MEMBERS)
+def test_disk_loss_during_bootstrap_blocks_it() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(*MEMBERS)
     for node in MEMBERS:
-        town.directories[node].standing = Standing(founders=town.directories[node].standing.founders, place="here")
-    town.directories[THREE] = Directory("new 3")
-    town.start(*MEMBERS)
-    town.wait()
-    assert town.members() == []
-    assert "node 3 comes with another data directory" in town.nodes[ONE].part.problem()
-    assert "node 1 has begun a cluster of this name" in town.nodes[THREE].part.problem()
-    assert town.nodes[THREE].part.part is Part.ASKING, "nothing was promised yet: others may begin anew with it"
+        cluster.directories[node].metadata = NodeMetadata(
+            initial_members=cluster.directories[node].metadata.initial_members, file_id="original"
+        )
+    cluster.directories[THREE] = FakeDataDirectory("new 3")
+    cluster.start(*MEMBERS)
+    cluster.wait()
+    assert cluster.members() == []
+    assert "node 3 has a different data directory" in cluster.nodes[ONE].guard.describe_problem()
+    assert "node 1 bootstrapped a cluster with the same name" in cluster.nodes[THREE].guard.describe_problem()
+    assert cluster.nodes[THREE].guard.state is JoinState.JOINING, "it made no promises, so it can still bootstrap"
 
 
-def older_copy(town: Town, records: int = 20) -> Directory:
-    """A copy of node 3's directory, after which it has started again and written more."""
-    town.stop(THREE)
-    copy = town.directories[THREE].copy()
-    town.start(THREE)
-    town.nodes[THREE].write(records)
-    town.settle()
-    town.stop(THREE)
+def make_stale_copy(cluster: FakeCluster, records: int = 20) -> FakeDataDirectory:
+    """Copy node 3's directory, then make the copy stale by restarting the node and writing records."""
+    cluster.stop(THREE)
+    copy = cluster.directories[THREE].copy()
+    cluster.start(THREE)
+    cluster.nodes[THREE].write(records)
+    cluster.settle()
+    cluster.stop(THREE)
     return copy
 
 
 @pytest.mark.parametrize("records", [0, 20])
-def test_an_older_copy_is_refused_for_good(records: int) -> None:
-    town = Town(*MEMBERS)
-    town.directories[THREE] = older_copy(town, records)
-    town.start(THREE)
-    assert town.members() == [ONE, TWO]
-    assert "comes with an older data directory" in town.events(ONE, PeerRefused)[0].why
-    assert town.nodes[THREE].stopped == "", "it goes on telling why"
-    town.stop(ONE, TWO, THREE)
-    town.start(THREE)
-    assert town.nodes[THREE].part.part is Part.FORGOTTEN
+def test_stale_copy_is_permanently_fenced(records: int) -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.directories[THREE] = make_stale_copy(cluster, records)
+    cluster.start(THREE)
+    assert cluster.members() == [ONE, TWO]
+    assert "has a stale data directory" in cluster.events(ONE, PeerRejected)[0].reason
+    assert cluster.nodes[THREE].stop_reason == "", "it should keep running to report the reason"
+    cluster.stop(ONE, TWO, THREE)
+    cluster.start(THREE)
+    assert cluster.nodes[THREE].guard.state is JoinState.FENCED
 
 
-def test_a_copy_is_not_let_in_by_one_who_was_away() -> None:
-    town = Town(*MEMBERS)
-    town.stop(TWO)
-    town.directories[THREE] = older_copy(town)
-    town.stop(ONE)
-    town.start(TWO, THREE)
-    town.wait()
-    assert town.members() == [TWO]
-    assert town.nodes[THREE].part.problem().endswith("all others have to say: waiting for 1")
-    town.start(ONE)
-    assert town.nodes[THREE].part.part is Part.FORGOTTEN
-    assert town.members() == [ONE, TWO]
+def test_stale_copy_is_not_admitted_by_peer_that_was_down() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(TWO)
+    cluster.directories[THREE] = make_stale_copy(cluster)
+    cluster.stop(ONE)
+    cluster.start(TWO, THREE)
+    cluster.wait()
+    assert cluster.members() == [TWO]
+    assert (
+        cluster.nodes[THREE]
+        .guard.describe_problem()
+        .endswith("all peers must confirm that it is current: waiting for 1")
+    )
+    cluster.start(ONE)
+    assert cluster.nodes[THREE].guard.state is JoinState.FENCED
+    assert cluster.members() == [ONE, TWO]
 
 
-def test_members_that_stay_speak_in_the_next_epoch_without_a_write() -> None:
-    town = Town(*MEMBERS)
-    town.cross(*MEMBERS, is_disk_stuck=True)
-    assert [town.friends(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
-    assert [node.writes.last_no for node in town.nodes.values()] == [0, 0, 0]
+def test_remaining_members_reconnect_in_next_epoch_without_writing() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.switch_epoch(*MEMBERS, is_disk_stalled=True)
+    assert [cluster.reachable_peers(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
+    assert [node.writes.last_write_no for node in cluster.nodes.values()] == [0, 0, 0]
 
 
-def test_a_member_that_stays_may_speak_after_one_introduction() -> None:
-    town = Town(*MEMBERS)
-    town.cross(*MEMBERS)
-    one, two = (Node(town, node, goes_on=True) for node in (ONE, TWO))
-    for node, other in ((one, TWO), (two, ONE)):
-        node.part.on_link(other, LinkState.UP)
-    assert not one.part.speaks_with(TWO)
-    one.part.on_introduction(next(message for sender, _, message in town.messages if sender is two))
-    assert one.part.speaks_with(TWO)
+def test_remaining_member_is_established_after_one_handshake() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.switch_epoch(*MEMBERS)
+    node1, node2 = (FakeNode(cluster, node, is_epoch_transition=True) for node in (ONE, TWO))
+    for node, other in ((node1, TWO), (node2, ONE)):
+        node.guard.on_link(other, LinkState.UP)
+    assert not node1.guard.is_established(TWO)
+    node1.guard.on_handshake(next(message for sender, _, message in cluster.messages if sender is node2))
+    assert node1.guard.is_established(TWO)
 
 
 @pytest.mark.parametrize("has_voted", [False, True])
-def test_only_the_first_note_of_a_node_that_brings_none_goes_with_its_first_vote(has_voted: bool) -> None:
-    town = Town(*MEMBERS)
-    town.cross(*MEMBERS)
-    town.stop(*MEMBERS)
-    for directory in town.directories.values():
-        directory.standing = msgspec.structs.replace(directory.standing, peers=())
-    town.start(ONE, goes_on=True, is_disk_stuck=True)
-    one = town.nodes[ONE]
-    assert one.part.awaits_first_peer
-    one.write(int(has_voted))
-    town.start(TWO, goes_on=True)
-    assert (town.friends(ONE), one.part.awaits_first_peer) == ([] if has_voted else [TWO], False)
-    one.write(1)
-    one.is_disk_stuck = False
-    one.sync()
-    assert [seen.node for seen in one.directory.standing.peers] == [TWO]
-    one.is_disk_stuck = True
-    town.start(THREE, goes_on=True)
-    assert town.friends(ONE) == [TWO]
+def test_only_first_peer_record_is_piggybacked_on_first_vote(has_voted: bool) -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.switch_epoch(*MEMBERS)
+    cluster.stop(*MEMBERS)
+    for directory in cluster.directories.values():
+        directory.metadata = msgspec.structs.replace(directory.metadata, peers=())
+    cluster.start(ONE, is_epoch_transition=True, is_disk_stalled=True)
+    node1 = cluster.nodes[ONE]
+    assert node1.guard.awaits_first_peer
+    node1.write(int(has_voted))
+    cluster.start(TWO, is_epoch_transition=True)
+    assert (cluster.reachable_peers(ONE), node1.guard.awaits_first_peer) == ([] if has_voted else [TWO], False)
+    node1.write(1)
+    node1.is_disk_stalled = False
+    node1.sync()
+    assert [watermark.node for watermark in node1.directory.metadata.peers] == [TWO]
+    node1.is_disk_stalled = True
+    cluster.start(THREE, is_epoch_transition=True)
+    assert cluster.reachable_peers(ONE) == [TWO]
 
 
-def test_a_start_in_the_next_epoch_is_noted_down_first() -> None:
-    town = Town(*MEMBERS)
-    town.cross(*MEMBERS, is_disk_stuck=True)
-    town.stop(THREE)
-    town.start(THREE)
-    assert town.friends(THREE) == []
+def test_restart_in_next_epoch_must_be_recorded_durably() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.switch_epoch(*MEMBERS, is_disk_stalled=True)
+    cluster.stop(THREE)
+    cluster.start(THREE)
+    assert cluster.reachable_peers(THREE) == []
 
 
-def test_a_copy_from_before_the_seal_does_not_get_into_the_epoch_a_second_time() -> None:
-    town = Town(*MEMBERS)
-    before = town.directories[THREE].standing
-    town.cross(*MEMBERS)
-    town.nodes[ONE].write(1)  # the note goes with its first vote
-    town.settle()
-    town.stop(*MEMBERS)
-    town.directories[THREE].standing = before
-    town.start(THREE)
-    town.cross(THREE)
-    town.start(ONE)
-    assert town.nodes[THREE].part.part is Part.FORGOTTEN
+def test_copy_from_previous_epoch_cannot_reenter_epoch() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    old_metadata = cluster.directories[THREE].metadata
+    cluster.switch_epoch(*MEMBERS)
+    cluster.nodes[ONE].write(1)  # The peer record is piggybacked on the first vote.
+    cluster.settle()
+    cluster.stop(*MEMBERS)
+    cluster.directories[THREE].metadata = old_metadata
+    cluster.start(THREE)
+    cluster.switch_epoch(THREE)
+    cluster.start(ONE)
+    assert cluster.nodes[THREE].guard.state is JoinState.FENCED
 
 
-def test_a_node_that_was_shut_out_begins_anew_in_the_next_epoch() -> None:
-    town = Town(*MEMBERS)
-    before = town.directories[THREE].standing
+def test_fenced_node_rejoins_in_next_epoch() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    old_metadata = cluster.directories[THREE].metadata
     for _ in range(2):
-        town.stop(THREE)
-        town.directories[THREE].standing = before
-        town.start(THREE)
-    assert town.members() == [ONE, TWO]
-    town.cross(*MEMBERS)
-    assert town.friends(THREE) == [ONE, TWO]
+        cluster.stop(THREE)
+        cluster.directories[THREE].metadata = old_metadata
+        cluster.start(THREE)
+    assert cluster.members() == [ONE, TWO]
+    cluster.switch_epoch(*MEMBERS)
+    assert cluster.reachable_peers(THREE) == [ONE, TWO]
 
 
-def test_a_copy_says_that_it_is_one_in_the_next_epoch_too() -> None:
-    town = Town(*MEMBERS)
-    town.stop(*MEMBERS)
-    seats = tuple(Seat(node, "", "", directory.identity) for node, directory in town.directories.items())
-    town.directories[THREE] = copy = town.directories[THREE].copy()
-    copy.standing = standing_in(1, seats, THREE, copy.identity, copy.standing, copy.place)
-    town.start(THREE)
-    assert town.nodes[THREE].part.problem().startswith("the data directory of node 3 is a copy")
+def test_copy_is_still_detected_in_next_epoch() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(*MEMBERS)
+    members = tuple(MemberInfo(node, "", "", directory.storage_id) for node, directory in cluster.directories.items())
+    cluster.directories[THREE] = copy = cluster.directories[THREE].copy()
+    copy.metadata = metadata_for_epoch(1, members, THREE, copy.storage_id, copy.metadata, copy.file_id)
+    cluster.start(THREE)
+    assert cluster.nodes[THREE].guard.describe_problem().startswith("the data directory of node 3 was copied")
 
 
-def test_a_data_directory_that_was_moved_is_good_when_all_others_say_so() -> None:
-    town = Town(*MEMBERS)
-    town.stop(*MEMBERS)
-    town.directories = {node: directory.copy() for node, directory in town.directories.items()}
-    town.start(ONE, TWO)
-    town.wait()
-    assert town.members() == []
-    town.start(THREE)
-    assert town.members() == [ONE, TWO, THREE]
-    town.stop(ONE)
-    town.start(ONE)
-    assert town.members() == [ONE, TWO, THREE], "from now on this is its place"
+def test_moved_directory_is_accepted_after_all_peers_confirm() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(*MEMBERS)
+    cluster.directories = {node: directory.copy() for node, directory in cluster.directories.items()}
+    cluster.start(ONE, TWO)
+    cluster.wait()
+    assert cluster.members() == []
+    cluster.start(THREE)
+    assert cluster.members() == [ONE, TWO, THREE]
+    cluster.stop(ONE)
+    cluster.start(ONE)
+    assert cluster.members() == [ONE, TWO, THREE], "the new file ID should be stored"
 
 
-def test_who_has_taken_part_and_must_not_have_ends_its_process() -> None:
-    """The whole disk was set back, which no file shows, and whoever was up had been away."""
-    town = Town(*MEMBERS)
-    town.stop(TWO)
-    copy = older_copy(town)
-    copy.place = "here"
-    town.directories[THREE] = copy
-    town.stop(ONE)
-    town.start(TWO, THREE)
-    assert town.members() == [TWO, THREE], "nobody can know"
-    town.nodes[THREE].write(100)
-    town.stop(THREE)
-    town.start(THREE)
-    town.start(ONE)
-    assert town.members() == [ONE, TWO], "it has more records than before, but not the same past"
-    assert "does not remember its start number 2" in town.nodes[THREE].stopped
+def test_node_fenced_after_participating_stops() -> None:
+    """The whole disk is rolled back, which preserves the file ID, and the only running peer missed the lost writes."""
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(TWO)
+    copy = make_stale_copy(cluster)
+    copy.file_id = "original"
+    cluster.directories[THREE] = copy
+    cluster.stop(ONE)
+    cluster.start(TWO, THREE)
+    assert cluster.members() == [TWO, THREE], "the rollback is undetectable so far"
+    cluster.nodes[THREE].write(100)
+    cluster.stop(THREE)
+    cluster.start(THREE)
+    cluster.start(ONE)
+    assert cluster.members() == [ONE, TWO], "its log is longer, but its incarnations differ"
+    assert "is missing incarnation 2" in cluster.nodes[THREE].stop_reason
 
 
-def test_an_introduction_that_was_held_up_condemns_nobody() -> None:
-    town = Town(ONE, TWO)
-    town.nodes[ONE].part.on_link(TWO, LinkState.UP)
-    old = next(message for _, receiver, message in town.messages if receiver == TWO)
-    town.settle()
-    town.start(THREE)
-    town.stop(ONE)
-    town.start(ONE)
-    town.nodes[TWO].part.on_introduction(old)
-    town.settle()
-    town.wait()
-    assert town.members() == [ONE, TWO, THREE]
-    assert town.friends(ONE) == [TWO, THREE]
-    assert town.friends(TWO) == [ONE, THREE]
+def test_delayed_handshake_does_not_fence_sender() -> None:
+    cluster = FakeCluster(ONE, TWO)
+    cluster.nodes[ONE].guard.on_link(TWO, LinkState.UP)
+    delayed = next(message for _, receiver, message in cluster.messages if receiver == TWO)
+    cluster.settle()
+    cluster.start(THREE)
+    cluster.stop(ONE)
+    cluster.start(ONE)
+    cluster.nodes[TWO].guard.on_handshake(delayed)
+    cluster.settle()
+    cluster.wait()
+    assert cluster.members() == [ONE, TWO, THREE]
+    assert cluster.reachable_peers(ONE) == [TWO, THREE]
+    assert cluster.reachable_peers(TWO) == [ONE, THREE]
 
 
-def test_a_last_word_of_a_process_that_had_forgotten_does_not_stick_to_the_next_one() -> None:
-    """An older copy was started by mistake, and then the right directory; the copy's word comes late, or twice."""
-    town = Town(*MEMBERS)
-    copy = older_copy(town)
-    right, town.directories[THREE] = town.directories[THREE], copy
-    town.start(THREE)
-    assert town.nodes[THREE].part.part is Part.FORGOTTEN
-    town.nodes[THREE].part.on_link(ONE, LinkState.UP)
-    late = next(message for _, receiver, message in town.messages if receiver == ONE)
-    assert late.is_forgotten
-    town.stop(THREE)
-    town.directories[THREE] = right
-    town.start(THREE)
-    assert town.friends(ONE) == [TWO, THREE]
-    town.nodes[ONE].part.on_introduction(late)
-    town.wait()
-    assert town.friends(ONE) == [TWO, THREE]
-    assert town.friends(THREE) == [ONE, TWO]
+def test_delayed_handshake_of_fenced_process_does_not_block_successor() -> None:
+    """A stale copy is started by mistake, then the correct directory. The copy's handshake arrives late."""
+    cluster = FakeCluster(*MEMBERS)
+    copy = make_stale_copy(cluster)
+    current, cluster.directories[THREE] = cluster.directories[THREE], copy
+    cluster.start(THREE)
+    assert cluster.nodes[THREE].guard.state is JoinState.FENCED
+    cluster.nodes[THREE].guard.on_link(ONE, LinkState.UP)
+    delayed = next(message for _, receiver, message in cluster.messages if receiver == ONE)
+    assert delayed.is_fenced
+    cluster.stop(THREE)
+    cluster.directories[THREE] = current
+    cluster.start(THREE)
+    assert cluster.reachable_peers(ONE) == [TWO, THREE]
+    cluster.nodes[ONE].guard.on_handshake(delayed)
+    cluster.wait()
+    assert cluster.reachable_peers(ONE) == [TWO, THREE]
+    assert cluster.reachable_peers(THREE) == [ONE, TWO]
 
 
-def test_news_of_progress_that_overtake_an_introduction_condemn_nobody() -> None:
-    """Node 1 had accepted node 3's last start on a full disk, so it does not remember that after a crash."""
-    town = Town(*MEMBERS)
-    town.stop(THREE)
-    town.nodes[ONE].is_disk_stuck = True
-    town.nodes[ONE].part.on_disk(DiskState.FULL)
-    town.start(THREE)
-    assert town.friends(THREE) == [ONE, TWO]
-    three = town.nodes[THREE]
-    three.part.on_link(ONE, LinkState.UP)
-    late = next(message for _, receiver, message in town.messages if receiver == ONE)
-    three.write(20)
-    town.settle()
-    town.stop(ONE)
-    settle, town.settle = town.settle, lambda: None  # type: ignore[method-assign]
-    town.start(ONE)
-    town.nodes[ONE].sync()
-    town.nodes[ONE].part.on_progress(THREE, three.writes.durable_record)
-    town.nodes[ONE].part.on_introduction(late)
+def test_progress_report_overtaking_handshake_does_not_fence_sender() -> None:
+    """Node 1 accepts node 3's incarnation on a full disk, so the record is lost in a crash."""
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(THREE)
+    cluster.nodes[ONE].is_disk_stalled = True
+    cluster.nodes[ONE].guard.on_disk(DiskState.FULL)
+    cluster.start(THREE)
+    assert cluster.reachable_peers(THREE) == [ONE, TWO]
+    node3 = cluster.nodes[THREE]
+    node3.guard.on_link(ONE, LinkState.UP)
+    delayed = next(message for _, receiver, message in cluster.messages if receiver == ONE)
+    node3.write(20)
+    cluster.settle()
+    cluster.stop(ONE)
+    settle, cluster.settle = cluster.settle, lambda: None  # type: ignore[method-assign]
+    cluster.start(ONE)
+    cluster.nodes[ONE].sync()
+    cluster.nodes[ONE].guard.on_progress(THREE, node3.writes.durable_record)
+    cluster.nodes[ONE].guard.on_handshake(delayed)
     settle()
-    del town.settle
-    town.wait()
-    assert town.members() == [ONE, TWO, THREE]
+    del cluster.settle
+    cluster.wait()
+    assert cluster.members() == [ONE, TWO, THREE]
 
 
-def test_nobody_speaks_before_the_disk_knows_with_whom() -> None:
-    town = Town(*MEMBERS)
-    town.stop(THREE)
-    town.nodes[ONE].is_disk_stuck = True
-    town.start(THREE)
-    assert town.friends(THREE) == [TWO]
-    assert town.friends(ONE) == [TWO]
-    town.nodes[ONE].is_disk_stuck = False
-    town.settle()
-    assert town.friends(THREE) == [ONE, TWO]
+def test_link_is_established_only_after_peer_record_is_durable() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(THREE)
+    cluster.nodes[ONE].is_disk_stalled = True
+    cluster.start(THREE)
+    assert cluster.reachable_peers(THREE) == [TWO]
+    assert cluster.reachable_peers(ONE) == [TWO]
+    cluster.nodes[ONE].is_disk_stalled = False
+    cluster.settle()
+    assert cluster.reachable_peers(THREE) == [ONE, TWO]
 
 
-def test_on_full_disks_nodes_find_each_other_all_the_same() -> None:
-    town = Town(*MEMBERS)
-    town.stop(*MEMBERS)
-    town.settle = lambda: None  # type: ignore[method-assign]
-    town.start(*MEMBERS)
-    del town.settle
-    for node in town.nodes.values():
-        node.is_disk_stuck = True
-        node.part.on_disk(DiskState.FULL)
-    town.settle()
-    town.wait()
-    assert [town.friends(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
-    for node in town.nodes.values():
-        node.is_disk_stuck = False
-        node.part.on_disk(DiskState.GOOD)
-    town.wait()
-    assert [town.friends(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
+def test_handshake_completes_on_full_disks() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(*MEMBERS)
+    cluster.settle = lambda: None  # type: ignore[method-assign]
+    cluster.start(*MEMBERS)
+    del cluster.settle
+    for node in cluster.nodes.values():
+        node.is_disk_stalled = True
+        node.guard.on_disk(DiskState.FULL)
+    cluster.settle()
+    cluster.wait()
+    assert [cluster.reachable_peers(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
+    for node in cluster.nodes.values():
+        node.is_disk_stalled = False
+        node.guard.on_disk(DiskState.GOOD)
+    cluster.wait()
+    assert [cluster.reachable_peers(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
 
 
-def introduction(lives: Iterable[str], progress: int) -> Introduction:
-    lives = tuple(lives)
-    return Introduction(
-        sender=TWO, identity="disk", founders=(), is_member=True, process="p", number=1, lives=lives,
-        life_no=len(lives), progress=progress, takes_part=True,
-    )  # fmt: skip
+def make_handshake(incarnations: Iterable[str], progress: int) -> JoinHandshake:
+    incarnations = tuple(incarnations)
+    return JoinHandshake(
+        sender=TWO,
+        storage_id="disk",
+        initial_members=(),
+        is_member=True,
+        process_nonce="p",
+        seq=1,
+        incarnations=incarnations,
+        incarnation_number=len(incarnations),
+        last_record_no=progress,
+        is_participating=True,
+    )
 
 
 @pytest.mark.parametrize(
-    ("lives", "progress", "missing"),
+    ("incarnations", "progress", "expected"),
     [
-        pytest.param("abc", 100, "", id="the same"),
-        pytest.param("abcde", 170, "", id="further on"),
-        pytest.param("abc", 99, "", id="in the same life, and newer news have overtaken this"),
-        pytest.param("abcde", 99, "it had written 100 records", id="with fewer records"),
-        pytest.param("ab", 170, "it had started 3 times", id="from before its last start"),
-        pytest.param("abxyz", 170, "it does not remember its start number 3", id="from then, and started since"),
+        pytest.param("abc", 100, "", id="unchanged"),
+        pytest.param("abcde", 170, "", id="advanced"),
+        pytest.param("abc", 99, "", id="delayed handshake of the same incarnation"),
+        pytest.param("abcde", 99, "it had written 100 records", id="fewer records"),
+        pytest.param("ab", 170, "its incarnation number has dropped from 3", id="rolled back"),
+        pytest.param("abxyz", 170, "its history is missing incarnation 3", id="rolled back and restarted"),
     ],
 )
-def test_a_peer_comes_back(lives: str, progress: int, missing: str) -> None:
-    found = what_is_missing(PeerSeen(TWO, 3, "c", 100), introduction(lives, progress))
-    assert found.startswith(missing)
-    assert bool(found) == bool(missing)
+def test_state_loss_detection(incarnations: str, progress: int, expected: str) -> None:
+    reason = detect_state_loss(PeerWatermark(TWO, 3, "c", 100), make_handshake(incarnations, progress))
+    assert reason.startswith(expected)
+    assert bool(reason) == bool(expected)

@@ -1,35 +1,36 @@
-"""What a node proposes by itself."""
+"""Tests for the scheduling of session barriers."""
 
 from types import SimpleNamespace
 from typing import Any, cast
 
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.replica.periodic_proposals import Chores
+from paxos_twisted.replica.periodic_proposals import PeriodicProposer
 
 
-def barriers(alive: tuple[int, ...], opened: int) -> list[int]:
-    """How many barriers these nodes of three propose in each of some generations, which take a millisecond each."""
+def count_barriers(alive: tuple[int, ...], new_session_count: int) -> list[int]:
+    """Return the number of barriers that the live nodes propose in each of six 1 ms generations."""
     proposed: list[Batch] = []
-    state = SimpleNamespace(wants_barrier=True, barrier=b"", birth=0, sessions=SimpleNamespace(opened=opened))
-    engine = SimpleNamespace(takes_commands=True, on_propose=proposed.append)
-    nodes = [
-        Chores(cast(Any, SimpleNamespace(node=node, addresses=(1, 2, 3), state=state, engine=engine)), None)
+    sessions = SimpleNamespace(new_session_count=new_session_count)
+    state = SimpleNamespace(needs_barrier=True, barrier=b"", session_start=0, sessions=sessions)
+    engine = SimpleNamespace(accepts_proposals=True, on_propose=proposed.append)
+    proposers = [
+        PeriodicProposer(cast(Any, SimpleNamespace(node=node, addresses=(1, 2, 3), state=state, engine=engine)), None)
         for node in alive
     ]
     counts = []
     for generation in range(6):
-        state.birth = generation
-        for chores in nodes * 2:
-            chores.propose_barrier_if_due(now_ms=generation)
+        state.session_start = generation
+        for proposer in proposers * 2:
+            proposer.propose_barrier_if_due(now_ms=generation)
         counts.append(len(proposed))
         proposed.clear()
     return counts
 
 
-def test_the_next_barrier_does_not_wait_if_the_last_one_was_not_enough() -> None:
-    """Else sessions could be opened faster than they go."""
-    assert barriers((1, 2, 3), opened=5000) == [1] * 6
+def test_consecutive_barriers_are_not_delayed() -> None:
+    """Otherwise, sessions could be created faster than they are evicted."""
+    assert count_barriers((1, 2, 3), new_session_count=5000) == [1] * 6
 
 
-def test_nobody_waits_for_a_dead_node_while_sessions_pile_up() -> None:
-    assert all(barriers((1, 2), opened=100_000))
+def test_overdue_barrier_does_not_wait_for_dead_node() -> None:
+    assert all(count_barriers((1, 2), new_session_count=100_000))

@@ -1,4 +1,4 @@
-"""A node takes its own snapshot while its disk is slow, and while its clients write much."""
+"""Tests for snapshot creation with slow disks and heavy write load."""
 
 import itertools
 import random
@@ -9,36 +9,36 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.kv.state_machine import KeyValueStore, Put
-from paxos_twisted.common.limits import LIMITS, SNAPSHOT_ROOM_BYTES, Limits
+from paxos_twisted.common.limits import LIMITS, SNAPSHOT_FREE_BYTES_MIN, Limits
 from paxos_twisted.common.types import ClientId, NodeId, Slot
 from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
-from paxos_twisted.consensus.node_metadata import Standing
-from paxos_twisted.consensus.records import Bridge, Record, SnapshotPiece, SnapshotTaken
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.records import EpochTransitionRecord, Record, SnapshotChunkRecord, SnapshotCompleteRecord
 from paxos_twisted.consensus.state_transfer import SnapshotRequest
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica import snapshots as snapshots_module
 from paxos_twisted.replica.driver import PREPARE_TTL_MS, TICK_MS, Driver
-from paxos_twisted.replica.epoch_transition import cross
+from paxos_twisted.replica.epoch_transition import switch_epoch
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 VALUE = b"v" * 60_000
 
 
-class Node:
-    """A cluster of one, whose disk confirms what it was given only when it is told to."""
+class SingleNode:
+    """Single-node cluster whose writes become durable only when the test calls `sync`."""
 
     def __init__(
         self,
         keys: int,
         *,
         node: int = 1,
-        snapshot_every: int = 10**9,
+        snapshot_interval_slots: int = 10**9,
         clock: Callable[[], float] = float,
         limits: Limits = LIMITS,
     ) -> None:
-        me = NodeId(node)
+        node_id = NodeId(node)
         self.records: list[Record] = []
-        self.room_bytes = 1 << 40
+        self.free_bytes = 1 << 40
         self.now_ms = 0
         self._submitted = 0
         self._seq = 0
@@ -47,46 +47,46 @@ class Node:
             key = f"key {number}"
             application.entries.writable(key)[key] = VALUE
         self.driver = Driver(
-            node=me,
-            engine=MultiPaxos(me, (me,), Settings(), random.Random(1)),
+            node=node_id,
+            engine=MultiPaxos(node_id, (node_id,), Settings(), random.Random(1)),
             state=ReplicatedState(application, 10**6),
             disk=self,
             network=self,
             clients=self,
-            shell=self,
-            addresses={me: "host1:1"},
-            snapshot_every=snapshot_every,
+            host=self,
+            addresses={node_id: "host1:1"},
+            snapshot_interval_slots=snapshot_interval_slots,
             clock=clock,
             limits=limits,
         )
         for _ in range(50):
             self.tick()
-            self.confirm()
-        assert self.driver.engine.takes_commands
+            self.sync()
+        assert self.driver.engine.accepts_proposals
         self.put()
         self.tick()
-        self.confirm()
+        self.sync()
         self.records.clear()
 
     def submit(self, write_no: int, records: Sequence[Record]) -> None:
         self.records += records
         self._submitted = write_no
 
-    def read_piece(self, slot: int, index: int, then: Callable[[bytes | None], None]) -> None:
-        raise AssertionError("nobody asks for one")
+    def read_chunk(self, slot: int, index: int, callback: Callable[[bytes | None], None]) -> None:
+        raise AssertionError("unexpected chunk read")
 
     def ignore(self, *_: Any, **__: Any) -> None:
         pass
 
-    send = answer = reply = hurry = flush_soon = stop = on_event = ignore
+    send = send_results = reply = flush_io = flush_soon = stop = on_event = ignore
 
     def tick(self) -> None:
         self.now_ms += TICK_MS
         self.driver.on_tick(self.now_ms)
         self.driver.flush()
 
-    def confirm(self) -> None:
-        """Everything that was submitted so far is durable."""
+    def sync(self) -> None:
+        """Make all submitted writes durable."""
         self.driver.on_persisted(self._submitted)
         self.driver.flush()
 
@@ -96,215 +96,226 @@ class Node:
         self.driver.on_request(msgspec.msgpack.encode(command), command)
 
     @property
-    def pieces(self) -> list[int]:
-        """Sizes of the pieces that the disk was given."""
-        return [len(record.data) for record in self.records if isinstance(record, SnapshotPiece)]
+    def chunk_sizes(self) -> list[int]:
+        """The sizes of the chunks submitted to the disk."""
+        return [len(record.data) for record in self.records if isinstance(record, SnapshotChunkRecord)]
 
     @property
-    def is_taken(self) -> bool:
-        return any(isinstance(record, SnapshotTaken) for record in self.records)
+    def has_snapshot(self) -> bool:
+        return any(isinstance(record, SnapshotCompleteRecord) for record in self.records)
 
 
-def test_a_disk_that_stalls_is_not_given_ever_more_pieces() -> None:
-    node = Node(keys=100)
-    node.driver.snapshots.take_soon()
+def test_stalled_disk_limits_queued_chunks() -> None:
+    node = SingleNode(keys=100)
+    node.driver.snapshots.request_snapshot()
     for _ in range(200):
         node.tick()
-    limit = snapshots_module.UNSAVED_BYTES_MAX
-    assert limit <= sum(node.pieces) < limit + max(node.pieces)
+    limit = snapshots_module.QUEUED_CHUNK_BYTES_MAX
+    assert limit <= sum(node.chunk_sizes) < limit + max(node.chunk_sizes)
     for _ in range(200):
-        node.confirm()
+        node.sync()
         node.tick()
-    assert node.is_taken
-    assert sum(node.pieces) > 100 * len(VALUE)
+    assert node.has_snapshot
+    assert sum(node.chunk_sizes) > 100 * len(VALUE)
 
 
-def work(node: Node, ticks: int) -> None:
+def run_load(node: SingleNode, ticks: int) -> None:
     for _ in range(ticks):
         node.put()
         node.tick()
-        node.confirm()
+        node.sync()
 
 
 @pytest.mark.parametrize("retained_commands", [10, 100])
 def test_preparation_shortens_transition_record(monkeypatch: pytest.MonkeyPatch, retained_commands: int) -> None:
     monkeypatch.setattr("paxos_twisted.replica.log_tail.TAIL_BYTES_MAX", retained_commands * len(VALUE))
-    node = Node(keys=40, limits=Limits(window_bytes=5 * len(VALUE)))
-    work(node, 20)
+    node = SingleNode(keys=40, limits=Limits(window_bytes=5 * len(VALUE)))
+    run_load(node, 20)
     assert not node.driver.prepare_transition()
     for _ in range(100):
         node.driver.prepare_transition()
         node.tick()
-        node.confirm()
-    work(node, 3)
+        node.sync()
+    run_load(node, 3)
     assert node.driver.prepare_transition()
-    assert sum(isinstance(record, SnapshotTaken) for record in node.records) == 1
+    assert sum(isinstance(record, SnapshotCompleteRecord) for record in node.records) == 1
     node.records.clear()
-    assert cross(node.driver, Standing(epoch=1)) is not None
-    bridge = node.records[-1]
-    assert isinstance(bridge, Bridge)
-    assert not node.pieces
-    assert len(bridge.runs) == 3
-    assert [slot for slot, _, _ in bridge.runs] == list(range(bridge.snapshot + 1, node.driver.state.applied + 1))
+    assert switch_epoch(node.driver, NodeMetadata(epoch=1)) is not None
+    transition = node.records[-1]
+    assert isinstance(transition, EpochTransitionRecord)
+    assert not node.chunk_sizes
+    assert len(transition.runs) == 3
+    assert [slot for slot, _, _ in transition.runs] == list(
+        range(transition.snapshot + 1, node.driver.state.applied + 1)
+    )
 
 
-def test_a_recent_snapshot_is_enough() -> None:
-    node = Node(keys=1)
-    node.driver.snapshots.take_soon()
-    work(node, 10)
+def test_preparation_reuses_recent_snapshot() -> None:
+    node = SingleNode(keys=1)
+    node.driver.snapshots.request_snapshot()
+    run_load(node, 10)
     node.records.clear()
     assert node.driver.prepare_transition()
-    work(node, 10)
-    assert not node.is_taken
+    run_load(node, 10)
+    assert not node.has_snapshot
 
 
 def test_preparation_waits_for_only_one_snapshot_under_load() -> None:
-    node = Node(keys=40, limits=Limits(window_bytes=5 * len(VALUE)))
-    work(node, 20)
+    node = SingleNode(keys=40, limits=Limits(window_bytes=5 * len(VALUE)))
+    run_load(node, 20)
     assert not node.driver.prepare_transition()
-    work(node, 100)
+    run_load(node, 100)
     assert node.driver.prepare_transition()
     node.now_ms += PREPARE_TTL_MS
     node.tick()
     assert not node.driver.prepare_transition(), "a later change needs a new snapshot"
 
 
-def test_nodes_that_apply_the_same_take_their_snapshots_one_after_the_other() -> None:
-    """Clients wait a little while one begins, and for a majority of the nodes."""
-    begun: list[int] = []
+def test_snapshots_are_staggered_across_nodes() -> None:
+    """A snapshot briefly slows a node, so a majority must not start one at the same time."""
+    start_slots: list[int] = []
     for number in (1, 2, 3):
-        node = Node(keys=1, node=number, snapshot_every=30)
+        node = SingleNode(keys=1, node=number, snapshot_interval_slots=30)
         for slot in range(100):
             node.put()
             node.tick()
-            node.confirm()
-            if node.pieces:
-                begun.append(slot)
-                while not node.is_taken:
+            node.sync()
+            if node.chunk_sizes:
+                start_slots.append(slot)
+                while not node.has_snapshot:
                     node.tick()
-                    node.confirm()
+                    node.sync()
                 node.records.clear()
-    assert [later - earlier for earlier, later in itertools.pairwise(sorted(begun))] == [10] * (len(begun) - 1)
-    assert len(begun) >= 9
+    assert [later - earlier for earlier, later in itertools.pairwise(sorted(start_slots))] == [10] * (
+        len(start_slots) - 1
+    )
+    assert len(start_slots) >= 9
 
 
-def test_a_small_states_snapshot_takes_a_few_ticks_however_slow_the_disk_is() -> None:
-    node = Node(keys=1)
-    node.driver.snapshots.take_soon()
+def test_small_snapshot_does_not_wait_for_slow_disk() -> None:
+    node = SingleNode(keys=1)
+    node.driver.snapshots.request_snapshot()
     for _ in range(6):
         node.tick()
-    assert node.is_taken
+    assert node.has_snapshot
 
 
-def test_a_snapshot_that_is_not_durable_yet_is_not_taken_once_more() -> None:
-    node = Node(keys=1, snapshot_every=10)
+def test_no_new_snapshot_starts_until_previous_is_durable() -> None:
+    node = SingleNode(keys=1, snapshot_interval_slots=10)
     for _ in range(10):
         node.put()
     while node.driver.state.applied < 10:
         node.tick()
-        node.confirm()
+        node.sync()
     for _ in range(50):
         node.tick()
-    assert [type(record) for record in node.records].count(SnapshotTaken) == 1
+    assert [type(record) for record in node.records].count(SnapshotCompleteRecord) == 1
 
 
 @pytest.mark.parametrize(
-    ("log_bytes", "piece_s", "pieces"),
-    [(0, 0, [1, 0, 0, 0]), (LIMITS.log_kept_bytes, 0, [1, 3, 3, 3]), (LIMITS.log_kept_bytes, 1, [1, 1, 1, 1])],
+    ("log_bytes", "seconds_per_chunk", "expected_counts"),
+    [
+        (0, 0, [1, 0, 0, 0]),
+        (LIMITS.log_retention_bytes, 0, [1, 3, 3, 3]),
+        (LIMITS.log_retention_bytes, 1, [1, 1, 1, 1]),
+    ],
     ids=[
-        "the next piece comes with the next tick",
-        "while the log is long, as many as the disk is ready for come as soon as it is",
-        "but only one at a time, if they take long",
+        "one chunk per tick",
+        "long log fills the write queue",
+        "slow chunks are limited by the turn budget",
     ],
 )
-def test_the_longer_the_log_the_faster_a_snapshot_is_taken(log_bytes: int, piece_s: int, pieces: list[int]) -> None:
-    node = Node(keys=200, clock=itertools.count(0, piece_s).__next__)
-    node.driver.snapshots.take_soon()
+def test_long_log_speeds_up_snapshot(log_bytes: int, seconds_per_chunk: int, expected_counts: list[int]) -> None:
+    node = SingleNode(keys=200, clock=itertools.count(0, seconds_per_chunk).__next__)
+    node.driver.snapshots.request_snapshot()
     node.tick()
-    taken = [len(node.pieces)]
+    chunk_counts = [len(node.chunk_sizes)]
     node.driver.snapshots.log_bytes = log_bytes
     for _ in range(3):
-        before = len(node.pieces)
-        node.confirm()
-        taken.append(len(node.pieces) - before)
-    assert taken == pieces
+        before = len(node.chunk_sizes)
+        node.sync()
+        chunk_counts.append(len(node.chunk_sizes) - before)
+    assert chunk_counts == expected_counts
 
 
-def test_clients_that_write_faster_than_the_snapshot_are_slowed_down_and_never_stopped() -> None:
-    """However much they write, the log grows by half of what is kept and half of the state; and they wait for a few
-    pieces at a time, not for the whole snapshot."""
-    node = Node(keys=200, limits=Limits(log_kept_bytes=20 * len(VALUE)))
-    node.driver.snapshots.take_soon()
-    written = waited = waited_longest = 0
-    while not node.is_taken:
-        if node.driver.intake.room <= 0:
-            waited += 1
+def test_fast_writers_are_throttled_but_not_starved() -> None:
+    """Log growth is bounded by half the retention plus half the state, and each stall lasts a few chunks."""
+    node = SingleNode(keys=200, limits=Limits(log_retention_bytes=20 * len(VALUE)))
+    node.driver.snapshots.request_snapshot()
+    written = stall_ticks = max_stall_ticks = 0
+    while not node.has_snapshot:
+        if node.driver.proposal_queue.admission_budget <= 0:
+            stall_ticks += 1
         else:
-            waited_longest, waited = max(waited_longest, waited), 0
+            max_stall_ticks, stall_ticks = max(max_stall_ticks, stall_ticks), 0
             for _ in range(10):
                 node.put()
             written += 10
         node.tick()
-        node.confirm()
+        node.sync()
     assert 100 <= written <= 10 + 200 // 2 + 10
-    assert 1 <= waited_longest <= 5
+    assert 1 <= max_stall_ticks <= 5
 
 
-def test_clients_of_a_node_that_takes_no_commands_are_read_and_told_so() -> None:
-    node = Node(keys=200, limits=Limits(log_kept_bytes=2 * len(VALUE)))
-    node.driver.snapshots.take_soon()
+def test_node_that_accepts_no_commands_is_not_throttled() -> None:
+    node = SingleNode(keys=200, limits=Limits(log_retention_bytes=2 * len(VALUE)))
+    node.driver.snapshots.request_snapshot()
     node.tick()
     for _ in range(5):
         node.put()
         node.tick()
-    assert node.driver.intake.room == 0, "those who ask for little are read all the same"
+    assert node.driver.proposal_queue.admission_budget == 0, "cheap requests should still be admitted"
     node.driver.engine.resign("operator")
-    assert node.driver.intake.room > 0
+    assert node.driver.proposal_queue.admission_budget > 0
 
 
-def test_a_snapshot_for_which_the_disk_has_no_room_any_more_is_given_up_and_taken_later() -> None:
-    node = Node(keys=200)
-    node.driver.snapshots.take_soon()
+def test_snapshot_is_aborted_on_low_space_and_retried() -> None:
+    node = SingleNode(keys=200)
+    node.driver.snapshots.request_snapshot()
     for _ in range(3):
         node.tick()
-        node.confirm()
-    begun = node.records[-1]
-    assert isinstance(begun, SnapshotPiece)
-    node.room_bytes = SNAPSHOT_ROOM_BYTES - 1
+        node.sync()
+    last_chunk = node.records[-1]
+    assert isinstance(last_chunk, SnapshotChunkRecord)
+    node.free_bytes = SNAPSHOT_FREE_BYTES_MIN - 1
     node.tick()
-    assert node.records[-1] == SnapshotPiece(Slot(begun.slot + 1), 0, b""), "the store lets the others go"
+    assert node.records[-1] == SnapshotChunkRecord(Slot(last_chunk.slot + 1), 0, b""), (
+        "this record discards the staged chunks"
+    )
     written = len(node.records)
-    node.room_bytes = 1 << 40
-    for _ in range(LIMITS.snapshot_pause_ms // TICK_MS - 5):
+    node.free_bytes = 1 << 40
+    for _ in range(LIMITS.snapshot_backoff_ms // TICK_MS - 5):
         node.tick()
-        node.confirm()
-    assert len(node.pieces) == len([one for one in node.records[:written] if isinstance(one, SnapshotPiece)])
+        node.sync()
+    assert len(node.chunk_sizes) == len(
+        [record for record in node.records[:written] if isinstance(record, SnapshotChunkRecord)]
+    )
     for _ in range(500):
         node.tick()
-        node.confirm()
-    assert node.is_taken
+        node.sync()
+    assert node.has_snapshot
 
 
-def test_a_snapshot_that_has_rotted_is_replaced_while_a_peer_tries_to_fetch_it_again_and_again() -> None:
-    """The peer asks once a second, and most pieces are good: it seems to need this very snapshot."""
-    node = Node(keys=20)
+def test_corrupt_snapshot_is_replaced_despite_ongoing_downloads() -> None:
+    """The peer retries every second and most chunks are intact, so the snapshot appears to be in use."""
+    node = SingleNode(keys=20)
     snapshots = node.driver.snapshots
-    snapshots.take_soon()
-    while snapshots.newest is None:
+    snapshots.request_snapshot()
+    while snapshots.latest is None:
         node.tick()
-        node.confirm()
-    rotten = snapshots.newest
-    assert rotten.pieces > 2
+        node.sync()
+    corrupt = snapshots.latest
+    assert corrupt.chunk_count > 2
 
-    def read_piece(slot: int, index: int, then: Callable[[bytes | None], None]) -> None:
-        then(None if (slot, index) == (rotten.slot, 1) else b"a piece")
+    def read_chunk(slot: int, index: int, callback: Callable[[bytes | None], None]) -> None:
+        callback(None if (slot, index) == (corrupt.slot, 1) else b"chunk")
 
-    node.read_piece = read_piece  # type: ignore[method-assign]
+    node.read_chunk = read_chunk  # type: ignore[method-assign]
     for _ in range(10):
         for index in range(3):
-            snapshots.on_message(SnapshotRequest(NodeId(2), rotten.slot, index))
+            snapshots.on_message(SnapshotRequest(NodeId(2), corrupt.slot, index))
         node.put()
         for _ in range(1000 // TICK_MS):
             node.tick()
-            node.confirm()
-    assert snapshots.newest.slot > rotten.slot
+            node.sync()
+    assert snapshots.latest.slot > corrupt.slot

@@ -1,17 +1,24 @@
-"""The node's writes: their numbers, their order, and what waits for them."""
+"""Tests for write numbering, ordering and durability callbacks."""
 
 from collections.abc import Sequence
 
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import Slot
-from paxos_twisted.consensus.records import Promised, Reached, Record, SnapshotPiece, Truncated, Voted
-from paxos_twisted.replica.writes import Writes
+from paxos_twisted.consensus.records import (
+    AduRecord,
+    PromiseRecord,
+    Record,
+    SnapshotChunkRecord,
+    TruncationRecord,
+    VoteRecord,
+)
+from paxos_twisted.replica.writes import WriteQueue
 
-PROMISED = Promised(7)
-SEEN = Reached(5)
+ENGINE_RECORD = PromiseRecord(7)
+NODE_RECORD = AduRecord(5)
 
 
-class Disk:
+class RecordingDisk:
     def __init__(self) -> None:
         self.written: list[tuple[int, list[Record]]] = []
 
@@ -19,61 +26,61 @@ class Disk:
         self.written.append((write_no, list(records)))
 
 
-def make(last_record: int = 0) -> tuple[Writes, Disk, list[str]]:
-    disk, calls = Disk(), list[str]()
-    return Writes(disk, last_record, lambda: calls.append("soon")), disk, calls  # type: ignore[arg-type]
+def make_write_queue(last_record: int = 0) -> tuple[WriteQueue, RecordingDisk, list[str]]:
+    disk, calls = RecordingDisk(), list[str]()
+    return WriteQueue(disk, last_record, lambda: calls.append("flush")), disk, calls  # type: ignore[arg-type]
 
 
-def test_a_turn_is_one_write_and_the_nodes_own_records_stand_before_a_truncation() -> None:
-    writes, disk, calls = make()
+def test_node_records_precede_engine_records_in_one_write() -> None:
+    writes, disk, calls = make_write_queue()
     writes.submit([], 0)
     assert disk.written == []
-    writes.add(SEEN)
-    assert calls == ["soon"]
-    writes.submit([Truncated(Slot(3))], 1)
-    assert disk.written == [(1, [SEEN, Truncated(Slot(3))])]
+    writes.add(NODE_RECORD)
+    assert calls == ["flush"]
+    writes.submit([TruncationRecord(Slot(3))], 1)
+    assert disk.written == [(1, [NODE_RECORD, TruncationRecord(Slot(3))])]
 
 
-def test_the_engine_counts_only_its_own_writes() -> None:
-    writes, _, _ = make()
-    writes.add(SEEN)
+def test_engine_write_numbers_skip_node_writes() -> None:
+    writes, _, _ = make_write_queue()
+    writes.add(NODE_RECORD)
     writes.submit([], 0)
-    writes.submit([PROMISED], 1)
+    writes.submit([ENGINE_RECORD], 1)
     assert not writes.on_persisted(1)
     assert writes.on_persisted(2)
-    assert (writes.durable_no, writes.engine_no) == (2, 1)
+    assert (writes.durable_write_no, writes.durable_engine_write_no) == (2, 1)
 
 
-def test_only_numbered_records_count_as_progress_and_only_when_they_are_durable() -> None:
-    writes, _, _ = make(last_record=10)
-    writes.add(SEEN, SnapshotPiece(Slot(3), 0, b"rows"))
-    writes.submit([PROMISED], 1)
+def test_progress_counts_only_durable_log_records() -> None:
+    writes, _, _ = make_write_queue(last_record=10)
+    writes.add(NODE_RECORD, SnapshotChunkRecord(Slot(3), 0, b"rows"))
+    writes.submit([ENGINE_RECORD], 1)
     assert writes.durable_record == 10
     writes.on_persisted(1)
     assert writes.durable_record == 12
 
 
-def test_what_waits_for_a_write_is_done_once_after_it() -> None:
-    writes, _, _ = make()
-    done: list[str] = []
-    writes.submit([PROMISED], 1)
-    writes.add(SEEN)
-    writes.once_durable(lambda: done.append("noted"))
+def test_callback_runs_once_after_write_is_durable() -> None:
+    writes, _, _ = make_write_queue()
+    calls: list[str] = []
+    writes.submit([ENGINE_RECORD], 1)
+    writes.add(NODE_RECORD)
+    writes.call_when_durable(lambda: calls.append("durable"))
     writes.submit([], 0)
-    for number in (1, 2, 2):
-        writes.on_persisted(number)
-        for action in writes.due():
-            action()
-        assert done == (["noted"] if number == 2 else [])
+    for write_no in (1, 2, 2):
+        writes.on_persisted(write_no)
+        for callback in writes.pop_ready_callbacks():
+            callback()
+        assert calls == (["durable"] if write_no == 2 else [])
 
 
-def test_a_disk_is_behind_from_half_of_the_queue_until_it_has_caught_up() -> None:
-    writes, _, _ = make()
+def test_backlog_detection_has_hysteresis() -> None:
+    writes, _, _ = make_write_queue()
     eighth = b"x" * (LIMITS.writes_queued_bytes // 8)
-    for number in range(1, 5):
-        assert not writes.is_behind()
-        writes.submit([Voted(7, Slot(number), 1, eighth, Slot(0))], number)
-    assert writes.is_behind()
-    for number, is_behind in ((1, True), (2, True), (3, True), (4, False)):
-        writes.on_persisted(number)
-        assert writes.is_behind() is is_behind
+    for write_no in range(1, 5):
+        assert not writes.is_backlogged()
+        writes.submit([VoteRecord(7, Slot(write_no), 1, eighth, Slot(0))], write_no)
+    assert writes.is_backlogged()
+    for write_no, expected in ((1, True), (2, True), (3, True), (4, False)):
+        writes.on_persisted(write_no)
+        assert writes.is_backlogged() is expected

@@ -1,4 +1,4 @@
-"""A reactor of its own for each test that needs real sockets."""
+"""Fixtures that give each socket test a private reactor."""
 
 from collections.abc import Callable, Iterator
 from time import monotonic
@@ -6,30 +6,29 @@ from time import monotonic
 import pytest
 from twisted.internet.epollreactor import EPollReactor
 
-from tests.server.helpers import close
+from tests.server.helpers import close_reactor
 
-WAIT_S = 20.0
-"""A condition that does not come true by then never will."""
+TIMEOUT_S = 20.0
 
 
 @pytest.fixture
 def reactor() -> Iterator[EPollReactor]:
-    """A reactor that the test turns with `pump`. Timers must be over when the test is."""
-    made = EPollReactor()
-    yield made
-    close(made)
-    left = [call for call in made.getDelayedCalls() if call.active()]
-    assert not left, f"timers are left: {left}"
+    """Provide a reactor to drive with `pump`, and check that the test leaks no timers."""
+    private_reactor = EPollReactor()
+    yield private_reactor
+    close_reactor(private_reactor)
+    leaked_timers = [call for call in private_reactor.getDelayedCalls() if call.active()]
+    assert not leaked_timers, f"leaked timers: {leaked_timers}"
 
 
 @pytest.fixture
 def pump(reactor: EPollReactor) -> Callable[[Callable[[], object]], None]:
-    """Turn the reactor until something is true."""
+    """Return a function that iterates the reactor until a condition is true."""
 
-    def turn_until(condition: Callable[[], object]) -> None:
-        deadline = monotonic() + WAIT_S
+    def iterate_until(condition: Callable[[], object]) -> None:
+        deadline = monotonic() + TIMEOUT_S
         while not condition():
             reactor.iterate(0.005)
-            assert monotonic() < deadline, "it never came true"
+            assert monotonic() < deadline, "timed out waiting for the condition"
 
-    return turn_until
+    return iterate_until

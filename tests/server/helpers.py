@@ -1,4 +1,4 @@
-"""What the tests of the network shell share: transports, a driver and a cluster that only record."""
+"""Test doubles and message builders for the server's network layer."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -14,46 +14,46 @@ from twisted.python.failure import Failure
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.format_version import NEWEST
-from paxos_twisted.common.limits import LIMITS, PRICE_FOR_LITTLE
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import CHEAP_RESERVE_COST, LIMITS
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest, Learn, Message
 from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.observability.metric_types import Histogram
-from paxos_twisted.protocol.command import Command, Series, split_run
-from paxos_twisted.protocol.frames import FrameReader, frame
+from paxos_twisted.protocol.command import Command, OpBatch, split_run
+from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
-    ClientGreeting,
+    ClientHandshakeReply,
     ClientHello,
+    HandshakeRejected,
     PeerHello,
     PeerWelcome,
-    Rejected,
 )
-from paxos_twisted.server.clients.admission import AskedReads
-from paxos_twisted.server.clients.port import ClientPort, operations_of
-from paxos_twisted.server.connections import Connections
+from paxos_twisted.server.clients.admission import ClientReadBatch
+from paxos_twisted.server.clients.port import ClientPort, operation_labels
+from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.server.listener import Listener
-from paxos_twisted.server.peers.manager import PeerLinks
-from paxos_twisted.server.turn import Turn
+from paxos_twisted.server.peers.manager import PeerManager
+from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.statemachine.application import Application
 
-MESSAGES = Message | TransferMessage
-ME, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+PEER_MESSAGE_TYPE = Message | TransferMessage
+NODE_1, NODE_2, NODE_3 = NodeId(1), NodeId(2), NodeId(3)
 
 encode = msgspec.msgpack.encode
 
 Pump = Callable[[Callable[[], object]], None]
-"""Turns a real reactor until something is true."""
+"""A function that iterates a real reactor until a condition is true."""
 
 
-def close(reactor: EPollReactor) -> None:
-    """Give back the files of a reactor."""
-    for _ in range(3):  # ports that were told to close do so in the next turn
+def close_reactor(reactor: EPollReactor) -> None:
+    """Close all of a reactor's file descriptors."""
+    for _ in range(3):  # Ports close in the turn after `stopListening`.
         reactor.iterate(0)
     for reader in [*reactor.removeAll(), *reactor._internalReaders]:
         reader.connectionLost(Failure(ConnectionDone()))
@@ -61,39 +61,39 @@ def close(reactor: EPollReactor) -> None:
 
 
 class FakeTransport:
-    """A connection whose other side is the test."""
+    """An in-memory transport whose remote end is controlled by the test."""
 
     def __init__(self) -> None:
         self.written: list[bytes] = []
-        """One entry per `write`."""
+        """The data of each `write` call."""
         self.is_reading = True
         self.is_half_closed = False
         self.is_aborted = False
         self.is_closing = False
-        self.who: Who | None = None
+        self.principal: Principal | None = None
         self.producer: Any = None
         self.protocol: Any = None
-        self.when_read: Callable[[], None] = lambda: None
-        """What the end of a turn would do with what was said."""
+        self.after_read: Callable[[], None] = lambda: None
+        """Hook that stands in for end-of-turn processing after `feed_frames`."""
 
     def connect(self, protocol: Any) -> None:
         self.protocol = protocol
         protocol.makeConnection(self)
 
-    def say(self, *payloads: bytes) -> None:
-        """The other side sends frames, in one chunk."""
-        self.protocol.dataReceived(b"".join(map(frame, payloads)))
-        self.when_read()
+    def feed_frames(self, *payloads: bytes) -> None:
+        """Deliver frames to the protocol in a single read."""
+        self.protocol.dataReceived(b"".join(map(encode_frame, payloads)))
+        self.after_read()
 
-    def lose(self) -> None:
-        """The connection ends."""
+    def disconnect(self) -> None:
+        """Report a clean disconnect to the protocol."""
         self.protocol.connectionLost(Failure(ConnectionDone()))
 
-    def heard(self) -> list[bytes]:
-        """The frames that the other side has got so far."""
+    def written_frames(self) -> list[bytes]:
+        """Return the payloads of all frames written so far."""
         return list(FrameReader(1 << 30).feed(b"".join(self.written)))
 
-    # What protocols call.
+    # Transport interface
 
     def write(self, data: bytes) -> None:
         assert not self.is_aborted
@@ -103,7 +103,7 @@ class FakeTransport:
         self.is_closing = True
 
     def loseWriteConnection(self) -> None:
-        assert self.producer is None, "with a producer a real transport would never close"
+        assert self.producer is None, "a real transport does not close while a producer is registered"
         self.is_half_closed = True
 
     def abortConnection(self) -> None:
@@ -133,14 +133,14 @@ class FakeTransport:
 
 
 class FakeConnector:
-    """A connection attempt that the test decides on."""
+    """A connection attempt whose outcome is controlled by the test."""
 
     def __init__(self, address: Address, factory: Any) -> None:
         self.port, self.factory = address.port, factory
-        self.is_given_up = False
+        self.is_canceled = False
 
     def disconnect(self) -> None:
-        self.is_given_up = True
+        self.is_canceled = True
 
     def succeed(self) -> FakeTransport:
         transport = FakeTransport()
@@ -152,7 +152,7 @@ class FakeConnector:
 
 
 class FakeSockets:
-    """Records attempts to connect."""
+    """A socket factory that records connection attempts."""
 
     def __init__(self) -> None:
         self.attempts: list[FakeConnector] = []
@@ -162,195 +162,195 @@ class FakeSockets:
         return self.attempts[-1]
 
 
-class FakeRequests:
-    """The driver as the client port sees it."""
+class FakeRequestSink:
+    """A `RequestSink` that records submitted requests and has an adjustable budget."""
 
     def __init__(self) -> None:
-        self.is_congested = self.is_outrun = False
-        self.price_max = LIMITS.price_open
-        self.has_much_to_do = True
-        self.writes_done = 0
-        self.leader = ME
-        self.taken: list[tuple[bytes, Any]] = []
-        self.reads: list[AskedReads] = []
-        self.on_each: Callable[[Command[Any] | Series[Any]], None] = lambda command: None
+        self.is_congested = self.is_throttled = False
+        self.budget = LIMITS.inflight_cost
+        self.is_busy = True
+        self.durable_write_no = 0
+        self.leader = NODE_1
+        self.submitted: list[tuple[bytes, Any]] = []
+        self.read_batches: list[ClientReadBatch] = []
+        self.on_command: Callable[[Command[Any] | OpBatch[Any]], None] = lambda command: None
 
     @property
-    def room(self) -> int:
-        return -PRICE_FOR_LITTLE if self.is_congested else self.price_max
+    def admission_budget(self) -> int:
+        return -CHEAP_RESERVE_COST if self.is_congested else self.budget
 
-    def on_requests(self, body: bytes, commands: Sequence[Command[Any]], price: int) -> None:
+    def on_requests(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            self.on_series(raw, command)
+            self.on_op_batch(raw, command)
 
-    def on_reads(self, asked: AskedReads) -> None:
-        self.reads.append(asked)
+    def on_reads(self, batch: ClientReadBatch) -> None:
+        self.read_batches.append(batch)
 
-    def on_series(self, raw: bytes, series: Command[Any] | Series[Any]) -> None:
-        self.taken.append((raw, series))
-        self.on_each(series)
+    def on_op_batch(self, raw: bytes, op_batch: Command[Any] | OpBatch[Any]) -> None:
+        self.submitted.append((raw, op_batch))
+        self.on_command(op_batch)
 
 
 class FakeMetrics:
-    """Counts what the client port counts."""
+    """An in-memory implementation of `ClientMetrics`."""
 
     def __init__(self) -> None:
         self.client_requests: dict[tuple[str, str], int] = {}
-        names = [name for one in APPLICATIONS.values() for name in operations_of(one.state_machine())]
+        names = [name for app in APPLICATIONS.values() for name in operation_labels(app.state_machine())]
         outcomes = ("ok", "rejected", "redirected", "no_leader", "overloaded", "disk_full", "refused", "unknown")
         self.client_requests.update({(name, outcome): 0 for name in names for outcome in outcomes})
         self.client_redirects = {"connect": 0, "request": 0}
-        self.application_failures = {"answer": 0}
-        self.feed_followers = self.feed_events = 0
+        self.application_failures = {"reply": 0}
+        self.subscriptions = self.subscription_events = 0
         self.client_request_duration = {name: Histogram((0.001, 0.01, 0.1)) for name in names}
 
 
-class Shell:
-    """The network shell of node 1 of three, with everything around it faked."""
+class ServerHarness:
+    """The network layer of node 1 in a three-node cluster, with a fake clock, sockets and driver."""
 
     def __init__(self, application: Application | None = None) -> None:
         self.clock = Clock()
-        self.turn = Turn(self.clock)
-        self.connections = Connections(self.clock, self.turn, {})
+        self.turn = TurnScheduler(self.clock)
+        self.connections = ConnectionRegistry(self.clock, self.turn, {})
         self.sockets = FakeSockets()
         self.received: list[tuple[NodeId, Any]] = []
-        self.links_told: list[tuple[NodeId, LinkState]] = []
-        self.flushes = 0
+        self.link_events: list[tuple[NodeId, LinkState]] = []
+        self.flush_count = 0
         self.local = local_node()
-        self.links = self.links_of(self.local)
-        self.requests = FakeRequests()
+        self.links = self.make_peer_manager(self.local)
+        self.requests = FakeRequestSink()
         self.metrics = FakeMetrics()
         self.clients = ClientPort(
-            local=self.local,
+            local_node=self.local,
             application=application or Bank(),
-            addresses={ME: "127.0.0.1:7101", TWO: "127.0.0.1:7102", THREE: "127.0.0.1:7103"},
+            addresses={NODE_1: "127.0.0.1:7101", NODE_2: "127.0.0.1:7102", NODE_3: "127.0.0.1:7103"},
             connections=self.connections,
-            requests=self.requests,
-            applied=lambda: 99,
+            request_sink=self.requests,
+            applied_slot=lambda: 99,
             metrics=self.metrics,
-            takes_reads=True,
+            supports_read_index=True,
         )
-        self.turn.before = self.turn.after = self.clients.take_in
+        self.turn.before_flush = self.turn.after_flush = self.clients.admit_pending
         self.turn.flush = self._flush
         self.on_flush: Callable[[], None] = lambda: None
         self.listener = Listener(self.connections, self.links, self.clients)
 
-    def links_of(self, local: LocalNode) -> PeerLinks:
-        return PeerLinks(
-            local=local,
-            addresses={node: Address("127.0.0.1", 7100 + node) for node in local.members if node != ME},
-            message_type=MESSAGES,
+    def make_peer_manager(self, local: LocalNode) -> PeerManager:
+        return PeerManager(
+            local_node=local,
+            addresses={node: Address("127.0.0.1", 7100 + node) for node in local.members if node != NODE_1},
+            message_type=PEER_MESSAGE_TYPE,
             sockets=self.sockets,  # type: ignore[arg-type]
             connections=self.connections,
             receive=lambda src, message: self.received.append((src, message)),
-            on_link=lambda node, state: self.links_told.append((node, state)),
+            on_link=lambda node, state: self.link_events.append((node, state)),
             rng=random.Random(1),
         )
 
     def accept(self) -> FakeTransport:
-        """Somebody connects."""
+        """Open an inbound connection without sending a handshake."""
         protocol = self.listener.buildProtocol(None)
         assert protocol is not None
         transport = FakeTransport()
-        transport.when_read = self.clients.take_in
+        transport.after_read = self.clients.admit_pending
         transport.connect(protocol)
         return transport
 
-    def accept_client(self, who: Who | None = None, **fields: Any) -> FakeTransport:
+    def accept_client(self, principal: Principal | None = None, **fields: Any) -> FakeTransport:
         transport = self.accept()
-        transport.who = who
-        transport.say(encode(client_hello(**fields)))
+        transport.principal = principal
+        transport.feed_frames(encode(client_hello(**fields)))
         self.end_turn()
         return transport
 
-    def accept_peer(self, node: NodeId = TWO, **fields: Any) -> FakeTransport:
+    def accept_peer(self, node: NodeId = NODE_2, **fields: Any) -> FakeTransport:
         transport = self.accept()
-        transport.say(encode(peer_hello(sender=node, **fields)))
+        transport.feed_frames(encode(peer_hello(sender=node, **fields)))
         self.end_turn()
         return transport
 
-    def link_up(self, node: NodeId = TWO) -> FakeTransport:
-        """Our stream to a peer, past the handshake. Forgets what was written for it."""
-        attempt = next(a for a in reversed(self.sockets.attempts) if a.port == 7100 + node)
+    def link_up(self, node: NodeId = NODE_2) -> FakeTransport:
+        """Complete the outbound handshake with a peer, and clear the recorded writes."""
+        attempt = next(connector for connector in reversed(self.sockets.attempts) if connector.port == 7100 + node)
         transport = attempt.succeed()
         self.end_turn()
-        transport.say(encode(PeerWelcome(NEWEST, node)))
+        transport.feed_frames(encode(PeerWelcome(LATEST_FORMAT, node)))
         transport.written.clear()
         return transport
 
     def end_turn(self) -> None:
-        """The reactor has read all that there was."""
+        """Run the scheduled end-of-turn processing."""
         self.clock.advance(0)
 
     def _flush(self) -> None:
-        self.flushes += 1
+        self.flush_count += 1
         self.on_flush()
 
 
-def local_node(**changes: Any) -> LocalNode:
+def local_node(**overrides: Any) -> LocalNode:
     fields: dict[str, Any] = {
-        "node": ME,
-        "members": (ME, TWO, THREE),
+        "node": NODE_1,
+        "members": (NODE_1, NODE_2, NODE_3),
         "cluster": "demo",
         "application": "bank",
-        "settings": "settings-digest",
+        "settings_digest": "settings-digest",
     }
-    return LocalNode(**(fields | changes))
+    return LocalNode(**(fields | overrides))
 
 
-def peer_hello(**changes: Any) -> PeerHello:
+def peer_hello(**overrides: Any) -> PeerHello:
     fields: dict[str, Any] = {
-        "version": NEWEST,
+        "version": LATEST_FORMAT,
         "cluster": "demo",
-        "sender": TWO,
-        "receiver": ME,
+        "sender": NODE_2,
+        "receiver": NODE_1,
         "settings": "settings-digest",
     }
-    return PeerHello(**(fields | changes))
+    return PeerHello(**(fields | overrides))
 
 
-def client_hello(**changes: Any) -> ClientHello:
+def client_hello(**overrides: Any) -> ClientHello:
     fields: dict[str, Any] = {"version": PROTOCOL_VERSION, "cluster": "demo", "application": "bank", "client": 7}
-    return ClientHello(**(fields | changes))
+    return ClientHello(**(fields | overrides))
 
 
-def request(seq: int = 1, client: int = 7, amount: int = 10) -> bytes:
-    """A deposit, as it comes in a frame."""
+def deposit_request(seq: int = 1, client: int = 7, amount: int = 10) -> bytes:
+    """Encode a deposit command as a frame payload."""
     return encode(Command(ClientId(client), -1, seq, 1, BankOp(DEPOSIT, 3, amount)))
 
 
-def heartbeat(sender: NodeId = TWO, stamp: int = 0) -> HeartbeatRequest:
+def heartbeat(sender: NodeId = NODE_2, stamp: int = 0) -> HeartbeatRequest:
     return HeartbeatRequest(sender, stamp, -1, -1, 0, 0)
 
 
-def accept(sender: NodeId = TWO, values: bytes = b"\xc0") -> Accept:
+def accept(sender: NodeId = NODE_2, values: bytes = b"\xc0") -> Accept:
     return Accept(sender, 0, 1001, values)
 
 
-def learn(sender: NodeId = TWO) -> Learn:
+def learn(sender: NodeId = NODE_2) -> Learn:
     return Learn(sender, 0, 1001)
 
 
-class Heard(NamedTuple):
-    """A greeting and what came behind it."""
+class HandshakeResult(NamedTuple):
+    """A handshake reply and the frames that followed it."""
 
-    greeting: ClientGreeting | PeerWelcome
-    rest: list[bytes]
-
-
-_greetings = msgspec.msgpack.Decoder(ClientGreeting | PeerWelcome)
+    reply: ClientHandshakeReply | PeerWelcome
+    later_frames: list[bytes]
 
 
-def read_greeting(transport: FakeTransport) -> Heard:
-    first, *rest = transport.heard()
-    return Heard(_greetings.decode(first), rest)
+_handshake_decoder = msgspec.msgpack.Decoder(ClientHandshakeReply | PeerWelcome)
 
 
-def rejection(transport: FakeTransport) -> str:
-    """The reason for which a connection was rejected."""
-    greeting = read_greeting(transport).greeting
-    assert isinstance(greeting, Rejected), greeting
-    return greeting.reason
+def read_handshake(transport: FakeTransport) -> HandshakeResult:
+    first, *later_frames = transport.written_frames()
+    return HandshakeResult(_handshake_decoder.decode(first), later_frames)
+
+
+def rejection_reason(transport: FakeTransport) -> str:
+    """Assert that the handshake was rejected, and return the reason code."""
+    reply = read_handshake(transport).reply
+    assert isinstance(reply, HandshakeRejected), reply
+    return reply.reason
 
 
 __all__ = ["FrameConnection"]

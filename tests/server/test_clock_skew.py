@@ -1,4 +1,4 @@
-"""A clock that is wrong for a moment leaves nothing behind: not in the state, not on the live page."""
+"""Tests that temporary clock errors have no lasting effect on revocations or the live UI."""
 
 import json
 import time
@@ -8,13 +8,13 @@ import msgspec
 import pytest
 from twisted.internet.task import Clock
 
-from paxos_twisted.common.clock import date_ns
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.replica.cluster_clock import AgreedTime
-from paxos_twisted.server.web.admin_api import Orders
-from paxos_twisted.server.web.http import Refusal
-from paxos_twisted.server.web.live_ui import Live
+from paxos_twisted.replica.cluster_clock import ClusterClock
+from paxos_twisted.server.web.admin_api import AdminApi
+from paxos_twisted.server.web.http import AdminRequestError
+from paxos_twisted.server.web.live_ui import LiveUi
 
 NOW_MS = 1_800_000_000_000
 DAY_MS = 86_400_000
@@ -23,47 +23,47 @@ DAY_MS = 86_400_000
 @pytest.mark.parametrize(
     ("wall_ms", "expected_ms"),
     [
-        pytest.param(NOW_MS + DAY_MS, NOW_MS, id="ahead: new certificates would not count"),
-        pytest.param(NOW_MS - DAY_MS, NOW_MS, id="behind: stolen ones would"),
-        pytest.param(NOW_MS + 300, NOW_MS + 300, id="right: the others were heard late"),
+        pytest.param(NOW_MS + DAY_MS, NOW_MS, id="clock ahead"),
+        pytest.param(NOW_MS - DAY_MS, NOW_MS, id="clock behind"),
+        pytest.param(NOW_MS + 300, NOW_MS + 300, id="clock within tolerance"),
     ],
 )
-def test_certificates_are_taken_back_at_a_date_that_most_nodes_believe(
-    monkeypatch: pytest.MonkeyPatch, wall_ms: int, expected_ms: int
-) -> None:
+def test_revocation_time_follows_cluster_clock(monkeypatch: pytest.MonkeyPatch, wall_ms: int, expected_ms: int) -> None:
     monkeypatch.setattr(time, "time_ns", lambda: wall_ms * 1_000_000)
-    parts, inputs = Mock(date=AgreedTime(lambda: wall_ms, lambda: 0, 3)), Mock(is_stopped=False)
-    parts.clients.rival = ""
-    parts.driver.state.application.format = NEWEST
-    orders = Orders(Mock(), Clock(), inputs, lambda: parts, Mock(), Mock())
-    order = {"kind": "log-out", "name": "operator"}
-    with pytest.raises(Refusal, match="what date it is"):
-        orders.users(order)
+    components, inputs = Mock(cluster_clock=ClusterClock(lambda: wall_ms, lambda: 0, 3)), Mock(is_stopped=False)
+    components.clients.cluster_conflict = ""
+    components.driver.state.application.format = LATEST_FORMAT
+    admin_api = AdminApi(Mock(), Clock(), inputs, lambda: components, Mock(), Mock())
+    params = {"kind": "revoke", "name": "operator"}
+    with pytest.raises(AdminRequestError, match="cluster time"):
+        admin_api.users(params)
     for node in 2, 3:
-        parts.date.hear(NodeId(node), NOW_MS)
-    orders.users(order)
+        components.cluster_clock.on_peer_time(NodeId(node), NOW_MS)
+    admin_api.users(params)
     _, change, _ = inputs.call.call_args.args
     assert change.time_ms == expected_ms
-    with pytest.raises(ValueError, match=r"are 8640\d s ahead of yours"):  # most nodes may be wrong alike
-        orders.users(order | {"caller_ms": NOW_MS - DAY_MS})
-    orders.users({"kind": "remove", "name": "ann", "caller_ms": NOW_MS - DAY_MS})
+    with pytest.raises(ValueError, match=r"is 8640\d s ahead of this host"):  # A majority can share the same error.
+        admin_api.users(params | {"caller_ms": NOW_MS - DAY_MS})
+    admin_api.users({"kind": "delete", "name": "ann", "caller_ms": NOW_MS - DAY_MS})
     assert inputs.call.call_args.args[1].time_ms == NOW_MS - DAY_MS
 
 
-class Reel(msgspec.Struct):
+class FakeSegment(msgspec.Struct):
     end: int
 
 
-def test_the_live_page_goes_on_when_the_clock_is_set_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_live_ui_recovers_from_backward_clock_step(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock()
-    live = Live(Mock(), clock)
-    live.tape = Mock(reel=lambda: Reel(date_ns(0) // 1000), story=list, faults=list)
+    live_ui = LiveUi(Mock(), clock)
+    live_ui.recorder = Mock(
+        take_segment=lambda: FakeSegment(to_wall_time_ns(0) // 1000), all_events=list, fault_rules=list
+    )
     monkeypatch.setattr(time, "monotonic_ns", lambda: 0)
     after = 0
     for wall_ms in NOW_MS, NOW_MS + DAY_MS, NOW_MS + 2000, NOW_MS + 3000:
         clock.advance(1)
         monkeypatch.setattr(time, "time_ns", Mock(return_value=wall_ms * 1_000_000))
-        body = live.reels(Mock(args={b"after": [b"%d" % after]}, getHeader=lambda name: None)).body
+        body = live_ui.render_segments(Mock(args={b"after": [b"%d" % after]}, getHeader=lambda name: None)).body
         assert isinstance(body, bytes)
         after = wall_ms * 1000
-        assert json.loads(body)["reels"] == [{"end": after}]
+        assert json.loads(body)["segments"] == [{"end": after}]

@@ -43,10 +43,10 @@ def test_cluster_serves_new_clients_and_fails_over_during_a_flood(tmp_path: Path
         floods = [pool.submit(flood, cluster.config.node(node).address, refused[node], stop) for node in [*refused] * 4]
         try:
             assert all(event.wait(TIMEOUT_S) for event in refused.values()), "every node throttles the flood"
-            with connect(tmp_path / "cluster.yml", timeout_s=TIMEOUT_S) as kv:
+            with connect(tmp_path / "cluster.yml", timeout=TIMEOUT_S) as kv:
                 kv.put("before", "1")
             cluster.kill(cluster.leader())
-            with connect(tmp_path / "cluster.yml", timeout_s=TIMEOUT_S) as kv:
+            with connect(tmp_path / "cluster.yml", timeout=TIMEOUT_S) as kv:
                 kv.put("after", "2")
                 assert (kv.get("before"), kv.get("after")) == (b"1", b"2")
             assert not any(future.done() for future in floods)

@@ -1,4 +1,4 @@
-"""When room is short whoever comes is let in, and who holds much and says nothing goes."""
+"""Tests for connection eviction and the client memory budget."""
 
 import gc
 import weakref
@@ -11,241 +11,252 @@ from hypothesis import strategies as st
 from paxos_twisted.common.limits import (
     CLIENT_CONNECTIONS_MAX,
     CLIENT_FRAME_BYTES_MAX,
+    CLIENT_MEMORY_BYTES_MAX,
     DESCRIPTORS_RESERVED,
     HANDSHAKES_MAX,
     OPERATOR_CONNECTIONS_MAX,
-    STRANGERS_BYTES_MAX,
 )
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.protocol.frames import FrameReader, frame
-from paxos_twisted.server.connection_limits import DESCRIPTORS_WANTED, LOOK_BYTES, Room
-from tests.server.helpers import ME, TWO, FakeTransport, Shell, encode, heartbeat, read_greeting, request
+from paxos_twisted.protocol.frames import FrameReader, encode_frame
+from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT, MEMORY_CHECK_INTERVAL_BYTES, ConnectionLimiter
+from tests.server.helpers import (
+    NODE_1,
+    NODE_2,
+    FakeTransport,
+    ServerHarness,
+    deposit_request,
+    encode,
+    heartbeat,
+    read_handshake,
+)
 
-OPERATOR = Who("demo", "user", "operator")
+OPERATOR = Principal("demo", "user", "operator")
 
 
 @pytest.fixture
-def shell() -> Shell:
-    """A node with places for three clients and two newcomers."""
-    made = Shell()
-    made.connections.room.clients.most = 3
-    made.connections.room.newcomers.most = 2
-    return made
+def server() -> ServerHarness:
+    """Create a server with capacity for three clients and two unauthenticated connections."""
+    harness = ServerHarness()
+    harness.connections.limiter.clients.capacity = 3
+    harness.connections.limiter.unauthenticated.capacity = 2
+    return harness
 
 
-def held_by(shell: Shell) -> int:
-    """What a node holds for strangers."""
-    room = shell.connections.room
-    return sum(one.held_bytes for places in (room.newcomers, room.clients) for one in places)
+def total_buffered_bytes(server: ServerHarness) -> int:
+    """Return the memory used by client and unauthenticated connections."""
+    limiter = server.connections.limiter
+    return sum(connection.buffered_bytes for pool in (limiter.unauthenticated, limiter.clients) for connection in pool)
 
 
-def test_a_silent_newcomer_gives_way_to_the_next_one(shell: Shell) -> None:
-    first, second, third = shell.accept(), shell.accept(), shell.accept()
-    assert [one.is_aborted for one in (first, second, third)] == [True, False, False]
-    assert shell.connections.rejected == {("client", "full"): 1}
+def test_oldest_unauthenticated_connection_is_evicted(server: ServerHarness) -> None:
+    first, second, third = server.accept(), server.accept(), server.accept()
+    assert [connection.is_aborted for connection in (first, second, third)] == [True, False, False]
+    assert server.connections.rejection_counts == {("client", "full"): 1}
 
 
-@pytest.mark.parametrize("short", ["places", "bytes"])
-def test_a_user_who_takes_most_of_the_room_loses_his_own_connections(shell: Shell, short: str) -> None:
+@pytest.mark.parametrize("resource", ["connections", "bytes"])
+def test_heaviest_user_is_evicted_first(server: ServerHarness, resource: str) -> None:
     for name in "ann", "ben":
-        shell.clients.users.apply(UserChange("", 0, "set", name))
-    ann, *bens = [shell.accept_client(Who("demo", "user", name, 1)) for name in ("ann", "ben", "ben")]
-    if short == "places":
-        shell.accept_client(Who("demo", "user", "ben", 1))
+        server.clients.users.apply(UserChange("", 0, "set", name))
+    ann, *ben_connections = [server.accept_client(Principal("demo", "user", name, 1)) for name in ("ann", "ben", "ben")]
+    if resource == "connections":
+        server.accept_client(Principal("demo", "user", "ben", 1))
     else:
-        room = shell.connections.room
-        room.holds = lambda: [(one, STRANGERS_BYTES_MAX * 2 // 5) for one in room.clients]
-        room.look()
-    assert [one.is_aborted for one in (ann, *bens)] == [False, True, False]
+        limiter = server.connections.limiter
+        limiter.external_memory_usage = lambda: [
+            (connection, CLIENT_MEMORY_BYTES_MAX * 2 // 5) for connection in limiter.clients
+        ]
+        limiter.enforce_memory_limit()
+    assert [connection.is_aborted for connection in (ann, *ben_connections)] == [False, True, False]
 
 
-def test_no_number_of_silent_newcomers_keeps_a_client_or_a_peer_out(shell: Shell) -> None:
+def test_unauthenticated_flood_does_not_block_clients_or_peers(server: ServerHarness) -> None:
     for _ in range(5):
-        shell.accept()
-    assert not shell.accept_client().is_aborted
-    peer = shell.accept_peer()
+        server.accept()
+    assert not server.accept_client().is_aborted
+    peer = server.accept_peer()
     for _ in range(5):
-        shell.accept()
-    peer.say(encode(heartbeat()))
-    assert shell.received == [(TWO, heartbeat())]
+        server.accept()
+    peer.feed_frames(encode(heartbeat()))
+    assert server.received == [(NODE_2, heartbeat())]
 
 
-def test_who_was_told_to_go_takes_the_place_of_a_newcomer_until_it_has_gone(shell: Shell) -> None:
-    strangers = [shell.accept() for _ in range(3)]
-    for stranger in strangers[1:]:
-        stranger.say(b"nonsense")
-    assert all(one.is_half_closed for one in strangers[1:])
-    shell.accept()
-    assert strangers[1].is_aborted
+def test_closing_connection_counts_as_unauthenticated(server: ServerHarness) -> None:
+    connections = [server.accept() for _ in range(3)]
+    for connection in connections[1:]:
+        connection.feed_frames(b"nonsense")
+    assert all(connection.is_half_closed for connection in connections[1:])
+    server.accept()
+    assert connections[1].is_aborted
 
 
-def test_the_client_that_was_silent_for_longest_gives_way(shell: Shell) -> None:
-    clients = [shell.accept_client(client=number) for number in range(3)]
-    clients[0].say(request(client=0))
-    newcomer = shell.accept_client(client=3)
-    assert read_greeting(newcomer).greeting == read_greeting(clients[0]).greeting
-    assert [one.is_aborted for one in clients] == [False, True, False]
+def test_least_recently_active_client_is_evicted(server: ServerHarness) -> None:
+    clients = [server.accept_client(client=client_id) for client_id in range(3)]
+    clients[0].feed_frames(deposit_request(client=0))
+    new_client = server.accept_client(client=3)
+    assert read_handshake(new_client).reply == read_handshake(clients[0]).reply
+    assert [connection.is_aborted for connection in clients] == [False, True, False]
 
 
-def test_bytes_that_are_no_request_do_not_count_as_a_word(shell: Shell) -> None:
-    clients = [shell.accept_client(client=number) for number in range(3)]
-    clients[0].protocol.dataReceived(frame(request(client=0))[:-1])
-    shell.accept_client(client=3)
+def test_partial_frame_does_not_reset_idle_time(server: ServerHarness) -> None:
+    clients = [server.accept_client(client=client_id) for client_id in range(3)]
+    clients[0].protocol.dataReceived(encode_frame(deposit_request(client=0))[:-1])
+    server.accept_client(client=3)
     assert clients[0].is_aborted
 
 
-def test_who_follows_and_is_told_something_is_not_silent(shell: Shell) -> None:
-    clients = [shell.accept_client(client=number) for number in range(3)]
-    follower = next(iter(shell.clients.streams))
-    follower.send_events(b"news")
-    shell.accept_client(client=3)
-    assert [one.is_aborted for one in clients] == [False, True, False]
+def test_event_delivery_resets_idle_time(server: ServerHarness) -> None:
+    clients = [server.accept_client(client=client_id) for client_id in range(3)]
+    subscriber = next(iter(server.clients.streams))
+    subscriber.send_events(b"news")
+    server.accept_client(client=3)
+    assert [connection.is_aborted for connection in clients] == [False, True, False]
 
 
-def test_operators_have_places_of_their_own(shell: Shell) -> None:
-    operator = shell.accept_client(OPERATOR)
-    for number in range(10):
-        shell.accept_client(client=number)
+def test_operators_have_reserved_pool(server: ServerHarness) -> None:
+    operator = server.accept_client(OPERATOR)
+    for client_id in range(10):
+        server.accept_client(client=client_id)
     assert not operator.is_aborted
 
 
-def test_a_further_operator_takes_the_place_of_a_client(shell: Shell) -> None:
-    shell.connections.room.operators.most = 2
-    clients = [shell.accept_client(client=number) for number in range(3)]
-    operators = [shell.accept_client(OPERATOR) for _ in range(3)]
-    assert [one.is_aborted for one in (*clients, *operators)] == [True] + 5 * [False]
+def test_excess_operator_uses_client_pool(server: ServerHarness) -> None:
+    server.connections.limiter.operators.capacity = 2
+    clients = [server.accept_client(client=client_id) for client_id in range(3)]
+    operators = [server.accept_client(OPERATOR) for _ in range(3)]
+    assert [connection.is_aborted for connection in (*clients, *operators)] == [True] + 5 * [False]
 
 
-def test_in_clear_text_nobody_is_an_operator() -> None:
-    shell = Shell()
-    shell.accept_client(token="anything")
-    assert not shell.connections.room.operators
+def test_plaintext_clients_do_not_use_operator_pool() -> None:
+    server = ServerHarness()
+    server.accept_client(token="anything")
+    assert not server.connections.limiter.operators
 
 
-def test_a_node_that_stops_lets_everybody_read_to_the_end(shell: Shell) -> None:
-    shell.connections.room.newcomers.most = 1
-    clients = [shell.accept_client(client=number) for number in range(3)]
-    shell.connections.finish_all()
+def test_shutdown_does_not_evict_closing_connections(server: ServerHarness) -> None:
+    server.connections.limiter.unauthenticated.capacity = 1
+    clients = [server.accept_client(client=client_id) for client_id in range(3)]
+    server.connections.finish_all()
     assert all(client.is_half_closed and not client.is_aborted for client in clients)
 
 
-def test_places_come_back(shell: Shell) -> None:
-    for number in range(20):
-        client = shell.accept_client(client=number)
-        client.lose()
-    assert not shell.connections.rejected
-    assert not any((shell.connections.room.newcomers, shell.connections.room.clients))
+def test_disconnect_releases_pool_capacity(server: ServerHarness) -> None:
+    for client_id in range(20):
+        client = server.accept_client(client=client_id)
+        client.disconnect()
+    assert not server.connections.rejection_counts
+    assert not any((server.connections.limiter.unauthenticated, server.connections.limiter.clients))
 
 
-# Bytes
+# Memory budget
 
 
-def start_long_frame(transport: FakeTransport, size: int = CLIENT_FRAME_BYTES_MAX) -> None:
-    """Begin a frame and never finish it."""
+def send_partial_frame(transport: FakeTransport, size: int = CLIENT_FRAME_BYTES_MAX) -> None:
+    """Send the start of a maximum-size frame."""
     transport.protocol.dataReceived(CLIENT_FRAME_BYTES_MAX.to_bytes(4, "big") + bytes(size - 1))
 
 
-def test_unfinished_frames_have_one_budget_and_a_client_that_works_is_not_touched() -> None:
-    shell = Shell()
-    modest = shell.accept_client(client=1)
-    for number in range(3 * STRANGERS_BYTES_MAX // CLIENT_FRAME_BYTES_MAX):
-        start_long_frame(shell.accept_client(client=2 + number))
-        modest.say(request(1 + number, client=1))
-        assert held_by(shell) <= STRANGERS_BYTES_MAX + LOOK_BYTES
-    assert not modest.is_aborted
-    assert shell.connections.rejected.keys() == {("client", "memory")}
+def test_partial_frames_share_budget_without_evicting_active_client() -> None:
+    server = ServerHarness()
+    active_client = server.accept_client(client=1)
+    for client_id in range(3 * CLIENT_MEMORY_BYTES_MAX // CLIENT_FRAME_BYTES_MAX):
+        send_partial_frame(server.accept_client(client=2 + client_id))
+        active_client.feed_frames(deposit_request(1 + client_id, client=1))
+        assert total_buffered_bytes(server) <= CLIENT_MEMORY_BYTES_MAX + MEMORY_CHECK_INTERVAL_BYTES
+    assert not active_client.is_aborted
+    assert server.connections.rejection_counts.keys() == {("client", "memory")}
 
 
-def test_many_who_hold_little_go_before_one_who_holds_more_for_a_moment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.server.connection_limits.STRANGERS_BYTES_MAX", 1_000_000)
-    shell = Shell()
-    crowd = [shell.accept_client(client=number) for number in range(99)]
-    for one in crowd:
-        start_long_frame(one, 9_950)
-    busy = shell.accept_client(client=1000)
-    start_long_frame(busy, 20_000)
-    shell.connections.room.look()
+def test_idle_clients_are_evicted_before_larger_active_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.server.connection_limits.CLIENT_MEMORY_BYTES_MAX", 1_000_000)
+    server = ServerHarness()
+    idle_clients = [server.accept_client(client=client_id) for client_id in range(99)]
+    for connection in idle_clients:
+        send_partial_frame(connection, 9_950)
+    busy = server.accept_client(client=1000)
+    send_partial_frame(busy, 20_000)
+    server.connections.limiter.enforce_memory_limit()
     assert not busy.is_aborted
-    assert [one.is_aborted for one in crowd] == [True] + 98 * [False]
+    assert [connection.is_aborted for connection in idle_clients] == [True] + 98 * [False]
 
 
-def test_answers_that_nobody_reads_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.server.connection_limits.STRANGERS_BYTES_MAX", 100_000)
-    shell = Shell()
-    lazy, other = shell.accept_client(client=1), shell.accept_client(client=2)
-    lazy.producer.pauseProducing()
-    lazy.protocol.send(bytes(200_000))
-    shell.connections.room.look()
-    assert (lazy.is_aborted, other.is_aborted) == (True, False)
+def test_unread_replies_count_toward_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.server.connection_limits.CLIENT_MEMORY_BYTES_MAX", 100_000)
+    server = ServerHarness()
+    slow_reader, other = server.accept_client(client=1), server.accept_client(client=2)
+    slow_reader.producer.pauseProducing()
+    slow_reader.protocol.send(bytes(200_000))
+    server.connections.limiter.enforce_memory_limit()
+    assert (slow_reader.is_aborted, other.is_aborted) == (True, False)
 
 
-def test_requests_that_wait_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.server.connection_limits.STRANGERS_BYTES_MAX", 1000)
-    shell = Shell()
-    shell.requests.is_congested = True
-    greedy, other = shell.accept_client(client=1), shell.accept_client(client=2)
-    greedy.say(*(request(seq, client=1) for seq in range(1, 100)))
-    other.say(request(client=2))
-    shell.connections.room.look()
-    assert (greedy.is_aborted, other.is_aborted) == (True, False)
-    assert shell.clients.local.node == ME
+def test_queued_requests_count_toward_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.server.connection_limits.CLIENT_MEMORY_BYTES_MAX", 1000)
+    server = ServerHarness()
+    server.requests.is_congested = True
+    heavy_client, other = server.accept_client(client=1), server.accept_client(client=2)
+    heavy_client.feed_frames(*(deposit_request(seq, client=1) for seq in range(1, 100)))
+    other.feed_frames(deposit_request(client=2))
+    server.connections.limiter.enforce_memory_limit()
+    assert (heavy_client.is_aborted, other.is_aborted) == (True, False)
+    assert server.clients.local_node.node == NODE_1
 
 
-def test_sessions_that_a_connection_speaks_for_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.server.connection_limits.STRANGERS_BYTES_MAX", 100_000)
-    shell = Shell()
-    greedy, other = shell.accept_client(client=1), shell.accept_client(client=2)
-    greedy.say(*(request(client=number) for number in range(1000)))
-    shell.connections.room.look()
-    assert (greedy.is_aborted, other.is_aborted) == (True, False)
+def test_sessions_count_toward_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.server.connection_limits.CLIENT_MEMORY_BYTES_MAX", 100_000)
+    server = ServerHarness()
+    heavy_client, other = server.accept_client(client=1), server.accept_client(client=2)
+    heavy_client.feed_frames(*(deposit_request(client=client_id) for client_id in range(1000)))
+    server.connections.limiter.enforce_memory_limit()
+    assert (heavy_client.is_aborted, other.is_aborted) == (True, False)
 
 
 @given(st.lists(st.integers(1, 5000), min_size=1, max_size=300))
-def test_what_is_kept_of_a_frame_in_small_pieces_takes_no_more_than_its_bytes(sizes: list[int]) -> None:
+def test_fragmented_frame_has_bounded_overhead(sizes: list[int]) -> None:
     reader = FrameReader(1 << 30)
     assert not list(reader.feed((1 << 29).to_bytes(4, "big")))
     for size in [*sizes, *[1] * 500]:
         assert not list(reader.feed(bytes(size)))
-    assert reader.held_bytes == 4 + sum(sizes) + 500
-    assert len(reader._chunks) <= max(64, reader.held_bytes // 1024) + 1
+    assert reader.buffered_bytes == 4 + sum(sizes) + 500
+    assert len(reader._chunks) <= max(64, reader.buffered_bytes // 1024) + 1
 
 
-# Descriptors
+# File descriptors
 
 
-@pytest.mark.parametrize("descriptors", [64, 512, 1024, 4096, DESCRIPTORS_WANTED, 1 << 20])
-def test_all_places_together_leave_descriptors_for_peers_and_disk(descriptors: int) -> None:
-    def close(*_: Any) -> None:
+@pytest.mark.parametrize("fd_limit", [64, 512, 1024, 4096, DESIRED_FD_LIMIT, 1 << 20])
+def test_pools_leave_reserved_descriptors(fd_limit: int) -> None:
+    def evict(*_: Any) -> None:
         raise AssertionError
 
-    room = Room(close, descriptors)
-    assert min(room.newcomers.most, room.clients.most) >= 2
-    if descriptors >= 512:
-        taken = 2 * room.newcomers.most + room.clients.most + room.operators.most
-        assert taken <= descriptors - DESCRIPTORS_RESERVED
-    if descriptors >= DESCRIPTORS_WANTED:
-        assert (room.newcomers.most, room.clients.most, room.operators.most) == (
+    limiter = ConnectionLimiter(evict, fd_limit)
+    assert min(limiter.unauthenticated.capacity, limiter.clients.capacity) >= 2
+    if fd_limit >= 512:
+        used_fds = 2 * limiter.unauthenticated.capacity + limiter.clients.capacity + limiter.operators.capacity
+        assert used_fds <= fd_limit - DESCRIPTORS_RESERVED
+    if fd_limit >= DESIRED_FD_LIMIT:
+        assert (limiter.unauthenticated.capacity, limiter.clients.capacity, limiter.operators.capacity) == (
             HANDSHAKES_MAX,
             CLIENT_CONNECTIONS_MAX,
             OPERATOR_CONNECTIONS_MAX,
         )
 
 
-# Memory
+# Reference cycles
 
 
-def test_nothing_is_left_of_a_lost_connection_until_garbage_is_collected(shell: Shell) -> None:
-    silent, client = shell.accept(), shell.accept_client()
-    start_long_frame(client)
-    client.say(request())
-    shell.end_turn()
-    gone = [weakref.ref(one.protocol) for one in (silent, client)]
+def test_closed_connection_is_freed_without_cyclic_gc(server: ServerHarness) -> None:
+    unauthenticated, client = server.accept(), server.accept_client()
+    send_partial_frame(client)
+    client.feed_frames(deposit_request())
+    server.end_turn()
+    references = [weakref.ref(connection.protocol) for connection in (unauthenticated, client)]
     gc.disable()
     try:
-        for one in (silent, client):
-            one.lose()
-            one.protocol = one.producer = None
-        assert [one() for one in gone] == [None, None]
+        for connection in (unauthenticated, client):
+            connection.disconnect()
+            connection.protocol = connection.producer = None
+        assert [reference() for reference in references] == [None, None]
     finally:
         gc.enable()

@@ -6,146 +6,150 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.common.limits import REDIAL_MAX_S, REDIAL_MIN_S
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.protocol.handshake import Rejected
-from paxos_twisted.server.clients.admission import HOLD_S
+from paxos_twisted.protocol.handshake import HandshakeRejected
+from paxos_twisted.server.clients.admission import PAUSE_TIMEOUT_S
 from paxos_twisted.server.peers.link import EPOCH_RETRIES
 from tests.server.helpers import (
-    ME,
-    THREE,
-    TWO,
+    NODE_1,
+    NODE_2,
+    NODE_3,
     FakeTransport,
-    Shell,
+    ServerHarness,
     encode,
     heartbeat,
     local_node,
-    rejection,
+    rejection_reason,
 )
 
 DEPOSIT_ONE = encode(Command(ClientId(7), 0, 1, 1, BankOp(DEPOSIT, 1, 1)))
 
 
-def started() -> tuple[Shell, FakeTransport, FakeTransport]:
-    """A node, its stream to node 2, and that from node 2."""
-    shell = Shell()
-    shell.links.start()
-    to, of = shell.link_up(TWO), shell.accept_peer(TWO)
-    of.written.clear()
-    return shell, to, of
+def make_linked_server() -> tuple[ServerHarness, FakeTransport, FakeTransport]:
+    """Return a server with its outbound and inbound connections to node 2."""
+    server = ServerHarness()
+    server.links.start()
+    outbound, inbound = server.link_up(NODE_2), server.accept_peer(NODE_2)
+    inbound.written.clear()
+    return server, outbound, inbound
 
 
 def reject_epoch(transport: FakeTransport) -> None:
-    transport.say(encode(Rejected("epoch", "epoch mismatch")))
-    transport.lose()
+    transport.feed_frames(encode(HandshakeRejected("epoch", "epoch mismatch")))
+    transport.disconnect()
 
 
 def test_connections_are_flushed_and_closed_when_epoch_ends() -> None:
-    shell, outbound, inbound = started()
-    shell.links.send((TWO,), heartbeat(ME, stamp=1))
-    shell.links.stop()
-    shell.links.send((TWO,), heartbeat(ME, stamp=2))
-    shell.end_turn()
-    assert outbound.heard() == [encode(heartbeat(ME, stamp=1))]
+    server, outbound, inbound = make_linked_server()
+    server.links.send((NODE_2,), heartbeat(NODE_1, stamp=1))
+    server.links.stop()
+    server.links.send((NODE_2,), heartbeat(NODE_1, stamp=2))
+    server.end_turn()
+    assert outbound.written_frames() == [encode(heartbeat(NODE_1, stamp=1))]
     assert outbound.is_half_closed and inbound.is_half_closed
 
 
 def test_messages_do_not_cross_epochs() -> None:
-    shell, _, inbound = started()
-    shell.links.stop()
-    assert shell.accept_peer(TWO).is_aborted
-    shell.links = shell.listener.peers = shell.links_of(local_node(epoch=1))
-    inbound.say(encode(heartbeat(stamp=1)))
-    assert rejection(shell.accept_peer(TWO)) == rejection(shell.accept_peer(TWO, epoch=2)) == "epoch"
-    shell.accept_peer(TWO, epoch=1).say(encode(heartbeat(stamp=2)))
-    assert shell.received == [(TWO, heartbeat(stamp=2))]
+    server, _, inbound = make_linked_server()
+    server.links.stop()
+    assert server.accept_peer(NODE_2).is_aborted
+    server.links = server.listener.peers = server.make_peer_manager(local_node(epoch=1))
+    inbound.feed_frames(encode(heartbeat(stamp=1)))
+    assert (
+        rejection_reason(server.accept_peer(NODE_2)) == rejection_reason(server.accept_peer(NODE_2, epoch=2)) == "epoch"
+    )
+    server.accept_peer(NODE_2, epoch=1).feed_frames(encode(heartbeat(stamp=2)))
+    assert server.received == [(NODE_2, heartbeat(stamp=2))]
 
 
 def test_handshake_from_newer_epoch_is_reported_once() -> None:
-    shell, _, _ = started()
+    server, _, _ = make_linked_server()
     reports: list[bool] = []
-    shell.links.on_newer_epoch = lambda: reports.append(True)
-    for peer in TWO, THREE:
-        assert rejection(shell.accept_peer(peer, epoch=1)) == "epoch"
+    server.links.on_newer_epoch = lambda: reports.append(True)
+    for peer in NODE_2, NODE_3:
+        assert rejection_reason(server.accept_peer(peer, epoch=1)) == "epoch"
     assert reports == [True]
 
 
 def test_epoch_mismatch_is_retried_quickly_and_reported_if_it_persists() -> None:
-    shell, _, _ = started()
+    server, _, _ = make_linked_server()
     for attempt in range(EPOCH_RETRIES + 1):
-        assert not shell.links.rejections()
-        reject_epoch(shell.sockets.attempts[1 + attempt].succeed())
-        shell.clock.advance(REDIAL_MIN_S * 2**attempt)
-    assert shell.links.rejections()
+        assert not server.links.rejections()
+        reject_epoch(server.sockets.attempts[1 + attempt].succeed())
+        server.clock.advance(REDIAL_MIN_S * 2**attempt)
+    assert server.links.rejections()
 
 
 def test_stale_rejection_does_not_delay_reconnect() -> None:
-    shell, _, _ = started()
-    outbound = shell.sockets.attempts[1].succeed()
-    shell.accept_peer(THREE)
-    shell.sockets.attempts.clear()
+    server, _, _ = make_linked_server()
+    outbound = server.sockets.attempts[1].succeed()
+    server.accept_peer(NODE_3)
+    server.sockets.attempts.clear()
     reject_epoch(outbound)
-    shell.clock.advance(0)
-    assert len(shell.sockets.attempts) == 1
+    server.clock.advance(0)
+    assert len(server.sockets.attempts) == 1
 
 
 @pytest.mark.parametrize(
-    ("sender", "epoch", "began_empty", "is_rival"),
+    ("sender", "epoch", "bootstrapped_empty", "is_conflict"),
     [
-        pytest.param(4, 1, True, True, id="these nodes may have lost their disks, and have an old file"),
-        pytest.param(4, 1, False, False, id="they were restored"),
-        pytest.param(2, 1, True, False, id="a member is ahead"),
-        pytest.param(4, 0, True, False, id="a learner"),
+        pytest.param(4, 1, True, True, id="lost disks and stale config"),
+        pytest.param(4, 1, False, False, id="restored from backup"),
+        pytest.param(2, 1, True, False, id="member is ahead"),
+        pytest.param(4, 0, True, False, id="learner"),
     ],
 )
-def test_a_stranger_from_a_later_epoch_is_a_rival_while_it_dials(
-    sender: int, epoch: int, began_empty: bool, is_rival: bool
+def test_unknown_peer_from_later_epoch_conflicts_while_dialing(
+    sender: int, epoch: int, bootstrapped_empty: bool, is_conflict: bool
 ) -> None:
-    shell, _, _ = started()
-    shell.accept_peer(NodeId(sender), epoch=epoch)
-    shell.clock.advance(REDIAL_MAX_S)
-    shell.accept_peer(NodeId(sender + 1), epoch=epoch)  # the advice stays the same
-    assert ("paxosctl rescue 4" in shell.links.rival(began_empty=began_empty)) == is_rival
-    shell.clock.advance(3 * REDIAL_MAX_S)
-    assert not shell.links.rival(began_empty=began_empty)
+    server, _, _ = make_linked_server()
+    server.accept_peer(NodeId(sender), epoch=epoch)
+    server.clock.advance(REDIAL_MAX_S)
+    server.accept_peer(NodeId(sender + 1), epoch=epoch)  # A second node must not change the message.
+    assert (
+        "paxosctl force-new-cluster 4" in server.links.conflicting_cluster(bootstrapped_empty=bootstrapped_empty)
+    ) == is_conflict
+    server.clock.advance(3 * REDIAL_MAX_S)
+    assert not server.links.conflicting_cluster(bootstrapped_empty=bootstrapped_empty)
 
 
-@pytest.mark.parametrize("news", ["it has no majority", "a member is ahead"])
-def test_a_node_that_has_missed_the_first_change_has_no_rival(news: str) -> None:
-    shell, to, _ = started()
-    if news == "it has no majority":
-        to.lose()
+@pytest.mark.parametrize("situation", ["no quorum", "a member is ahead"])
+def test_missed_first_reconfiguration_is_not_a_conflict(situation: str) -> None:
+    server, outbound, _ = make_linked_server()
+    if situation == "no quorum":
+        outbound.disconnect()
     else:
-        shell.sockets.attempts[1].succeed().say(encode(Rejected("epoch", "the members have changed")))
-    shell.accept_peer(NodeId(4), epoch=1)
-    assert not shell.links.rival(began_empty=True)
+        server.sockets.attempts[1].succeed().feed_frames(encode(HandshakeRejected("epoch", "epoch mismatch")))
+    server.accept_peer(NodeId(4), epoch=1)
+    assert not server.links.conflicting_cluster(bootstrapped_empty=True)
 
 
-def test_a_rescued_member_is_a_rival_while_it_runs() -> None:
-    shell, _, _ = started()
-    rejected = local_node(node=THREE, rescue="2026 5f").check_peer(shell.local.hello_to(THREE))
-    assert isinstance(rejected, Rejected)
-    to = shell.sockets.attempts[1].succeed()
-    to.say(encode(rejected))
-    to.lose()
-    shell.clock.advance(REDIAL_MAX_S)
-    assert "was rescued without node 1" in shell.links.rival(began_empty=True)
-    shell.sockets.attempts[-1].fail(OSError())
-    assert not shell.links.rival(began_empty=True)
+def test_force_recovered_member_conflicts_while_reachable() -> None:
+    server, _, _ = make_linked_server()
+    reply = local_node(node=NODE_3, forced_recovery_id="2026 5f").check_peer(server.local.make_peer_hello(NODE_3))
+    assert isinstance(reply, HandshakeRejected)
+    outbound = server.sockets.attempts[1].succeed()
+    outbound.feed_frames(encode(reply))
+    outbound.disconnect()
+    server.clock.advance(REDIAL_MAX_S)
+    assert "was force-recovered without node 1" in server.links.conflicting_cluster(bootstrapped_empty=True)
+    server.sockets.attempts[-1].fail(OSError())
+    assert not server.links.conflicting_cluster(bootstrapped_empty=True)
 
 
-@pytest.mark.parametrize("is_in_time", [True, False])
-def test_clients_are_let_in_and_told_nothing_until_the_next_members_serve(is_in_time: bool) -> None:
-    shell = Shell()
-    serves: list[bool] = []
-    shell.clients.arrivals.hold(lambda: bool(serves))
-    shell.clients.is_draining, shell.requests.leader = True, NO_NODE
-    client = shell.accept_client()
-    client.say(DEPOSIT_ONE)
-    shell.end_turn()
-    assert len(client.heard()) == 1  # the welcome
-    assert not shell.requests.taken
-    shell.clients.is_draining = False
-    if is_in_time:
-        serves.append(True)
-    shell.turn.soon()
-    shell.clock.advance(0 if is_in_time else HOLD_S)
-    assert len(shell.requests.taken) == 1
+@pytest.mark.parametrize("resumes_before_timeout", [True, False])
+def test_clients_are_accepted_and_paused_during_transition(resumes_before_timeout: bool) -> None:
+    server = ServerHarness()
+    ready_signals: list[bool] = []
+    server.clients.admission.pause(lambda: bool(ready_signals))
+    server.clients.is_draining, server.requests.leader = True, NO_NODE
+    client = server.accept_client()
+    client.feed_frames(DEPOSIT_ONE)
+    server.end_turn()
+    assert len(client.written_frames()) == 1  # Only the handshake reply.
+    assert not server.requests.submitted
+    server.clients.is_draining = False
+    if resumes_before_timeout:
+        ready_signals.append(True)
+    server.turn.schedule_flush()
+    server.clock.advance(0 if resumes_before_timeout else PAUSE_TIMEOUT_S)
+    assert len(server.requests.submitted) == 1

@@ -1,16 +1,17 @@
-"""A little of `make fuzz`: what once was a fault, and some new inputs for every door."""
+"""Replay of the regression corpus and a short fuzzing run for each target."""
 
 import pytest
 
-from tests.server.fuzz import CORPUS, DOORS, run
+from tests.server.fuzz import CORPUS, TARGETS, run
 
 
 @pytest.mark.parametrize(
-    "door", [pytest.param(door, marks=pytest.mark.integration) if door == "pages" else door for door in DOORS]
+    "target",
+    [pytest.param(target, marks=pytest.mark.integration) if target == "http" else target for target in TARGETS],
 )
-def test_hostile_bytes_are_refused_and_nothing_else_happens(door: str) -> None:
-    _, take, check = DOORS[door]()
-    for file in sorted(CORPUS.glob(f"{door}-*")):
-        take(file.read_bytes())
+def test_target_survives_corpus_and_mutated_input(target: str) -> None:
+    _, feed, check = TARGETS[target]()
+    for file in sorted(CORPUS.glob(f"{target}-*")):
+        feed(file.read_bytes())
     check()
-    run(door, 1, inputs=500)
+    run(target, 1, inputs=500)

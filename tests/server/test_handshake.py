@@ -1,91 +1,91 @@
-"""Who is let in: every way in which a handshake can fail, and what cannot be a handshake at all."""
+"""Tests for handshake decoding and validation."""
 
 from typing import Any
 
 import pytest
 
-from paxos_twisted.common.format_version import NEWEST
-from paxos_twisted.protocol.handshake import ClientHello, PeerHello, PeerWelcome, Rejected
-from paxos_twisted.server.handshake import GreetingError, read_hello, read_peer_greeting
-from tests.server.helpers import ME, THREE, TWO, client_hello, encode, local_node, peer_hello
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.protocol.handshake import ClientHello, HandshakeRejected, PeerHello, PeerWelcome
+from paxos_twisted.server.handshake import HandshakeError, decode_hello, decode_peer_reply
+from tests.server.helpers import NODE_1, NODE_2, NODE_3, client_hello, encode, local_node, peer_hello
 
 
 @pytest.mark.parametrize(
-    ("changes", "reason"),
+    ("overrides", "reason"),
     [
-        pytest.param({}, None, id="a peer of the cluster is let in"),
-        pytest.param({"sender": THREE}, None, id="another one too"),
-        pytest.param({"version": 1}, "version", id="another format is refused"),
-        pytest.param({"rescue": "2026", "version": 1}, "epoch", id="whoever was rescued is of another cluster"),
-        pytest.param({"cluster": "other"}, "cluster", id="another cluster is refused"),
-        pytest.param({"receiver": THREE}, "node", id="who looks for another node is refused"),
-        pytest.param({"sender": ME}, "node", id="ourselves are refused"),
-        pytest.param({"sender": 4}, "node", id="a node that is no member is refused"),
-        pytest.param({"settings": "other"}, "settings", id="other settings are refused"),
-        pytest.param({"epoch": 1}, "epoch", id="whoever knows of other members is refused"),
+        pytest.param({}, None, id="valid peer"),
+        pytest.param({"sender": NODE_3}, None, id="another valid peer"),
+        pytest.param({"version": 1}, "version", id="format mismatch"),
+        pytest.param({"forced_recovery_id": "2026", "version": 1}, "epoch", id="newer forced recovery"),
+        pytest.param({"cluster": "other"}, "cluster", id="cluster mismatch"),
+        pytest.param({"receiver": NODE_3}, "node", id="wrong receiver"),
+        pytest.param({"sender": NODE_1}, "node", id="own node ID"),
+        pytest.param({"sender": 4}, "node", id="non-member"),
+        pytest.param({"settings": "other"}, "settings", id="settings mismatch"),
+        pytest.param({"epoch": 1}, "epoch", id="epoch mismatch"),
     ],
 )  # fmt: skip
-def test_peers(changes: dict[str, Any], reason: str | None) -> None:
-    rejected = local_node().check_peer(peer_hello(**changes))
-    assert (rejected and rejected.reason) == reason
+def test_peer_hello_validation(overrides: dict[str, Any], reason: str | None) -> None:
+    rejection = local_node().check_peer(peer_hello(**overrides))
+    assert (rejection and rejection.reason) == reason
 
 
 @pytest.mark.parametrize(
-    ("changes", "reason"),
+    ("overrides", "reason"),
     [
-        pytest.param({}, None, id="a client of the cluster is let in"),
-        pytest.param({"version": 0}, "version", id="another protocol version is refused"),
-        pytest.param({"cluster": "other"}, "cluster", id="another cluster is refused"),
-        pytest.param({"application": "kv"}, "application", id="another application is refused"),
+        pytest.param({}, None, id="valid client"),
+        pytest.param({"version": 0}, "version", id="version mismatch"),
+        pytest.param({"cluster": "other"}, "cluster", id="cluster mismatch"),
+        pytest.param({"application": "kv"}, "application", id="application mismatch"),
     ],
 )
-def test_clients(changes: dict[str, Any], reason: str | None) -> None:
-    rejected = local_node().check_client(client_hello(**changes))
-    assert (rejected and rejected.reason) == reason
+def test_client_hello_validation(overrides: dict[str, Any], reason: str | None) -> None:
+    rejection = local_node().check_client(client_hello(**overrides))
+    assert (rejection and rejection.reason) == reason
 
 
-def test_a_node_greets_with_what_its_peer_expects() -> None:
-    hello = local_node().hello_to(TWO)
-    assert local_node(node=TWO).check_peer(hello) is None
+def test_generated_hello_is_accepted_by_peer() -> None:
+    hello = local_node().make_peer_hello(NODE_2)
+    assert local_node(node=NODE_2).check_peer(hello) is None
 
 
 @pytest.mark.parametrize(
     "hello",
-    [pytest.param(peer_hello(), id="a peer's greeting"), pytest.param(client_hello(), id="a client's greeting")],
+    [pytest.param(peer_hello(), id="peer"), pytest.param(client_hello(), id="client")],
 )
-def test_greetings_are_read(hello: PeerHello | ClientHello) -> None:
-    assert read_hello(encode(hello)) == hello
+def test_hello_round_trips(hello: PeerHello | ClientHello) -> None:
+    assert decode_hello(encode(hello)) == hello
 
 
 @pytest.mark.parametrize(
     "payload",
     [
-        pytest.param(b"\x98" + b"\x91" * 5000, id="nested five thousand deep"),
-        pytest.param(encode(["x"] * 1000), id="a thousand fields"),
-        pytest.param(encode([102, 1, "x" * 200, 2, 1, ""]), id="a cluster name of 200 letters"),
-        pytest.param(encode([102, 1, "demo", 2.5, 1, ""]), id="a node that is no whole number"),
-        pytest.param(encode([102, 1, b"demo", 2, 1, ""]), id="a name that is bytes"),
+        pytest.param(b"\x98" + b"\x91" * 5000, id="deep nesting"),
+        pytest.param(encode(["x"] * 1000), id="too many fields"),
+        pytest.param(encode([102, 1, "x" * 200, 2, 1, ""]), id="long cluster name"),
+        pytest.param(encode([102, 1, "demo", 2.5, 1, ""]), id="fractional node ID"),
+        pytest.param(encode([102, 1, b"demo", 2, 1, ""]), id="binary cluster name"),
     ],
 )  # fmt: skip
-def test_greetings_out_of_shape_are_refused(payload: bytes) -> None:
-    with pytest.raises(GreetingError):
-        read_hello(payload)
+def test_malformed_hello_is_rejected(payload: bytes) -> None:
+    with pytest.raises(HandshakeError):
+        decode_hello(payload)
 
 
 @pytest.mark.parametrize(
-    ("answer", "reason"),
+    ("reply", "reason"),
     [
-        pytest.param(PeerWelcome(NEWEST, TWO), None, id="a welcome of the node that we dialled"),
-        pytest.param(PeerWelcome(NEWEST, THREE), "node", id="another node answers there"),
-        pytest.param(PeerWelcome(9, TWO), "version", id="a welcome in another version"),
-        pytest.param(Rejected("settings", "because"), "settings", id="a rejection stays what it is"),
+        pytest.param(PeerWelcome(LATEST_FORMAT, NODE_2), None, id="valid"),
+        pytest.param(PeerWelcome(LATEST_FORMAT, NODE_3), "node", id="wrong node"),
+        pytest.param(PeerWelcome(9, NODE_2), "version", id="format mismatch"),
+        pytest.param(HandshakeRejected("settings", "because"), "settings", id="rejection"),
     ],
 )
-def test_answers_of_peers(answer: PeerWelcome | Rejected, reason: str | None) -> None:
-    read = read_peer_greeting(encode(answer), TWO, local_node())
-    assert (read.reason if isinstance(read, Rejected) else None) == reason
+def test_peer_reply_validation(reply: PeerWelcome | HandshakeRejected, reason: str | None) -> None:
+    decoded = decode_peer_reply(encode(reply), NODE_2, local_node())
+    assert (decoded.reason if isinstance(decoded, HandshakeRejected) else None) == reason
 
 
-def test_an_answer_that_is_none_is_an_error() -> None:
-    with pytest.raises(GreetingError):
-        read_peer_greeting(encode(peer_hello()), TWO, local_node())
+def test_unexpected_reply_type_raises() -> None:
+    with pytest.raises(HandshakeError):
+        decode_peer_reply(encode(peer_hello()), NODE_2, local_node())

@@ -1,4 +1,4 @@
-"""From whom a node takes the state when the members have changed without it."""
+"""Tests for epoch discovery and learner source selection."""
 
 from math import inf
 from typing import Any
@@ -6,142 +6,152 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from paxos_twisted.admin.admin_client import TIMEOUT_S, MemberStatus, NodeApi, NodeStatus, NodeUnreachable
+from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient, MemberStatus, NodeStatus, NodeUnreachableError
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import make_config, parse
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.consensus.node_metadata import Standing, first_majority
-from paxos_twisted.replica.log_tail import Place
+from paxos_twisted.consensus.node_metadata import NodeMetadata, select_initial_quorum
+from paxos_twisted.replica.log_tail import LogPosition
 from paxos_twisted.server import reconfiguration
-from paxos_twisted.server.learner import ROOM, Draft, Learner
+from paxos_twisted.server.learner import LOG_BUDGET_FACTOR, Learner, StagedSnapshot
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.archive import Passage
+from paxos_twisted.storage.archive import LogSegment
 
 MEMBERS = [MemberStatus(node, f"db{node}:7101", "", f"disk {node}") for node in (1, 2, 3)]
 
 
-def ahead(node: int, applied: int, **more: Any) -> NodeStatus:
-    usual = {"cluster": "demo", "engine": "multipaxos", "application": "bank", "epoch": 1, "members": MEMBERS}
-    return NodeStatus(**(usual | more), node=node, role="follower", applied=applied)
+def make_status(node: int, applied: int, **overrides: Any) -> NodeStatus:
+    defaults = {"cluster": "demo", "engine": "multipaxos", "application": "bank", "epoch": 1, "members": MEMBERS}
+    return NodeStatus(**(defaults | overrides), node=node, role="follower", applied=applied)
 
 
-def found_among(monkeypatch: pytest.MonkeyPatch, *statuses: NodeStatus) -> reconfiguration.Found | None:
-    """What node 3 finds. Each of the others gives a state of the slot that it has applied. It knows nodes 1 and 2 as
-    members, and others only from its file."""
+def discover_epoch(monkeypatch: pytest.MonkeyPatch, *statuses: NodeStatus) -> reconfiguration.EpochDiscovery | None:
+    """Run epoch discovery on node 3 against nodes with the given statuses.
+
+    Nodes 1 and 2 are known members, and the others appear only in the configuration file. Each serves a snapshot at its
+    applied slot.
+    """
     apis = {status.node: MagicMock() for status in statuses}
     for status in statuses:
-        head = apis[status.node].long_order.return_value.__enter__.return_value.head
-        head.epoch, head.slot = status.epoch, status.applied
+        header = apis[status.node].post_streaming.return_value.__enter__.return_value.header
+        header.epoch, header.slot = status.epoch, status.applied
     node = MagicMock()
     node.config.shared.cluster = "demo"
     monkeypatch.setattr(
-        reconfiguration.Epochs, "_apis_at", lambda *_: {one: api for one, api in apis.items() if one < 3}
+        reconfiguration.ReconfigurationService,
+        "_make_admin_clients",
+        lambda *_: {node_id: api for node_id, api in apis.items() if node_id < 3},
     )
-    monkeypatch.setattr(reconfiguration, "apis_of", lambda *_: apis)
+    monkeypatch.setattr(reconfiguration, "make_admin_clients", lambda *_: apis)
     monkeypatch.setattr(
-        reconfiguration, "all_statuses", lambda asked: {one.node: one for one in statuses if one.node in asked}
+        reconfiguration,
+        "fetch_statuses",
+        lambda queried: {status.node: status for status in statuses if status.node in queried},
     )
-    monkeypatch.setattr(reconfiguration, "Backup", lambda answer: answer)
-    monkeypatch.setattr(reconfiguration, "_rest", lambda *_: [])
-    monkeypatch.setattr(reconfiguration, "Since", MagicMock())
-    standing = Standing(founders=((NodeId(3), "disk 3"),), is_member=True)
-    return reconfiguration.Epochs(node)._search(standing, "disk 3", ("", Slot(5)))
+    monkeypatch.setattr(reconfiguration, "BackupReader", lambda response: response)
+    monkeypatch.setattr(reconfiguration, "_fetch_missed_segments", lambda *_: [])
+    monkeypatch.setattr(reconfiguration, "MemberJoinTimes", MagicMock())
+    metadata = NodeMetadata(initial_members=((NodeId(3), "disk 3"),), is_member=True)
+    return reconfiguration.ReconfigurationService(node)._discover_epoch(metadata, "disk 3", ("", Slot(5)))
 
 
-def test_a_member_that_serves_is_asked_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    found = found_among(monkeypatch, ahead(1, 20), ahead(2, 19, ready=True))
-    assert found is not None
-    assert found.state is not None
-    assert found.state.taken.slot == 19
+def test_ready_member_is_preferred_as_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    discovery = discover_epoch(monkeypatch, make_status(1, 20), make_status(2, 19, ready=True))
+    assert discovery is not None
+    assert discovery.state is not None
+    assert discovery.state.snapshot.slot == 19
 
 
-def test_no_log_is_given_up_for_the_empty_state_of_a_node_that_lost_its_snapshot(
+def test_source_without_snapshot_is_ignored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    assert found_among(monkeypatch, ahead(1, NO_SLOT)) is None
+    assert discover_epoch(monkeypatch, make_status(1, NO_SLOT)) is None
 
 
-def test_a_node_of_another_cluster_shuts_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert found_among(monkeypatch, ahead(1, 20, cluster="other", members=MEMBERS[:1])) is None
+def test_node_of_another_cluster_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert discover_epoch(monkeypatch, make_status(1, 20, cluster="other", members=MEMBERS[:1])) is None
 
 
-@pytest.mark.parametrize(("epoch_in_file", "taken"), [(3, 3), (1, 2)])
-def test_a_node_that_has_left_does_not_hide_the_members_in_the_file(
-    monkeypatch: pytest.MonkeyPatch, epoch_in_file: int, taken: int
+@pytest.mark.parametrize(("epoch_in_file", "expected_epoch"), [(3, 3), (1, 2)])
+def test_stale_removal_does_not_hide_newer_epoch_in_config(
+    monkeypatch: pytest.MonkeyPatch, epoch_in_file: int, expected_epoch: int
 ) -> None:
-    """It knows epoch 2, which has no seat for node 3. Another node of the file has node 3 for a member."""
-    found = found_among(monkeypatch, ahead(1, 20, epoch=2, members=MEMBERS[:2]), ahead(7, 30, epoch=epoch_in_file))
-    assert found is not None
-    assert found.epoch.number == taken
+    """Have node 1 report an epoch without node 3, while a configured node lists node 3 as a member."""
+    discovery = discover_epoch(
+        monkeypatch, make_status(1, 20, epoch=2, members=MEMBERS[:2]), make_status(7, 30, epoch=epoch_in_file)
+    )
+    assert discovery is not None
+    assert discovery.epoch.number == expected_epoch
 
 
-def test_a_node_with_other_settings_does_not_catch_up() -> None:
-    """Once it was let in, the members would refuse it."""
-    apis_at = MagicMock()
-    learner = Learner(NodeId(4), parse(make_config(1, cluster="demo"), "cluster.yml").shared, apis_at)
-    learner.begin([ahead(1, 20, ready=True, settings="others")], "disk 4")
-    assert "node 1 has other settings" in learner.status.trouble
-    assert not apis_at.called
+def test_learner_rejects_source_with_different_settings() -> None:
+    make_admin_clients = MagicMock()
+    learner = Learner(NodeId(4), parse(make_config(1, cluster="demo"), "cluster.yml").shared, make_admin_clients)
+    learner.fetch_state([make_status(1, 20, ready=True, settings="others")], "disk 4")
+    assert "node 1 has different settings" in learner.status.error
+    assert not make_admin_clients.called
 
 
-def waits_of_a_learner(monkeypatch: pytest.MonkeyPatch, *needs_s: float) -> tuple[Learner, list[float]]:
-    """A learner, and how long it has waited in vain each time. Its sources answer after so many seconds."""
-    waits = []
+def run_learner(monkeypatch: pytest.MonkeyPatch, *latencies_s: float) -> tuple[Learner, list[float]]:
+    """Run a learner against sources with the given latencies, and return it with the timeouts that expired."""
+    timeouts = []
 
-    def passage_behind(api: NodeApi, place: Place, *_: object, **__: object) -> Passage:
-        if api.timeout_s < needs_s[api.node]:
-            waits.append(api.timeout_s)
-            raise NodeUnreachable("it has not answered")
-        return Passage(*place, 0, [], True, None)
+    def fetch_segment(api: AdminClient, position: LogPosition, *_: object, **__: object) -> LogSegment:
+        if api.timeout_s < latencies_s[api.node]:
+            timeouts.append(api.timeout_s)
+            raise NodeUnreachableError("timed out")
+        return LogSegment(*position, 0, [], True, None)
 
-    monkeypatch.setattr("paxos_twisted.server.learner.passage_behind", passage_behind)
+    monkeypatch.setattr("paxos_twisted.server.learner.fetch_log_segment", fetch_segment)
     learner = Learner(NodeId(4), MagicMock(), MagicMock())
-    learner._state = MagicMock(seal=None)
-    learner._sources = [NodeApi(NodeId(node), None, reconfiguration.PATIENCE_S) for node in range(len(needs_s))]
+    learner._state = MagicMock(reconfiguration=None)
+    learner._sources = [
+        AdminClient(NodeId(node), None, reconfiguration.SNAPSHOT_FETCH_TIMEOUT_S) for node in range(len(latencies_s))
+    ]
     while learner.has_state and not learner.status.is_caught_up:
-        learner.follow("disk 4")
-    return learner, waits
+        learner.catch_up("disk 4")
+    return learner, timeouts
 
 
 @pytest.mark.parametrize(
-    ("needs_s", "is_caught_up", "waits"),
+    ("latencies_s", "is_caught_up", "timeouts"),
     [
-        pytest.param((inf, 0), True, [2], id="another member is soon asked in place of a frozen one"),
-        pytest.param((7,), True, [2, 4], id="the state is not given up because its only source is slow"),
-        pytest.param((inf,), False, [2, 4, 8], id="it is if that one is frozen"),
+        pytest.param((inf, 0), True, [2], id="stalled source is skipped"),
+        pytest.param((7,), True, [2, 4], id="slow source is retried"),
+        pytest.param((inf,), False, [2, 4, 8], id="only source is stalled"),
     ],
 )
-def test_a_learner_waits_longer_only_if_nobody_answers(
-    monkeypatch: pytest.MonkeyPatch, needs_s: tuple[float, ...], is_caught_up: bool, waits: list[float]
+def test_learner_timeout_grows_only_when_all_sources_fail(
+    monkeypatch: pytest.MonkeyPatch, latencies_s: tuple[float, ...], is_caught_up: bool, timeouts: list[float]
 ) -> None:
-    learner, waited = waits_of_a_learner(monkeypatch, *needs_s)
-    assert (learner.status.is_caught_up, waited) == (is_caught_up, waits)
+    learner, actual_timeouts = run_learner(monkeypatch, *latencies_s)
+    assert (learner.status.is_caught_up, actual_timeouts) == (is_caught_up, timeouts)
 
 
 def test_learner_transition_record_is_bounded() -> None:
-    draft = Draft(ReplicatedState(Bank(), 10**6), Limits(log_kept_bytes=10_000))
-    accepted = [draft.add(DecidedRun(Slot(slot), 1, bytes(10_000))) for slot in range(ROOM)]
-    assert accepted == [True] * (ROOM - 1) + [False]
+    staged = StagedSnapshot(ReplicatedState(Bank(), 10**6), Limits(log_retention_bytes=10_000))
+    accepted = [staged.add(DecidedRun(Slot(slot), 1, bytes(10_000))) for slot in range(LOG_BUDGET_FACTOR)]
+    assert accepted == [True] * (LOG_BUDGET_FACTOR - 1) + [False]
 
 
-def test_a_frozen_node_delays_the_search_for_a_source_only_a_little(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = MagicMock(return_value={})
-    monkeypatch.setattr(reconfiguration, "all_statuses", asked)
-    monkeypatch.setattr(reconfiguration, "Since", MagicMock())
+def test_status_queries_use_short_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    fetch_statuses = MagicMock(return_value={})
+    monkeypatch.setattr(reconfiguration, "fetch_statuses", fetch_statuses)
+    monkeypatch.setattr(reconfiguration, "MemberJoinTimes", MagicMock())
     node = MagicMock(node=1, config=parse(make_config(3, cluster="demo"), "cluster.yml"))
-    reconfiguration.Epochs(node)._search(Standing(), "disk 1", ("", NO_SLOT))
-    assert {api.timeout_s for api in asked.call_args.args[0].values()} == {TIMEOUT_S}
+    reconfiguration.ReconfigurationService(node)._discover_epoch(NodeMetadata(), "disk 1", ("", NO_SLOT))
+    assert {api.timeout_s for api in fetch_statuses.call_args.args[0].values()} == {TIMEOUT_S}
 
 
 @pytest.mark.parametrize(
-    ("before", "first"),
+    ("old_members", "expected_quorum"),
     [
-        pytest.param({1: "disk 1", 2: "disk 2", 3: "disk 3"}, [1, 2, 3], id="all who stay"),
-        pytest.param({1: "lost", 2: "disk 2", 3: "disk 3"}, [2, 3], id="not a new disk under an old id"),
-        pytest.param({3: "disk 3"}, [3, 1], id="one learner beside a single member"),
+        pytest.param({1: "disk 1", 2: "disk 2", 3: "disk 3"}, [1, 2, 3], id="all members remain"),
+        pytest.param({1: "lost", 2: "disk 2", 3: "disk 3"}, [2, 3], id="replaced disk is excluded"),
+        pytest.param({3: "disk 3"}, [3, 1], id="single member needs one learner"),
     ],
 )
-def test_an_epoch_begins_with_as_few_learners_as_it_can(before: dict[int, str], first: list[int]) -> None:
-    assert first_majority(list(before.items()), ahead(1, 20).seats) == first  # type: ignore[arg-type]
+def test_initial_quorum_uses_fewest_learners(old_members: dict[int, str], expected_quorum: list[int]) -> None:
+    assert select_initial_quorum(list(old_members.items()), make_status(1, 20).member_infos) == expected_quorum  # type: ignore[arg-type]

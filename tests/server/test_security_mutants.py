@@ -1,5 +1,7 @@
-"""Ways to get security wrong, and the test that notices each. Those that need a whole cluster, such as rights that only
-the leader checks, are among the simulator's: `paxos_twisted_lab.simulator.mutants.permissions`."""
+"""Mutation tests that verify that each security bug is caught by a specific test.
+
+Mutants that need a whole cluster are in `paxos_twisted_lab.simulator.mutants.permissions`.
+"""
 
 import inspect
 import textwrap
@@ -10,130 +12,138 @@ from typing import Any
 import pytest
 
 from paxos_twisted.security import identity
-from paxos_twisted.security.identity import Identity, IdentityError, Papers
+from paxos_twisted.security.identity import Credentials, Identity, IdentityError
 from paxos_twisted.server.clients.client_stream import ClientStream
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.statemachine.users import Users
-from paxos_twisted.transport.tls import Encrypted, EncryptedPort
+from paxos_twisted.statemachine.users import UserTable
+from paxos_twisted.transport.tls import TlsProtocol, TlsServerFactory
 from tests.server.clients import test_port as clients
 from tests.statemachine import test_quotas as quota
 from tests.statemachine import test_users as users
 from tests.transport import test_tls as tls
 
 certs = tls.certs
-dials = partial(partial, tls.test_nothing_is_said_to_a_stranger)
+wrong_server_test = partial(partial, tls.test_no_data_is_sent_to_wrong_server)
 
 MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
-    "any certificate of the authority counts as any node": (
+    "any certificate is accepted as any node": (
         LocalNode.check_peer,
-        "(who.kind, who.name) != (NODE, str(hello.sender))",
+        "(principal.kind, principal.name) != (NODE, str(hello.sender))",
         "False",
-        tls.test_whoever_greets_as_a_node_must_have_its_certificate,
+        tls.test_peer_hello_must_match_certificate,
     ),
-    "a user who is called like a node greets as that node": (
+    "user with a numeric name is accepted as a node": (
         LocalNode.check_peer,
-        "(who.kind, who.name)",
-        "(NODE, who.name)",
-        tls.test_whoever_greets_as_a_node_must_have_its_certificate,
+        "(principal.kind, principal.name)",
+        "(NODE, principal.name)",
+        tls.test_peer_hello_must_match_certificate,
     ),
-    "a user's certificate counts as a node's": (
-        Papers.recognise_node,
-        "who.kind != NODE or ",
+    "user certificate is accepted for a server": (
+        Credentials.verify_node,
+        "principal.kind != NODE or ",
         "",
-        dials(answers="ann", wanted=None, complaint="it is user ann, not a node"),
+        wrong_server_test(
+            server_name="ann", expected_node=None, message="the certificate identifies user ann, not a node"
+        ),
     ),
-    "a node of another cluster is taken": (
-        Papers.recognise,
-        "who.cluster != self.who.cluster",
+    "node of another cluster is accepted": (
+        Credentials.verify,
+        "principal.cluster != self.principal.cluster",
         "False",
-        tls.test_one_authority_of_two_clusters_does_not_make_them_one,
+        tls.test_same_ca_with_different_cluster_is_rejected,
     ),
-    "the greeting is sent before the name was looked at": (
-        Encrypted._shake_hands,
+    "data is sent before verification": (
+        TlsProtocol._advance_handshake,
         "do_handshake()",
-        "do_handshake(); [*map(self._tls.write, self._held)]",
-        dials(answers="node-1", wanted=2, complaint="it is node 1, not node 2"),
+        "do_handshake(); [*map(self._tls.write, self._pending_writes)]",
+        wrong_server_test(
+            server_name="node-1", expected_node=2, message="the certificate identifies node 1, not node 2"
+        ),
     ),
-    "somebody comes in without a full handshake": (
-        identity._context,
+    "session resumption is enabled": (
+        identity._make_context,
         "num_tickets = 0",
         "num_tickets = 2",
-        tls.test_nobody_is_recognised_by_an_earlier_visit,
+        tls.test_session_tickets_are_disabled,
     ),
-    "live connections are checked against the old list": (
-        Users.apply,
+    "connections are rechecked before the change": (
+        UserTable.apply,
         'outcome = self._apply(change)\n    if outcome == "done":',
         "self.on_change(); outcome = self._apply(change)\n    if False:",
-        clients.test_a_user_speaks_for_his_own_sessions_until_he_is_removed,
+        clients.test_user_is_limited_to_own_sessions_and_disconnected_on_deletion,
     ),
-    "clear text will do, too": (
-        EncryptedPort.accept,
-        "_Accepted(",
-        "OpenPort.accept(",
-        tls.test_clear_text_is_answered_in_clear_text,
+    "plaintext is accepted": (
+        TlsServerFactory.wrap_protocol,
+        "_TlsOnlyProtocol(",
+        "OptionalTlsServerFactory.wrap_protocol(",
+        tls.test_plaintext_client_gets_plaintext_rejection,
     ),
-    "one bad file at a renewal ends the node": (
-        vars(Identity)["papers"].fget,
+    "invalid renewed certificate is fatal": (
+        vars(Identity)["credentials"].fget,
         "except IdentityError",
         "except ()",
-        tls.test_new_certificates_are_used_without_a_restart,
+        tls.test_certificates_are_reloaded_without_restart,
     ),
-    "rights are checked by the newest state": (
+    "permissions apply before their slot": (
         ReplicatedState.apply,
-        "claimed = 0",
-        "claimed = 0; [self.users.apply(one) for one in commands if type(one) is UserChange]",
-        users.test_a_right_counts_from_its_slot_on,
+        "fast_path_count = 0",
+        "fast_path_count = 0; [self.users.apply(entry) for entry in commands if type(entry) is UserChange]",
+        users.test_permission_takes_effect_at_its_slot,
     ),
-    "the session of another user is let through": (
-        ClientStream.speak_for,
-        "user_of(client) != self.user",
+    "session ownership is not checked": (
+        ClientStream.attach_session,
+        "extract_user_id(client) != self.user_id",
         "False",
-        clients.test_a_user_speaks_for_his_own_sessions_until_he_is_removed,
+        clients.test_user_is_limited_to_own_sessions_and_disconnected_on_deletion,
     ),
-    "rights are read once, as from a file": (
-        Users.may,
-        "rights = user.rights",
-        "rights = vars(self).setdefault(user.name, user.rights)",
-        users.test_what_is_forbidden_is_refused_everywhere_and_so_are_its_copies,
+    "permissions are cached": (
+        UserTable.has_permission,
+        "permissions = user.permissions",
+        "permissions = vars(self).setdefault(user.name, user.permissions)",
+        users.test_forbidden_request_and_its_retries_are_rejected,
     ),
-    "apply looks at the end of a token": (
-        Users.may,
-        "user.rights is None",
-        "any(key.ends_ms < __import__('time').time() * 1000 for _, key in self.keys.items())",
-        users.test_what_was_decided_is_applied_though_the_token_has_ended,
+    "apply depends on token expiry": (
+        UserTable.has_permission,
+        "user.permissions is None",
+        "any(token.expires_ms < __import__('time').time() * 1000 for _, token in self.tokens.items())",
+        users.test_decided_command_is_applied_despite_expired_token,
     ),
-    "the number of a removed user is used again": (
-        Users._apply,
-        "known is not None and known.rights is not None:",
-        "known is not None:",
-        users.test_nobody_gets_the_number_of_another_user_or_comes_back_with_an_old_certificate,
+    "deleted user ID is reused": (
+        UserTable._apply,
+        "existing is not None and existing.permissions is not None:",
+        "existing is not None:",
+        users.test_recreated_user_gets_new_id_and_keeps_revocations,
     ),
-    "usage is counted in memory, not from rows": (
-        ReplicatedState.take_over,
-        "self.owners.derive()",
+    "usage is not rebuilt from a snapshot": (
+        ReplicatedState.install_from,
+        "self.quotas.rebuild_indexes()",
         "",
-        quota.test_a_user_has_his_part_of_the_state_and_leaves_the_rest_to_others,
+        quota.test_user_quota_does_not_affect_other_users,
     ),
-    "a full user cannot delete": (
+    "user over quota cannot delete": (
         ReplicatedState._execute_if_allowed,
-        "self.application.adds(op)",
-        "(self.application.adds(op) or type(op).__name__ == 'Delete')",
-        quota.test_a_user_has_his_part_of_the_state_and_leaves_the_rest_to_others,
+        "self.application.would_grow_state(op)",
+        "(self.application.would_grow_state(op) or type(op).__name__ == 'Delete')",
+        quota.test_user_quota_does_not_affect_other_users,
     ),
 }
-"""A function, some of its text, what stands there instead, and the test."""
+"""For each mutant: the function, its original source text, the replacement, and the test that must fail."""
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_it_is_noticed(name: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    function, right, wrong, test = MUTANTS[name]
+def test_mutant_is_caught(name: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    function, original, replacement, test = MUTANTS[name]
     source = textwrap.dedent(inspect.getsource(function)).removeprefix("@property\n")
-    assert source.count(right) == 1, "the code has changed: write this mutant anew"
-    wanted = [one.name for one in inspect.signature(test).parameters.values() if one.default is one.empty]
-    fixtures = {fixture: request.getfixturevalue(fixture) for fixture in wanted}
-    made: dict[str, Any] = {}
-    exec(source.replace(right, wrong), function.__globals__, made)
-    monkeypatch.setattr(function, "__code__", made[function.__name__].__code__)
+    assert source.count(original) == 1, "the source has changed; update this mutant"
+    fixture_names = [
+        parameter.name
+        for parameter in inspect.signature(test).parameters.values()
+        if parameter.default is parameter.empty
+    ]
+    fixtures = {fixture: request.getfixturevalue(fixture) for fixture in fixture_names}
+    namespace: dict[str, Any] = {}
+    exec(source.replace(original, replacement), function.__globals__, namespace)
+    monkeypatch.setattr(function, "__code__", namespace[function.__name__].__code__)
     with pytest.raises((AssertionError, pytest.fail.Exception, IdentityError)):
         test(**fixtures)

@@ -1,4 +1,4 @@
-"""Whole nodes in one process, on real sockets and real disks: they start, serve, stop, restart and fail as promised."""
+"""Tests of complete nodes in one process, with real sockets and storage."""
 
 import errno
 import shutil
@@ -13,88 +13,106 @@ import pytest
 from twisted.internet.epollreactor import EPollReactor
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
-from paxos_twisted.common.address import Address, Unresolved
+from paxos_twisted.common.address import Address, NameResolutionError
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Round, Slot
 from paxos_twisted.config.config import Config, parse
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.multipaxos.messages import Learn, Prepare
-from paxos_twisted.observability.recording_segment import Reels
-from paxos_twisted.protocol.client import Answer, Members, NoLeader, ProtocolError, Redirect, Refused, Unknown
-from paxos_twisted.protocol.command import Command, Seat
-from paxos_twisted.protocol.frames import FrameReader, frame
-from paxos_twisted.protocol.handshake import ClientWelcome, Rejected
+from paxos_twisted.observability.recording_segment import RecordingUpdate
+from paxos_twisted.protocol.client import (
+    MembershipUpdate,
+    NoLeader,
+    OpReply,
+    OutcomeUnknown,
+    ProtocolError,
+    Redirect,
+    RequestRejected,
+)
+from paxos_twisted.protocol.command import Command, MemberInfo
+from paxos_twisted.protocol.frames import FrameReader, encode_frame
+from paxos_twisted.protocol.handshake import ClientWelcome, HandshakeRejected
 from paxos_twisted.server.peers.faults import FaultError
-from paxos_twisted.server.peers.link import Phase
-from paxos_twisted.server.runtime_options import NO_EXTRAS, Extras
+from paxos_twisted.server.peers.link import LinkPhase
+from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
 from paxos_twisted.server.service import NodeService, make_node
 from paxos_twisted.server.web import trace_stream
-from paxos_twisted.server.web.admin_api import Orders
-from paxos_twisted.server.web.http import Refusal
-from paxos_twisted.server.web.status import refresh, status
-from paxos_twisted.storage.directory import first_state
-from paxos_twisted.storage.errors import StoreNotEmpty
+from paxos_twisted.server.web.admin_api import AdminApi
+from paxos_twisted.server.web.http import AdminRequestError
+from paxos_twisted.server.web.status import get_status, refresh_metrics
+from paxos_twisted.storage.directory import make_initial_state
+from paxos_twisted.storage.errors import StoreNotEmptyError
 from paxos_twisted.transport import dial
-from paxos_twisted_lab.local.ports import free_ports
-from tests.relaxed_timeouts import STEADY
+from paxos_twisted_lab.local.ports import allocate_ports
+from tests.relaxed_timeouts import RELAXED_CONFIG
 from tests.server.helpers import Pump, client_hello, encode
 
 pytestmark = pytest.mark.integration
 
 HOST = "127.0.0.1"
 
-_frame = msgspec.msgpack.Decoder(
-    Members | ClientWelcome | Rejected | Answer | Refused | Redirect | NoLeader | Unknown | ProtocolError
+_reply_decoder = msgspec.msgpack.Decoder(
+    MembershipUpdate
+    | ClientWelcome
+    | HandshakeRejected
+    | OpReply
+    | RequestRejected
+    | Redirect
+    | NoLeader
+    | OutcomeUnknown
+    | ProtocolError
 )
 
 
-def configuration(folder: Path, more: str = STEADY) -> Config:
-    ports = free_ports(3)
-    lines = ["cluster: demo", "engine: multipaxos", "application: bank", "security: clear", more, "nodes:"]
+def make_test_config(directory: Path, extra_config: str = RELAXED_CONFIG) -> Config:
+    ports = allocate_ports(3)
+    lines = ["cluster: demo", "engine: multipaxos", "application: bank", "security: plaintext", extra_config, "nodes:"]
     lines += [f"  - {{id: {i}, address: '{HOST}:{port}', data_dir: data-{i}}}" for i, port in enumerate(ports, 1)]
-    return parse("\n".join(lines) + "\n", str(folder / "cluster.yml"))
+    return parse("\n".join(lines) + "\n", str(directory / "cluster.yml"))
 
 
-class Cluster:
-    """Three nodes on one reactor."""
+class InProcessCluster:
+    """Three nodes that share one reactor."""
 
-    def __init__(self, reactor: EPollReactor, pump: Pump, folder: Path) -> None:
+    def __init__(self, reactor: EPollReactor, pump: Pump, directory: Path) -> None:
         self.reactor = reactor
         self.pump = pump
-        self.config = configuration(folder)
+        self.config = make_test_config(directory)
         self.nodes: dict[int, NodeService] = {}
         self.failures: dict[int, str] = {}
-        self.clients: list[Client] = []
+        self.clients: list[RawClient] = []
 
-    def make(self, node: int, first_start: bool = False, extras: Extras = NO_EXTRAS) -> NodeService:
+    def create_node(
+        self, node: int, init: bool = False, runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
+    ) -> NodeService:
         self.failures.pop(node, None)
-        made = make_node(
-            self.config, node, self.reactor, first_start=first_start, tune=False, environ={},
-            on_failure=lambda reason: self.failures.update({node: reason}), extras=extras,
+        service = make_node(
+            self.config, node, self.reactor, init=init, tune_gc=False, environ={},
+            on_failure=lambda reason: self.failures.update({node: reason}), runtime_options=runtime_options,
         )  # fmt: skip
-        self.nodes[node] = made
-        return made
+        self.nodes[node] = service
+        return service
 
-    def start(self, *nodes: int, first_start: bool = False) -> None:
+    def start(self, *nodes: int, init: bool = False) -> None:
         for node in nodes:
-            self.make(node, first_start).startService()
+            self.create_node(node, init).startService()
 
     def stop(self, *nodes: int) -> None:
-        ends: list[object] = []
+        results: list[object] = []
         for node in nodes:
-            self.nodes.pop(node).stopService().addBoth(ends.append)
-        self.pump(lambda: len(ends) == len(nodes))
-        assert ends == [None] * len(nodes)
+            self.nodes.pop(node).stopService().addBoth(results.append)
+        self.pump(lambda: len(results) == len(nodes))
+        assert results == [None] * len(nodes)
 
-    def until_ready(self) -> None:
-        """All agree on a leader, and all are linked to all who run."""
+    def wait_ready(self) -> None:
+        """Wait until all running nodes are ready, connected and agreed on a leader."""
         self.pump(
             lambda: (
                 self.leader
-                and all(node.ready() is None for node in self.nodes.values())
+                and all(node.not_ready_reason() is None for node in self.nodes.values())
                 and all(
                     link.is_up
                     for node in self.nodes.values()
-                    for peer, link in (node.parts.links.links if node.parts else {}).items()
+                    for peer, link in (node.components.links.links if node.components else {}).items()
                     if peer in self.nodes
                 )
             )
@@ -102,25 +120,27 @@ class Cluster:
 
     @property
     def leader(self) -> int:
-        """The node that all agree on, or 0."""
-        leaders = {node.parts.driver.leader if node.parts else NO_NODE for node in self.nodes.values()}
+        """The leader that all nodes agree on, or 0."""
+        leaders = {node.components.driver.leader if node.components else NO_NODE for node in self.nodes.values()}
         return leaders.pop() if len(leaders) == 1 and NO_NODE not in leaders else 0
 
 
 @pytest.fixture
-def cluster(reactor: EPollReactor, pump: Pump, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr("paxos_twisted.server.peers.manager.LISTEN_S", 0)
-    made = Cluster(reactor, pump, tmp_path)
-    yield made
-    for client in made.clients:
+def cluster(
+    reactor: EPollReactor, pump: Pump, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[InProcessCluster]:
+    monkeypatch.setattr("paxos_twisted.server.peers.manager.BOOTSTRAP_WAIT_S", 0)
+    test_cluster = InProcessCluster(reactor, pump, tmp_path)
+    yield test_cluster
+    for client in test_cluster.clients:
         client.close()
-    made.stop(*made.nodes)
+    test_cluster.stop(*test_cluster.nodes)
 
 
-class Client:
-    """A client with one connection."""
+class RawClient:
+    """A minimal bank client on a single socket."""
 
-    def __init__(self, cluster: Cluster, node: int, client: int = 7) -> None:
+    def __init__(self, cluster: InProcessCluster, node: int, client: int = 7) -> None:
         self.cluster = cluster
         self.client = client
         cluster.clients.append(self)
@@ -128,7 +148,7 @@ class Client:
         self.reader = FrameReader(1 << 24)
         address = cluster.config.node(node).address
         self.sock = socket.create_connection((address.host, address.port))
-        self.sock.sendall(frame(encode(client_hello(client=client))))
+        self.sock.sendall(encode_frame(encode(client_hello(client=client))))
         self.sock.setblocking(False)
 
     def deposit(self, seq: int, amount: int = 10) -> None:
@@ -138,13 +158,13 @@ class Client:
         self._send(seq, BankOp(BALANCE, 3))
 
     def _send(self, seq: int, op: BankOp) -> None:
-        self.sock.sendall(frame(encode(Command(ClientId(self.client), -1, seq, seq, op))))
+        self.sock.sendall(encode_frame(encode(Command(ClientId(self.client), -1, seq, seq, op))))
 
-    def next(self) -> Any:
-        """Wait for the next frame. None: the node has closed the connection."""
+    def read_reply(self) -> Any:
+        """Wait for the next frame, or return None if the node closes the connection."""
         is_closed = False
 
-        def is_there() -> bool:
+        def has_reply() -> bool:
             nonlocal is_closed
             if not self.frames and not is_closed:
                 try:
@@ -154,234 +174,236 @@ class Client:
                 except ConnectionResetError:
                     data = b""
                 is_closed = not data
-                self.frames.extend(map(_frame.decode, self.reader.feed(data)))
+                self.frames.extend(map(_reply_decoder.decode, self.reader.feed(data)))
             return bool(self.frames or is_closed)
 
-        self.cluster.pump(is_there)
+        self.cluster.pump(has_reply)
         return self.frames.pop(0) if self.frames else None
 
-    def result(self) -> BankResult:
-        """Wait for the answer."""
-        answer = self.next()
-        assert isinstance(answer, Answer), answer
-        return msgspec.convert(answer.result, BankResult)
+    def read_result(self) -> BankResult:
+        """Wait for the next frame, which must be a result."""
+        reply = self.read_reply()
+        assert isinstance(reply, OpReply), reply
+        return msgspec.convert(reply.result, BankResult)
 
     def close(self) -> None:
         self.sock.close()
 
 
-def test_a_cluster_serves_survives_a_stop_and_keeps_its_money(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_state_survives_leader_restart(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.leader
-    client = Client(cluster, leader)
-    assert isinstance(client.next(), ClientWelcome)
+    client = RawClient(cluster, leader)
+    assert isinstance(client.read_reply(), ClientWelcome)
     for seq in range(1, 101):
         client.deposit(seq)
-    assert [client.result().balance for _ in range(100)] == [10 * seq for seq in range(1, 101)]
+    assert [client.read_result().balance for _ in range(100)] == [10 * seq for seq in range(1, 101)]
     client.close()
 
     cluster.stop(leader)
-    cluster.until_ready()
+    cluster.wait_ready()
     assert cluster.leader not in (0, leader)
-    client = Client(cluster, cluster.leader)
-    client.next()
-    client.deposit(100)  # a repetition: answered as before, done once
-    balances = [client.result().balance]
-    while balances[-1] < 1000:  # the new leader may have to decide the last runs again, and answers them here then
-        balances.append(client.result().balance)
+    client = RawClient(cluster, cluster.leader)
+    client.read_reply()
+    client.deposit(100)  # A retry must return the cached result.
+    balances = [client.read_result().balance]
+    while balances[-1] < 1000:  # Skip replies to earlier commands that the new leader recovered.
+        balances.append(client.read_result().balance)
     assert balances[-1] == 1000
     client.balance(101)
-    assert client.result().balance == 1000
+    assert client.read_result().balance == 1000
     client.close()
 
     cluster.start(leader)
-    cluster.until_ready()
+    cluster.wait_ready()
     hashes: list[Any] = []
 
-    def are_equal() -> bool:
+    def hashes_match() -> bool:
         hashes.clear()
         for node in cluster.nodes.values():
-            assert node.parts is not None
-            node.parts.hasher.get().addCallback(hashes.append)
+            assert node.components is not None
+            node.components.hasher.get().addCallback(hashes.append)
         cluster.pump(lambda: len(hashes) == 3)
         return len(set(hashes)) == 1 and hashes[0].slot >= 100
 
-    cluster.pump(are_equal)
+    cluster.pump(hashes_match)
     assert not cluster.failures
 
 
-def test_the_live_page_knows_what_a_client_has_given_up(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
-    client, tape = Client(cluster, cluster.leader), cluster.nodes[cluster.leader].live.tape
-    assert isinstance(client.next(), ClientWelcome)
+def test_flight_recorder_drops_abandoned_calls(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    client, recorder = RawClient(cluster, cluster.leader), cluster.nodes[cluster.leader].live_ui.recorder
+    assert isinstance(client.read_reply(), ClientWelcome)
     client.deposit(1)
-    client.result()
-    assert tape is not None
-    tape.on_asked([Command(ClientId(7), -1, seq, seq, None) for seq in range(2, 5000)])  # nobody answers these
-    assert len(tape.reel().waiting) == 1
+    client.read_result()
+    assert recorder is not None
+    recorder.on_calls_submitted(
+        [Command(ClientId(7), -1, seq, seq, None) for seq in range(2, 5000)]
+    )  # These never complete.
+    assert len(recorder.take_segment().waiting) == 1
     client.deposit(5000)
-    client.result()
-    assert tape.reel().waiting == []
+    client.read_result()
+    assert recorder.take_segment().waiting == []
 
 
-def test_a_node_remembers_an_election_after_a_minute_of_full_load(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_samples_retain_election_for_one_minute_under_load(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     node = cluster.nodes[cluster.leader]
-    assert node.parts is not None
-    live, note = node.live, node.parts.links.on_send[0]
+    assert node.components is not None
+    live_ui, record_sent = node.live_ui, node.components.links.send_hooks[0]
 
-    def minute(seconds: int) -> tuple[set[str], int]:
+    def record_load(seconds: int) -> tuple[set[str], int]:
         for _ in range(seconds):
             for slot in range(1000):
-                note((NodeId(1),), learn(slot))
-            live._second -= 1
-            live.on_tick()
-        body = live.reels(Mock(args={b"minute": [b"1"]}, getHeader=lambda name: None)).body
+                record_sent((NodeId(1),), learn(slot))
+            live_ui._current_second -= 1
+            live_ui.on_tick()
+        body = live_ui.render_segments(Mock(args={b"minute": [b"1"]}, getHeader=lambda name: None)).body
         assert isinstance(body, bytes)
-        return {kind.name for reel in msgspec.json.decode(body, type=Reels).reels for kind in reel.kinds}, len(body)
+        return {
+            kind.name for segment in msgspec.json.decode(body, type=RecordingUpdate).segments for kind in segment.kinds
+        }, len(body)
 
     def learn(slot: int) -> Learn:
         return Learn(cluster.leader, Slot(slot), Round(1))
 
-    live._samples.clear()  # however long the start has taken
-    note((NodeId(1),), Prepare(cluster.leader, Slot(0), Round(1)))
-    kinds, size = minute(58)
+    live_ui._samples.clear()  # Discard the samples from startup.
+    record_sent((NodeId(1),), Prepare(cluster.leader, Slot(0), Round(1)))
+    kinds, size = record_load(58)
     assert kinds >= {"Prepare", "Learn"}
     assert size < 500_000
-    assert "Prepare" not in minute(4)[0]
+    assert "Prepare" not in record_load(4)[0]
 
 
-def test_a_follower_redirects_on_connecting_and_on_request(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_follower_redirects_on_connect_and_on_request(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     follower = next(node for node in cluster.nodes if node != cluster.leader)
-    client = Client(cluster, follower)
-    assert isinstance(client.next(), ClientWelcome)
+    client = RawClient(cluster, follower)
+    assert isinstance(client.read_reply(), ClientWelcome)
     address = cluster.config.addresses[cluster.leader]  # type: ignore[index]
-    assert client.next() == Redirect(ClientId(7), 0, cluster.leader, address)  # type: ignore[arg-type]
+    assert client.read_reply() == Redirect(ClientId(7), 0, cluster.leader, address)  # type: ignore[arg-type]
     client.deposit(1)
-    assert client.next() == Redirect(ClientId(7), 1, cluster.leader, address)  # type: ignore[arg-type]
+    assert client.read_reply() == Redirect(ClientId(7), 1, cluster.leader, address)  # type: ignore[arg-type]
     client.close()
 
 
-def test_the_first_of_a_new_cluster_says_for_whom_it_waits(cluster: Cluster) -> None:
-    cluster.start(1, first_start=True)
-    cluster.pump(lambda: cluster.nodes[1].parts)
-    why = "a new cluster begins when all its nodes are there: waiting for 2, 3"
-    assert cluster.nodes[1].ready() == why
-    client = Client(cluster, 1)
-    assert isinstance(client.next(), ClientWelcome)
-    assert isinstance(client.next(), NoLeader)
+def test_bootstrap_reports_missing_nodes(cluster: InProcessCluster) -> None:
+    cluster.start(1, init=True)
+    cluster.pump(lambda: cluster.nodes[1].components)
+    reason = "bootstrap requires all nodes: waiting for 2, 3"
+    assert cluster.nodes[1].not_ready_reason() == reason
+    client = RawClient(cluster, 1)
+    assert isinstance(client.read_reply(), ClientWelcome)
+    assert isinstance(client.read_reply(), NoLeader)
     client.deposit(1)
-    answer = client.next()
-    assert isinstance(answer, NoLeader)
-    assert answer.text == why
+    reply = client.read_reply()
+    assert isinstance(reply, NoLeader)
+    assert reply.text == reason
 
 
-def test_a_node_alone_says_that_a_majority_is_missing(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_isolated_node_reports_missing_quorum(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     cluster.stop(1, 2, 3)
     cluster.start(1)
-    cluster.pump(lambda: cluster.nodes[1].parts)
-    client = Client(cluster, 1)
-    assert isinstance(client.next(), ClientWelcome)
-    assert isinstance(client.next(), NoLeader)
+    cluster.pump(lambda: cluster.nodes[1].components)
+    client = RawClient(cluster, 1)
+    assert isinstance(client.read_reply(), ClientWelcome)
+    assert isinstance(client.read_reply(), NoLeader)
     client.deposit(1)
-    assert isinstance(client.next(), NoLeader)
-    assert cluster.nodes[1].ready() == "this node is connected with 0 of 2 others, and a majority of all is needed"
+    assert isinstance(client.read_reply(), NoLeader)
+    assert cluster.nodes[1].not_ready_reason() == "no quorum: connected to 0 of 2 peers"
     client.close()
 
 
-def test_starting_does_not_block_and_tells_why_it_is_not_ready(cluster: Cluster) -> None:
-    cluster.start(1, first_start=True)
-    assert cluster.nodes[1].ready() == "the node reads its log"
+def test_start_returns_before_recovery_completes(cluster: InProcessCluster) -> None:
+    cluster.start(1, init=True)
+    assert cluster.nodes[1].not_ready_reason() == "the node is recovering its log"
     assert cluster.nodes[1].port is None
-    assert status(cluster.nodes[1])["ready"] is False
+    assert get_status(cluster.nodes[1])["ready"] is False
 
 
-def test_a_node_may_be_stopped_while_it_starts(cluster: Cluster) -> None:
-    cluster.start(1, first_start=True)
+def test_stop_during_startup(cluster: InProcessCluster) -> None:
+    cluster.start(1, init=True)
     cluster.stop(1)
     cluster.start(1)
-    cluster.pump(lambda: cluster.nodes[1].parts)
+    cluster.pump(lambda: cluster.nodes[1].components)
 
 
-def test_a_node_that_was_never_started_can_be_stopped(cluster: Cluster) -> None:
-    cluster.make(1, first_start=True)
+def test_stop_without_start(cluster: InProcessCluster) -> None:
+    cluster.create_node(1, init=True)
     cluster.stop(1)
 
 
-def test_a_first_start_over_data_is_refused(cluster: Cluster) -> None:
-    cluster.start(1, first_start=True)
+def test_init_rejects_existing_data(cluster: InProcessCluster) -> None:
+    cluster.start(1, init=True)
     cluster.stop(1)
-    with pytest.raises(StoreNotEmpty):
-        cluster.make(1, first_start=True)
+    with pytest.raises(StoreNotEmptyError):
+        cluster.create_node(1, init=True)
 
 
-def test_a_start_without_data_is_refused(cluster: Cluster) -> None:
+def test_start_without_data_fails(cluster: InProcessCluster) -> None:
     cluster.start(1)
     cluster.pump(lambda: cluster.failures)
     assert "does not exist" in cluster.failures[1]
 
 
-def test_a_port_in_use_is_named(cluster: Cluster) -> None:
+def test_port_conflict_is_reported(cluster: InProcessCluster) -> None:
     address = cluster.config.node(1).address
     with socket.create_server((HOST, address.port)):
-        cluster.start(1, first_start=True)
+        cluster.start(1, init=True)
         cluster.pump(lambda: cluster.failures)
     assert cluster.failures[1].startswith(f"cannot listen on {address}: ")
 
 
-def test_a_log_that_cannot_be_applied_stops_the_node_before_it_listens(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_replay_failure_stops_node_before_listening(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_twisted.replica.driver.Driver.flush", lambda driver: 1 // 0)
-    cluster.start(1, first_start=True)
+    cluster.start(1, init=True)
     cluster.pump(lambda: cluster.failures)
-    assert cluster.failures[1].startswith("something is wrong in here: ")
+    assert cluster.failures[1].startswith("internal error: ")
     assert cluster.nodes[1].port is None
 
 
-def test_a_node_whose_memory_is_lost_is_refused_by_those_who_know_it(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_node_with_lost_disk_is_fenced(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     victim = next(node for node in cluster.nodes if node != cluster.leader)
     cluster.stop(victim)
-    folder = cluster.config.node(victim).data_dir
-    folder.rename(folder.with_name("lost"))
-    cluster.start(victim, first_start=True)
-    cluster.pump(lambda: "may not take part" in (cluster.nodes[victim].ready() or ""))
-    assert "another data directory than before" in str(cluster.nodes[victim].ready())
+    directory = cluster.config.node(victim).data_dir
+    directory.rename(directory.with_name("lost"))
+    cluster.start(victim, init=True)
+    cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].not_ready_reason() or ""))
+    assert "a different data directory than before" in str(cluster.nodes[victim].not_ready_reason())
     assert cluster.nodes[victim].inputs.driver.leader == NO_NODE
-    assert cluster.nodes[victim].inputs.driver.status()["role"] == "forgotten"
+    assert cluster.nodes[victim].inputs.driver.status()["role"] == "fenced"
     cluster.stop(victim)
     cluster.start(victim)
-    cluster.pump(lambda: "may not take part" in (cluster.nodes[victim].ready() or ""))
+    cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].not_ready_reason() or ""))
 
 
-def test_a_copied_data_directory_waits_for_everybody_unless_the_operator_answers_for_it(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_copied_data_directory_waits_for_all_peers_unless_trusted(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     cluster.stop(1, 2, 3)
-    folder = cluster.config.node(1).data_dir
-    folder.rename(folder.with_name("moved"))  # the same file under another name is no copy
-    shutil.copytree(folder.with_name("moved"), folder)
+    directory = cluster.config.node(1).data_dir
+    directory.rename(directory.with_name("moved"))  # A rename alone would keep the file ID.
+    shutil.copytree(directory.with_name("moved"), directory)
     cluster.start(1, 2)
-    cluster.pump(lambda: "is a copy" in (cluster.nodes[1].ready() or "") and cluster.nodes[2].parts)
-    cluster.pump(lambda: (cluster.nodes[1].ready() or "").endswith("waiting for 3"))
+    cluster.pump(lambda: "was copied" in (cluster.nodes[1].not_ready_reason() or "") and cluster.nodes[2].components)
+    cluster.pump(lambda: (cluster.nodes[1].not_ready_reason() or "").endswith("waiting for 3"))
     cluster.stop(1)
-    cluster.make(1, extras=Extras(is_newest_copy=True)).startService()
-    cluster.until_ready()
+    cluster.create_node(1, runtime_options=RuntimeOptions(trust_copy=True)).startService()
+    cluster.wait_ready()
     cluster.stop(1)
     cluster.start(1)
-    cluster.until_ready()
+    cluster.wait_ready()
 
 
-def break_driver(cluster: Cluster, method: str) -> Callable[..., None]:
+def break_driver(cluster: InProcessCluster, method: str) -> Callable[..., None]:
     def broken(*arguments: object) -> None:
         raise AssertionError(f"{method} is broken")
 
@@ -390,15 +412,15 @@ def break_driver(cluster: Cluster, method: str) -> Callable[..., None]:
 
 
 @pytest.mark.parametrize("method", ["on_message", "on_requests", "on_persisted", "on_tick", "on_link", "flush"])
-def test_a_driver_that_raises_stops_its_node_and_no_other(cluster: Cluster, method: str) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_driver_exception_stops_only_its_node(cluster: InProcessCluster, method: str) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.leader
-    client = Client(cluster, leader)
-    client.next()
+    client = RawClient(cluster, leader)
+    client.read_reply()
     victim = cluster.nodes[leader]
     driver = victim.inputs.driver
-    if method == "on_persisted":  # the store was given this method as it was
+    if method == "on_persisted":  # Break the engine, since the driver's method may already be bound.
         driver.engine.on_persisted = lambda write_no: 1 // 0  # type: ignore[method-assign]
     else:
         break_driver(cluster, method)
@@ -407,31 +429,33 @@ def test_a_driver_that_raises_stops_its_node_and_no_other(cluster: Cluster, meth
     elif method != "on_tick":
         client.deposit(1)
     cluster.pump(lambda: leader in cluster.failures)
-    assert cluster.failures[leader].startswith("something is wrong in here: ")
-    reply = client.next()
-    if method == "on_persisted" and reply is not None:  # two other votes decided it before, and that is right
-        reply = client.next()
-    assert reply is None, "nothing may be said by a node that is wrong"
-    assert victim.ready() == cluster.failures[leader]
+    assert cluster.failures[leader].startswith("internal error: ")
+    reply = client.read_reply()
+    # The other two votes may already have decided the command.
+    if method == "on_persisted" and reply is not None:
+        reply = client.read_reply()
+    assert reply is None, "a failed node must not send replies"
+    assert victim.not_ready_reason() == cluster.failures[leader]
     assert victim.port is None
     client.close()
     assert set(cluster.failures) == {leader}
     cluster.stop(leader)
     if method != "on_link":
-        cluster.until_ready()
+        cluster.wait_ready()
 
 
-def test_a_disk_that_fails_stops_the_node(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_disk_failure_stops_node(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.leader
 
     def fail(transaction: object) -> None:
         raise OSError(5, "Input/output error")
 
-    client = Client(cluster, leader)
-    client.next()
-    monkeypatch.setattr(cluster.nodes[leader].store, "_write", fail)  # from now on: it writes also without being asked
+    client = RawClient(cluster, leader)
+    client.read_reply()
+    # Patch after connecting, because background writes also fail.
+    monkeypatch.setattr(cluster.nodes[leader].store, "_write", fail)
     client.deposit(1)
     cluster.pump(lambda: leader in cluster.failures)
     assert "Input/output error" in cluster.failures[leader]
@@ -439,9 +463,9 @@ def test_a_disk_that_fails_stops_the_node(cluster: Cluster, monkeypatch: pytest.
     client.close()
 
 
-def test_a_full_disk_is_told_to_the_engine_and_taken_back(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_disk_full_state_reaches_engine_and_clears(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.leader
     node = cluster.nodes[leader]
     node._on_full(True)
@@ -451,249 +475,264 @@ def test_a_full_disk_is_told_to_the_engine_and_taken_back(cluster: Cluster) -> N
     cluster.pump(lambda: node.inputs.driver.disk_state is DiskState.GOOD)
 
 
-# Members
+# Membership
 
 
-def change_members(cluster: Cluster, *nodes: int) -> None:
-    """Until all nodes that run have applied it."""
-    drivers = {number: node.inputs.driver for number, node in cluster.nodes.items()}
+def change_members(cluster: InProcessCluster, *nodes: int) -> None:
+    """Propose a new member list, and wait until all running nodes have applied it."""
+    drivers = {node_id: node.inputs.driver for node_id, node in cluster.nodes.items()}
     epoch = drivers[cluster.leader].state.epoch
-    seats = tuple(
-        Seat(one.id, str(one.address), "", drivers[one.id].participation.identity)
-        for one in map(cluster.config.node, nodes)
+    members = tuple(
+        MemberInfo(member.id, str(member.address), "", drivers[member.id].join_guard.storage_id)
+        for member in map(cluster.config.node, nodes)
     )
-    cluster.nodes[cluster.leader].inputs.call(drivers[cluster.leader].seal, seats)
+    cluster.nodes[cluster.leader].inputs.call(drivers[cluster.leader].propose_reconfiguration, members)
     cluster.pump(lambda: all(node.inputs.driver.state.epoch > epoch for node in cluster.nodes.values()))
 
 
-def until(client: Client, kind: type[Any]) -> Any:
-    """The next frame of this kind."""
-    while not isinstance(found := client.next(), kind):
-        assert found is not None, "the connection was closed"
-    return found
+def read_until(client: RawClient, kind: type[Any]) -> Any:
+    """Return the next reply of type `kind`, skipping others."""
+    while not isinstance(reply := client.read_reply(), kind):
+        assert reply is not None, "the connection was closed"
+    return reply
 
 
-def test_clients_stay_connected_while_members_change_and_hear_where_they_are(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
-    stays = cluster.leader
-    leaves = stays % 3 + 1
-    client, idle = Client(cluster, stays), Client(cluster, leaves, client=8)
-    until(client, ClientWelcome)
-    until(idle, ClientWelcome)
-    change_members(cluster, stays)
-    cluster.pump(lambda: cluster.nodes[stays].ready() is None)
-    for one in client, idle, Client(cluster, leaves, client=9):
-        assert until(one, Members).addresses == (str(cluster.config.node(stays).address),)
+def test_clients_stay_connected_and_receive_new_members(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    remaining_node = cluster.leader
+    removed_node = remaining_node % 3 + 1
+    client, idle = RawClient(cluster, remaining_node), RawClient(cluster, removed_node, client=8)
+    read_until(client, ClientWelcome)
+    read_until(idle, ClientWelcome)
+    change_members(cluster, remaining_node)
+    cluster.pump(lambda: cluster.nodes[remaining_node].not_ready_reason() is None)
+    for connection in client, idle, RawClient(cluster, removed_node, client=9):
+        assert read_until(connection, MembershipUpdate).addresses == (str(cluster.config.node(remaining_node).address),)
     client.deposit(1)
-    until(client, Answer)
+    read_until(client, OpReply)
 
 
-def test_a_node_that_has_left_still_has_the_state_after_a_restart(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_removed_node_keeps_state_across_restart(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.leader
-    client = Client(cluster, leader)
+    client = RawClient(cluster, leader)
     client.deposit(1)
-    until(client, Answer)
+    read_until(client, OpReply)
     change_members(cluster, leader % 3 + 1)
-    before = first_state(cluster.nodes[leader].inputs.driver.state)
+    before = make_initial_state(cluster.nodes[leader].inputs.driver.state)
     cluster.stop(leader)
     cluster.start(leader)
-    cluster.pump(lambda: cluster.nodes[leader].parts)
-    assert first_state(cluster.nodes[leader].inputs.driver.state) == before
+    cluster.pump(lambda: cluster.nodes[leader].components)
+    assert make_initial_state(cluster.nodes[leader].inputs.driver.state) == before
 
 
-def test_a_node_whose_id_goes_to_another_data_directory_leaves_the_members_alone(cluster: Cluster) -> None:
-    """It moves to another machine, and still runs on the old one."""
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_replaced_node_does_not_dial_members(cluster: InProcessCluster) -> None:
+    """Reassign a node's ID to another data directory while the old process keeps running."""
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.nodes[cluster.leader]
-    old = cluster.nodes[leader.node % 3 + 1]
-    seats = tuple(
-        Seat(one.node, f"{HOST}:1", "", "new")
-        if one is old
-        else Seat(one.node, str(one.config.node(one.node).address), "", one.inputs.driver.participation.identity)
-        for one in cluster.nodes.values()
+    replaced = cluster.nodes[leader.node % 3 + 1]
+    members = tuple(
+        MemberInfo(service.node, f"{HOST}:1", "", "new")
+        if service is replaced
+        else MemberInfo(
+            service.node,
+            str(service.config.node(service.node).address),
+            "",
+            service.inputs.driver.join_guard.storage_id,
+        )
+        for service in cluster.nodes.values()
     )
-    leader.inputs.call(leader.inputs.driver.seal, seats)
-    cluster.pump(lambda: all(one.inputs.driver.state.epoch == 1 for one in cluster.nodes.values()))
-    assert "a member with another data directory" in str(old.ready())
-    assert old.parts is not None
-    assert {link.phase for link in old.parts.links.links.values()} == {Phase.STOPPED}
-    cluster.pump(lambda: leader.ready() is None)
+    leader.inputs.call(leader.inputs.driver.propose_reconfiguration, members)
+    cluster.pump(lambda: all(service.inputs.driver.state.epoch == 1 for service in cluster.nodes.values()))
+    assert "a member with a different data directory" in str(replaced.not_ready_reason())
+    assert replaced.components is not None
+    assert {link.phase for link in replaced.components.links.links.values()} == {LinkPhase.STOPPED}
+    cluster.pump(lambda: leader.not_ready_reason() is None)
 
 
-def test_a_disk_that_fails_between_two_epochs_stops_the_node(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_failure_during_epoch_transition_stops_node(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: object) -> None:
         raise OSError("broken")
 
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.leader
-    monkeypatch.setattr("paxos_twisted.storage.checksum.Seal.seal_bridge", fail)
-    cluster.nodes[leader].inputs.call(cluster.nodes[leader].inputs.driver.seal, ())
+    monkeypatch.setattr("paxos_twisted.storage.checksum.ChecksumCodec.encode_transition", fail)
+    cluster.nodes[leader].inputs.call(cluster.nodes[leader].inputs.driver.propose_reconfiguration, ())
     cluster.pump(lambda: leader in cluster.failures)
-    assert cluster.failures[leader] == "the disk failed: broken"
+    assert cluster.failures[leader] == "disk failure: broken"
 
 
-def test_a_command_behind_a_seal_is_asked_for_again_at_the_same_node(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
-    client, driver = Client(cluster, cluster.leader), cluster.nodes[cluster.leader].inputs.driver
-    client.next()  # the welcome
+def test_command_after_reconfiguration_is_redirected_to_same_node(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    client, driver = RawClient(cluster, cluster.leader), cluster.nodes[cluster.leader].inputs.driver
+    client.read_reply()  # Skip the handshake reply.
     client.deposit(1)
-    assert client.result().balance == 10
-    founders = driver.participation.standing.founders
-    driver.seal(tuple(Seat(node, driver.addresses[node], "", identity) for node, identity in founders))
-    driver.intake.propose()
+    assert client.read_result().balance == 10
+    initial_members = driver.join_guard.metadata.initial_members
+    driver.propose_reconfiguration(
+        tuple(MemberInfo(node, driver.addresses[node], "", storage_id) for node, storage_id in initial_members)
+    )
+    driver.proposal_queue.propose()
     client.deposit(2)
-    while type(reply := client.next()) is Members:
+    while type(reply := client.read_reply()) is MembershipUpdate:
         pass
     assert (type(reply), reply.leader) == (Redirect, driver.node)
     client.deposit(2)
-    assert client.result().balance == 20
+    assert client.read_result().balance == 20
     client.close()
 
 
 @pytest.fixture
-def threads(reactor: EPollReactor) -> Iterator[None]:
-    """A reactor that is turned by hand does not start them."""
+def thread_pool(reactor: EPollReactor) -> Iterator[None]:
+    """Start the thread pool, which a manually iterated reactor does not do."""
     reactor.getThreadPool().start()
     yield
     reactor.getThreadPool().stop()
 
 
-@pytest.mark.usefixtures("threads")
-def test_a_node_without_room_for_the_next_epoch_waits(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    tries: list[object] = []
+@pytest.mark.usefixtures("thread_pool")
+def test_epoch_transition_waits_for_disk_space(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    attempts: list[object] = []
 
-    def full(*about: object) -> None:
-        tries.append(about)
+    def raise_disk_full(*args: object) -> None:
+        attempts.append(args)
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
-    monkeypatch.setattr("paxos_twisted.server.reconfiguration.cross", lambda *_: None)
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    monkeypatch.setattr("paxos_twisted.server.reconfiguration.switch_epoch", lambda *_: None)
     with monkeypatch.context() as patch:
-        patch.setattr("paxos_twisted.storage.database.begin_with", full)
+        patch.setattr("paxos_twisted.storage.database.write_initial_snapshot", raise_disk_full)
         leader = cluster.nodes[cluster.leader]
-        seat = Seat(
-            leader.node, str(leader.config.node(leader.node).address), "", leader.inputs.driver.participation.identity
+        member = MemberInfo(
+            leader.node, str(leader.config.node(leader.node).address), "", leader.inputs.driver.join_guard.storage_id
         )
-        leader.inputs.call(leader.inputs.driver.seal, (seat,))
-        cluster.pump(lambda: len(tries) > 3)
-    cluster.pump(lambda: leader.inputs.driver.state.epoch == 1 and leader.ready() is None)
+        leader.inputs.call(leader.inputs.driver.propose_reconfiguration, (member,))
+        cluster.pump(lambda: len(attempts) > 3)
+    cluster.pump(lambda: leader.inputs.driver.state.epoch == 1 and leader.not_ready_reason() is None)
     assert not cluster.failures
 
 
-# Orders and status
+# Admin API and status
 
 
-def orders(cluster: Cluster, node: int) -> Orders:
+def make_admin_api(cluster: InProcessCluster, node: int) -> AdminApi:
     service = cluster.nodes[node]
-    return Orders(
-        service.config, service.reactor, service.inputs, lambda: service.parts, service.events.happenings, service.audit
+    return AdminApi(
+        service.config,
+        service.reactor,
+        service.inputs,
+        lambda: service.components,
+        service.events.event_log,
+        service.audit_log,
     )
 
 
-def test_orders_are_obeyed(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_admin_actions_execute_and_validate_parameters(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.leader
     follower = next(node for node in cluster.nodes if node != leader)
-    with pytest.raises(Refusal, match=f"node {follower} does not lead; node {leader} does"):
-        orders(cluster, follower).handover({})
-    assert orders(cluster, leader).handover({}) == {"resigned": leader}
+    with pytest.raises(AdminRequestError, match=f"node {follower} is not the leader; the leader is node {leader}"):
+        make_admin_api(cluster, follower).handover({})
+    assert make_admin_api(cluster, leader).handover({}) == {"resigned": leader}
     cluster.pump(lambda: cluster.leader not in (0, leader))
 
     leader = cluster.leader
-    client = Client(cluster, leader)
-    client.next()
+    client = RawClient(cluster, leader)
+    client.read_reply()
     client.deposit(1)
-    client.result()
+    client.read_result()
     client.close()
     node = cluster.nodes[leader]
-    slot = orders(cluster, leader).snapshot({})["slot"]
-    cluster.pump(lambda: node.inputs.driver.snapshots.newest and node.inputs.driver.snapshots.newest.slot >= slot)
+    slot = make_admin_api(cluster, leader).snapshot({})["slot"]
+    cluster.pump(lambda: node.inputs.driver.snapshots.latest and node.inputs.driver.snapshots.latest.slot >= slot)
 
-    with pytest.raises(FaultError, match="there is no node 9"):
-        orders(cluster, leader).fault({"rules": ["9->1 loss=1"]})
-    with pytest.raises(ValueError, match="takes no 'now'"):
-        orders(cluster, leader).snapshot({"now": True})
+    with pytest.raises(FaultError, match="unknown node 9"):
+        make_admin_api(cluster, leader).fault({"rules": ["9->1 loss=1"]})
+    with pytest.raises(ValueError, match="unexpected parameters: 'now'"):
+        make_admin_api(cluster, leader).snapshot({"now": True})
 
 
-def test_a_leader_that_is_ordered_to_be_cut_off_is_replaced(cluster: Cluster, tmp_path: Path) -> None:
-    cluster.config = configuration(tmp_path, more="")  # silence is to be noticed
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
+def test_leader_isolated_by_fault_rule_is_replaced(cluster: InProcessCluster, tmp_path: Path) -> None:
+    # Use the default timeouts, so that the partition is detected.
+    cluster.config = make_test_config(tmp_path, extra_config="")
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
     leader = cluster.leader
     node = cluster.nodes[leader]
     isolate = {"seed": 1, "rules": [f"{leader}<->* partition"]}
-    assert orders(cluster, leader).fault(isolate) == {"rules": [f"{leader}<->* partition"], "seed": 1}
+    assert make_admin_api(cluster, leader).fault(isolate) == {"rules": [f"{leader}<->* partition"], "seed": 1}
     others = [other for other in cluster.nodes.values() if other is not node]
     cluster.pump(lambda: all(other.inputs.leader not in (leader, NO_NODE) for other in others))
-    orders(cluster, leader).fault({})
-    cluster.until_ready()
+    make_admin_api(cluster, leader).fault({})
+    cluster.wait_ready()
     assert cluster.leader != leader
 
 
-def test_a_node_tells_its_story_until_nobody_has_asked_for_a_while(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
-    parts = cluster.nodes[cluster.leader].parts
-    assert parts is not None
-    asking = orders(cluster, cluster.leader)
-    with pytest.raises(ValueError, match="takes watch and told"):
-        asking.watch({"told": "all"})
-    begun = asking.watch({})
-    client = Client(cluster, cluster.leader)
-    client.next()
+def test_trace_stream_stops_when_idle(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    components = cluster.nodes[cluster.leader].components
+    assert components is not None
+    admin_api = make_admin_api(cluster, cluster.leader)
+    with pytest.raises(ValueError, match="invalid trace stream ID or cursor"):
+        admin_api.watch({"total_lines": "all"})
+    initial = admin_api.watch({})
+    client = RawClient(cluster, cluster.leader)
+    client.read_reply()
     client.deposit(1)
-    client.result()
+    client.read_result()
     client.close()
-    story = asking.watch({"watch": begun.watch, "told": begun.told})
-    assert {line.kind for line in story.lines} >= {"Accept", "decided"}
-    monkeypatch.setattr(trace_stream, "SILENCE_S", 0.01)  # from the next question on
-    again = asking.watch({"watch": "another", "told": 10**9})
-    assert [line.text for line in again.lines][: len(story.lines)] == [line.text for line in story.lines]
-    cluster.pump(lambda: len(parts.links.on_send) == 1)  # the tape of the live page
-    assert (parts.driver.on_applied, cluster.nodes[cluster.leader].events.happenings.listener) == (None, None)
-    assert asking.watch({}).watch != begun.watch
-    cluster.pump(lambda: len(parts.links.on_send) == 1)  # the tape of the live page
+    trace = admin_api.watch({"stream_id": initial.stream_id, "total_lines": initial.total_lines})
+    assert {line.kind for line in trace.lines} >= {"Accept", "decided"}
+    monkeypatch.setattr(trace_stream, "IDLE_TIMEOUT_S", 0.01)  # Takes effect at the next poll.
+    replayed = admin_api.watch({"stream_id": "another", "total_lines": 10**9})
+    assert [line.text for line in replayed.lines][: len(trace.lines)] == [line.text for line in trace.lines]
+    cluster.pump(lambda: len(components.links.send_hooks) == 1)  # Only the flight recorder's hook remains.
+    assert (components.driver.on_applied, cluster.nodes[cluster.leader].events.event_log.listener) == (None, None)
+    assert admin_api.watch({}).stream_id != initial.stream_id
+    cluster.pump(lambda: len(components.links.send_hooks) == 1)
 
 
-def test_a_name_that_nobody_knows_is_the_reason_why_a_new_cluster_does_not_begin(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+def test_unresolvable_peer_appears_in_readiness_reason(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dial, "look_up", lambda host, tell: tell(Unresolved(f"{host} cannot be resolved")))
+    monkeypatch.setattr(
+        dial, "resolve_async", lambda host, callback: callback(NameResolutionError(f"{host} cannot be resolved"))
+    )
     nodes = [
         msgspec.structs.replace(node, address=Address("db3", 7103)) if node.id == 3 else node
         for node in cluster.config.nodes
     ]
     cluster.config = msgspec.structs.replace(cluster.config, nodes=tuple(nodes))
-    cluster.start(1, 2, first_start=True)
-    cluster.pump(lambda: "(node 3: db3 cannot be resolved)" in str(cluster.nodes[1].ready()))
+    cluster.start(1, 2, init=True)
+    cluster.pump(lambda: "(node 3: db3 cannot be resolved)" in str(cluster.nodes[1].not_ready_reason()))
 
 
-def test_status_has_what_tools_read(cluster: Cluster) -> None:
-    cluster.start(1, 2, 3, first_start=True)
-    cluster.until_ready()
-    found: list[dict[str, Any]] = []
-    status(cluster.nodes[1]).addCallback(found.append)
-    cluster.pump(lambda: found)
-    (told,) = found
-    assert set(told) >= {
+def test_status_contains_required_fields(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    results: list[dict[str, Any]] = []
+    get_status(cluster.nodes[1]).addCallback(results.append)
+    cluster.pump(lambda: results)
+    (node_status,) = results
+    assert set(node_status) >= {
         "cluster", "node", "version", "pid", "uptime_s", "engine", "application", "role", "leader", "leader_address",
         "round", "adu", "applied", "promised_round", "ready", "caught_up", "peers", "disk", "snapshot", "log",
         "sessions", "commands", "clients", "leader_changes", "state_hash", "faults", "findings",
     }  # fmt: skip
-    assert set(told["peers"]["2"]) >= {"up", "suspected", "rtt_ms", "adu", "dropped"}
-    assert told["peers"]["2"]["up"] is True
-    assert told["ready"] is True
-    assert told["state_hash"]["slot"] == told["applied"]
-    assert len(msgspec.json.encode(told)) > 100
-    refresh(cluster.nodes[1])
+    assert set(node_status["peers"]["2"]) >= {"up", "suspected", "rtt_ms", "adu", "dropped"}
+    assert node_status["peers"]["2"]["up"] is True
+    assert node_status["ready"] is True
+    assert node_status["state_hash"]["slot"] == node_status["applied"]
+    assert len(msgspec.json.encode(node_status)) > 100
+    refresh_metrics(cluster.nodes[1])
     assert cluster.nodes[1].metrics.peer_up == {"2": 1, "3": 1}

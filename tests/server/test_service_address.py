@@ -1,4 +1,4 @@
-"""Front doors: whoever leads listens there; the operator's commands move an address."""
+"""Tests for service address takeover, leadership hooks and slot skipping."""
 
 from typing import Any
 
@@ -14,191 +14,197 @@ from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos.messages import Promise
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.server.runtime_options import SkipSlotsError, check_skip_slots, parse_slots
-from paxos_twisted.server.service_address import COMMANDS_END_S, LOOK_S, SAID_BYTES, FrontDoor, ShellCommand
+from paxos_twisted.server.service_address import (
+    HOOK_OUTPUT_BYTES_MAX,
+    HOOK_SHUTDOWN_TIMEOUT_S,
+    POLL_INTERVAL_S,
+    ServiceAddress,
+    ShellCommand,
+)
 
 SERVICE = Address("127.0.0.1", 8000)
 
 
-class Host:
-    """One machine with one service port."""
+class FakeHost:
+    """A host with a single service port."""
 
     def __init__(self) -> None:
         self.clock = Clock()
-        self.holder: Door | None = None
+        self.holder: FakeNode | None = None
 
 
-class Port:
-    def __init__(self, host: Host) -> None:
+class FakePort:
+    def __init__(self, host: FakeHost) -> None:
         self.host = host
 
     def stopListening(self) -> None:
         self.host.holder = None
 
 
-class Door:
-    """The front door of one node."""
+class FakeNode:
+    """A `ServiceAddress` with controllable leadership and recorded hooks."""
 
-    def __init__(self, host: Host, node: int, **more: str) -> None:
+    def __init__(self, host: FakeHost, node: int, **hooks: str) -> None:
         self.host = host
-        self.leads = False
+        self.is_leader = False
         self.commands: list[tuple[str, str, Deferred[Any]]] = []
-        """Command, PAXOS_LEADS, and what ends it."""
-        self.door = FrontDoor(
+        """For each hook: the command, the leadership variable, and the Deferred that completes it."""
+        self.service = ServiceAddress(
             host.clock,  # type: ignore[arg-type]
             NodeId(node),
-            lambda: self.leads,
-            service=SERVICE,
+            lambda: self.is_leader,
+            address=SERVICE,
             listen=self._listen,
-            run=self._run,
-            **more,
+            run_command=self._run,
+            **hooks,
         )
-        self.door.startService()
+        self.service.startService()
 
-    def _listen(self, where: Address) -> Any:
+    def _listen(self, address: Address) -> Any:
         if self.host.holder is not None:
-            raise CannotListenError(where.host, where.port, OSError("taken"))
+            raise CannotListenError(address.host, address.port, OSError("taken"))
         self.host.holder = self
-        return Port(self.host)
+        return FakePort(self.host)
 
     def _run(self, command: str, environment: dict[str, str]) -> Deferred[Any]:
-        done: Deferred[Any] = Deferred()
-        self.commands.append((command, environment["PAXOS_LEADS"], done))
-        return done
+        finished: Deferred[Any] = Deferred()
+        self.commands.append((command, environment["PAXOS_IS_LEADER"], finished))
+        return finished
 
     def commands_run(self) -> list[tuple[str, str]]:
-        return [(command, leads) for command, leads, _ in self.commands]
+        return [(command, is_leader) for command, is_leader, _ in self.commands]
 
-    def end_command(self, code: int = 0) -> None:
-        """The latest command ends."""
+    def finish_command(self, code: int = 0) -> None:
+        """Complete the most recent hook."""
         self.commands[-1][2].callback((b"", code))
 
-    def lead(self, leads: bool) -> None:
-        self.leads = leads
-        self.host.clock.advance(LOOK_S)
+    def set_leader(self, is_leader: bool) -> None:
+        self.is_leader = is_leader
+        self.host.clock.advance(POLL_INTERVAL_S)
 
 
-def test_whoever_leads_listens_at_the_service_address() -> None:
-    host = Host()
-    one, two = Door(host, 1), Door(host, 2)
+def test_leader_binds_service_address() -> None:
+    host = FakeHost()
+    node, standby = FakeNode(host, 1), FakeNode(host, 2)
     host.clock.advance(1)
     assert host.holder is None
-    one.lead(True)
-    assert host.holder is one
-    one.lead(False)
-    two.lead(True)
-    assert host.holder is two
+    node.set_leader(True)
+    assert host.holder is node
+    node.set_leader(False)
+    standby.set_leader(True)
+    assert host.holder is standby
 
 
-def test_a_standby_that_finds_the_port_taken_tries_again() -> None:
-    host = Host()
-    one, two = Door(host, 1), Door(host, 2)
-    one.lead(True)
-    two.lead(True)  # elected, while the old leader has not noticed yet
+def test_new_leader_retries_until_port_is_free() -> None:
+    host = FakeHost()
+    node, standby = FakeNode(host, 1), FakeNode(host, 2)
+    node.set_leader(True)
+    standby.set_leader(True)  # The old leader has not stepped down yet.
     host.clock.advance(1)
-    assert host.holder is one
-    assert two.door.refused > 1
-    one.lead(False)
-    host.clock.advance(LOOK_S)
-    assert host.holder is two
-    two.lead(False)
-    assert host.holder is None, "it goes back to standby"
+    assert host.holder is node
+    assert standby.service.bind_failures > 1
+    node.set_leader(False)
+    host.clock.advance(POLL_INTERVAL_S)
+    assert host.holder is standby
+    standby.set_leader(False)
+    assert host.holder is None, "a demoted node must release the port"
 
 
-def test_a_stopping_node_leaves_the_address() -> None:
-    host = Host()
-    one = Door(host, 1)
-    one.lead(True)
-    one.door.stopService()
+def test_stop_releases_address() -> None:
+    host = FakeHost()
+    node = FakeNode(host, 1)
+    node.set_leader(True)
+    node.service.stopService()
     assert host.holder is None
     assert not host.clock.getDelayedCalls()
 
 
-def test_the_operators_commands_run_in_order_and_one_at_a_time() -> None:
-    host = Host()
-    one = Door(host, 1, on_lead="ip addr add", on_follow="ip addr del")
-    one.end_command()
-    one.lead(True)
-    assert one.commands_run()[1:] == [("ip addr add", "1")]
-    one.lead(False)
-    one.lead(True)
-    one.lead(False)
-    assert len(one.commands) == 2, "the first one still runs"
-    one.end_command()
-    assert one.commands_run()[2:] == [("ip addr del", "0")], "only the last matters"
-    one.end_command(code=1)
-    assert len(one.commands) == 3
+def test_hooks_run_serially_and_coalesce() -> None:
+    host = FakeHost()
+    node = FakeNode(host, 1, on_promote="ip addr add", on_demote="ip addr del")
+    node.finish_command()
+    node.set_leader(True)
+    assert node.commands_run()[1:] == [("ip addr add", "1")]
+    node.set_leader(False)
+    node.set_leader(True)
+    node.set_leader(False)
+    assert len(node.commands) == 2, "the promotion hook is still running"
+    node.finish_command()
+    assert node.commands_run()[2:] == [("ip addr del", "0")], "only the latest role change runs"
+    node.finish_command(code=1)
+    assert len(node.commands) == 3
 
 
-class Shells(Clock):
-    """A reactor that starts no process."""
+class FakeProcessReactor(Clock):
+    """A reactor that records `spawnProcess` calls."""
 
-    def spawnProcess(self, *words: Any) -> None:
-        self.words = words
+    def spawnProcess(self, *spawn_args: Any) -> None:
+        self.spawn_args = spawn_args
 
 
 @pytest.mark.parametrize(
-    ("end", "code"), [(ProcessDone(0), 0), (ProcessTerminated(3), 3), (ProcessTerminated(None, 9), -9)]
+    ("exit_reason", "code"), [(ProcessDone(0), 0), (ProcessTerminated(3), 3), (ProcessTerminated(None, 9), -9)]
 )
-def test_a_command_has_ended_when_its_shell_has(end: Exception, code: int) -> None:
-    """What it has started in the background may go on, and hold its output."""
-    reactor = Shells()
-    command = ShellCommand(reactor, "announce &", {"PAXOS_LEADS": "1"})
-    assert reactor.words[1:] == ("/bin/sh", ["/bin/sh", "-c", "announce &"], {"PAXOS_LEADS": "1"})
-    ended: list[Any] = []
-    command.ended.addCallback(ended.append)
-    command.childDataReceived(1, b"x" * SAID_BYTES)
-    command.processExited(Failure(end))
+def test_hook_finishes_when_shell_exits(exit_reason: Exception, code: int) -> None:
+    """Leave the pipes open, as a background child would."""
+    reactor = FakeProcessReactor()
+    command = ShellCommand(reactor, "announce &", {"PAXOS_IS_LEADER": "1"})
+    assert reactor.spawn_args[1:] == ("/bin/sh", ["/bin/sh", "-c", "announce &"], {"PAXOS_IS_LEADER": "1"})
+    results: list[Any] = []
+    command.finished.addCallback(results.append)
+    command.childDataReceived(1, b"x" * HOOK_OUTPUT_BYTES_MAX)
+    command.processExited(Failure(exit_reason))
     command.childDataReceived(2, b"done")
-    reactor.advance(LOOK_S)
-    assert ended == [(b"x" * (SAID_BYTES - 4) + b"done", code)]
+    reactor.advance(POLL_INTERVAL_S)
+    assert results == [(b"x" * (HOOK_OUTPUT_BYTES_MAX - 4) + b"done", code)]
 
 
-def test_a_node_that_starts_takes_away_the_address_that_a_killed_run_has_left() -> None:
-    one = Door(Host(), 1, on_lead="ip addr add", on_follow="ip addr del")
-    assert one.commands_run() == [("ip addr del", "0")]
+def test_demotion_hook_runs_at_startup() -> None:
+    node = FakeNode(FakeHost(), 1, on_promote="ip addr add", on_demote="ip addr del")
+    assert node.commands_run() == [("ip addr del", "0")]
 
 
-def test_a_stopping_node_waits_until_its_address_is_gone() -> None:
-    host = Host()
-    one = Door(host, 1, on_lead="ip addr add", on_follow="ip addr del")
-    one.end_command()
-    one.lead(True)
-    ended: list[object] = []
-    one.door.stopService().addCallback(ended.append)
-    one.end_command()  # it was still being announced
-    assert one.commands_run()[-1] == ("ip addr del", "0")
-    assert not ended
-    one.end_command()
-    assert ended
+def test_stop_waits_for_demotion_hook() -> None:
+    host = FakeHost()
+    node = FakeNode(host, 1, on_promote="ip addr add", on_demote="ip addr del")
+    node.finish_command()
+    node.set_leader(True)
+    results: list[object] = []
+    node.service.stopService().addCallback(results.append)
+    node.finish_command()  # The promotion hook was still running.
+    assert node.commands_run()[-1] == ("ip addr del", "0")
+    assert not results
+    node.finish_command()
+    assert results
     assert not host.clock.getDelayedCalls()
 
 
-def test_a_stopping_node_does_not_wait_for_ever() -> None:
-    host = Host()
-    one = Door(host, 1, on_follow="sleep 1000")
-    ended: list[object] = []
-    one.door.stopService().addCallback(ended.append)
-    host.clock.advance(COMMANDS_END_S)
-    assert ended
-    one.end_command()
+def test_stop_times_out_on_hung_hook() -> None:
+    host = FakeHost()
+    node = FakeNode(host, 1, on_demote="sleep 1000")
+    results: list[object] = []
+    node.service.stopService().addCallback(results.append)
+    host.clock.advance(HOOK_SHUTDOWN_TIMEOUT_S)
+    assert results
+    node.finish_command()
 
 
-def test_only_the_initial_leader_of_multi_paxos_may_skip_slots() -> None:
+def test_only_initial_multipaxos_leader_may_skip_slots() -> None:
     members = (NodeId(1), NodeId(2), NodeId(3))
     check_skip_slots("multipaxos", members, NodeId(3))
-    for engine, node, complaint in (("multipaxos", 1, "node 3"), ("epaxos", 3, "epaxos")):
+    for engine, node, message in (("multipaxos", 1, "node 3"), ("epaxos", 3, "epaxos")):
         try:
             check_skip_slots(engine, members, NodeId(node))
         except SkipSlotsError as error:
-            assert complaint in str(error)
+            assert message in str(error)
         else:
             raise AssertionError(f"node {node} of {engine} may skip slots")
     assert parse_slots("1, 2,7") == {1, 2, 7}
 
 
-def test_a_proposer_leaves_slots_out_until_it_is_deposed() -> None:  # [scenario 4]
+def test_proposer_skips_slots_until_deposed() -> None:  # [scenario 4]
     proposer = Proposer(NodeId(3), 3, alpha=16)
-    proposer.skips = frozenset({0, 3, 4})  # type: ignore[arg-type]
+    proposer.skipped_slots = frozenset({0, 3, 4})  # type: ignore[arg-type]
     proposer.prepare()
     for sender in (1, 3):
         proposer.handle_promise(Promise(NodeId(3), NodeId(sender), proposer.crnd, ()))  # type: ignore[arg-type]
@@ -209,4 +215,4 @@ def test_a_proposer_leaves_slots_out_until_it_is_deposed() -> None:  # [scenario
         (5, 2, b"\x03\x04"),
     ]
     proposer.depose()
-    assert not proposer.skips
+    assert not proposer.skipped_slots

@@ -1,4 +1,4 @@
-"""The digest of a large state leaves the processor to clients."""
+"""Tests for the CPU limit on state hashing."""
 
 from typing import Any, cast
 
@@ -7,42 +7,42 @@ from twisted.internet.task import Clock
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.types import Slot
-from paxos_twisted.server.state_hash import REST, WAIT_S, StateHasher
-from paxos_twisted.statemachine.replicated_state import Picture, ReplicatedState
+from paxos_twisted.server.state_hash import COOLDOWN_FACTOR, WAIT_TIMEOUT_S, StateHasher
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
 
-PIECE_S = 0.004
+CHUNK_S = 0.004
 
 
-def timed(monkeypatch: pytest.MonkeyPatch, piece_s: float, *, is_busy: bool) -> tuple[int, list[float]]:
-    """Take a digest of which each piece takes so long. Returns the number of pieces, and the rests before them."""
-    bank, clock, next_piece = Bank(), Clock(), Picture.next_piece
+def run_hasher(monkeypatch: pytest.MonkeyPatch, chunk_s: float, *, is_busy: bool) -> tuple[int, list[float]]:
+    """Hash a large state at `chunk_s` per chunk, and return the chunk count and the pauses between steps."""
+    bank, clock, next_chunk = Bank(), Clock(), SnapshotBuilder.next_chunk
     for account in range(1, 100_000):
         bank.apply(BankOp(DEPOSIT, account, 100), 0)
-    state, pieces, rests = ReplicatedState(bank, 1000), list[bytes | None](), []
+    state, chunks, pauses = ReplicatedState(bank, 1000), list[bytes | None](), []
 
-    def takes_time(picture: Picture) -> bytes | None:
-        clock.rightNow += piece_s
+    def slow_next_chunk(builder: SnapshotBuilder) -> bytes | None:
+        clock.rightNow += chunk_s
         state.applied = Slot(state.applied + is_busy)
-        pieces.append(next_piece(picture))
-        return pieces[-1]
+        chunks.append(next_chunk(builder))
+        return chunks[-1]
 
-    monkeypatch.setattr(Picture, "next_piece", takes_time)
+    monkeypatch.setattr(SnapshotBuilder, "next_chunk", slow_next_chunk)
     StateHasher(cast(Any, clock), state).get()
     while calls := clock.getDelayedCalls():
-        rests.append(calls[0].getTime() - clock.seconds())
-        clock.advance(rests[-1])
-    assert pieces[-1] is None
-    return len(pieces), rests
+        pauses.append(calls[0].getTime() - clock.seconds())
+        clock.advance(pauses[-1])
+    assert chunks[-1] is None
+    return len(chunks), pauses
 
 
-@pytest.mark.parametrize(("is_busy", "share"), [(False, 1), (True, 1 / (1 + REST))])
-def test_it_rests_between_pieces_only_while_commands_are_applied(
-    monkeypatch: pytest.MonkeyPatch, is_busy: bool, share: float
+@pytest.mark.parametrize(("is_busy", "cpu_share"), [(False, 1), (True, 1 / (1 + COOLDOWN_FACTOR))])
+def test_hasher_pauses_only_while_commands_are_applied(
+    monkeypatch: pytest.MonkeyPatch, is_busy: bool, cpu_share: float
 ) -> None:
-    pieces, rests = timed(monkeypatch, PIECE_S, is_busy=is_busy)
-    assert pieces * PIECE_S / (pieces * PIECE_S + sum(rests)) == pytest.approx(share, rel=0.2)
+    chunks, pauses = run_hasher(monkeypatch, CHUNK_S, is_busy=is_busy)
+    assert chunks * CHUNK_S / (chunks * CHUNK_S + sum(pauses)) == pytest.approx(cpu_share, rel=0.2)
 
 
-def test_a_node_that_was_frozen_in_a_piece_lets_nobody_wait_for_that_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    _, rests = timed(monkeypatch, 60, is_busy=True)
-    assert max(rests) <= WAIT_S
+def test_process_stall_does_not_inflate_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    _, pauses = run_hasher(monkeypatch, 60, is_busy=True)
+    assert max(pauses) <= WAIT_TIMEOUT_S

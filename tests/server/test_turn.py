@@ -1,142 +1,142 @@
-"""The end of a turn: one flush, one push per connection, whatever came in."""
+"""Tests for end-of-turn scheduling."""
 
 import pytest
 from twisted.internet.task import Clock
 
-from paxos_twisted.server.turn import Turn
+from paxos_twisted.server.turn import TurnScheduler
 
 
-class Recorder:
-    """A connection that only notes what is asked of it."""
+class RecordingWriter:
+    """A `BufferedWriter` that records its calls."""
 
-    def __init__(self, notes: list[str], name: str, error: Exception | None = None) -> None:
-        self.notes, self.name, self.error = notes, name, error
+    def __init__(self, calls: list[str], name: str, error: Exception | None = None) -> None:
+        self.calls, self.name, self.error = calls, name, error
 
-    def push(self) -> None:
-        self.notes.append(f"push {self.name}")
+    def write_pending(self) -> None:
+        self.calls.append(f"push {self.name}")
         if self.error:
             raise self.error
 
     def abort(self) -> None:
-        self.notes.append(f"abort {self.name}")
+        self.calls.append(f"abort {self.name}")
 
 
-def make() -> tuple[Clock, Turn, list[str]]:
+def make_scheduler() -> tuple[Clock, TurnScheduler, list[str]]:
     clock = Clock()
-    turn = Turn(clock)
-    notes: list[str] = []
-    turn.flush = lambda: notes.append("flush")
-    turn.after = lambda: notes.append("after")
-    return clock, turn, notes
+    turn = TurnScheduler(clock)
+    calls: list[str] = []
+    turn.flush = lambda: calls.append("flush")
+    turn.after_flush = lambda: calls.append("after")
+    return clock, turn, calls
 
 
-def test_many_inputs_of_a_turn_lead_to_one_flush() -> None:
-    clock, turn, notes = make()
+def test_flush_requests_are_coalesced() -> None:
+    clock, turn, calls = make_scheduler()
     for _ in range(100):
-        turn.soon()
-    assert notes == []
+        turn.schedule_flush()
+    assert calls == []
     clock.advance(0)
-    assert notes == ["flush", "after"]
+    assert calls == ["flush", "after"]
     clock.advance(1)
-    assert notes == ["flush", "after"]
+    assert calls == ["flush", "after"]
 
 
-def test_what_is_read_at_once_ends_the_turn_at_once() -> None:
-    clock, turn, notes = make()
-    turn.take(lambda: None)
-    assert notes == []
-    turn.take(turn.soon)
-    assert notes == ["flush", "after"]
+def test_run_turn_flushes_synchronously() -> None:
+    clock, turn, calls = make_scheduler()
+    turn.run_turn(lambda: None)
+    assert calls == []
+    turn.run_turn(turn.schedule_flush)
+    assert calls == ["flush", "after"]
     assert not clock.getDelayedCalls()
 
 
-def test_a_turn_that_ends_later_anyway_ends_once() -> None:
-    clock, turn, notes = make()
-    turn.soon()
-    turn.take(turn.soon)
-    assert notes == []
+def test_run_turn_defers_to_scheduled_flush() -> None:
+    clock, turn, calls = make_scheduler()
+    turn.schedule_flush()
+    turn.run_turn(turn.schedule_flush)
+    assert calls == []
     clock.advance(0)
-    assert notes == ["flush", "after"]
+    assert calls == ["flush", "after"]
 
 
-def test_pushes_follow_the_flush_that_asked_for_them() -> None:
-    clock, turn, notes = make()
-    connection = Recorder(notes, "a")
-    turn.flush = lambda: (notes.append("flush"), turn.push_soon(connection))  # type: ignore[assignment,return-value]
-    turn.soon()
+def test_writes_scheduled_by_flush_run_in_same_turn() -> None:
+    clock, turn, calls = make_scheduler()
+    connection = RecordingWriter(calls, "a")
+    turn.flush = lambda: (calls.append("flush"), turn.schedule_write(connection))  # type: ignore[assignment,return-value]
+    turn.schedule_flush()
     clock.advance(0)
-    assert notes == ["flush", "push a", "after"]
+    assert calls == ["flush", "push a", "after"]
     assert not clock.getDelayedCalls()
 
 
-def test_a_push_asked_for_outside_a_flush_ends_the_turn_too() -> None:
-    clock, turn, notes = make()
-    turn.push_soon(Recorder(notes, "a"))
+def test_write_outside_flush_schedules_turn() -> None:
+    clock, turn, calls = make_scheduler()
+    turn.schedule_write(RecordingWriter(calls, "a"))
     clock.advance(0)
-    assert notes == ["flush", "push a", "after"]
+    assert calls == ["flush", "push a", "after"]
 
 
-def test_what_is_taken_in_before_the_flush_needs_no_other_turn() -> None:
-    clock, turn, notes = make()
+def test_input_before_flush_needs_no_extra_turn() -> None:
+    clock, turn, calls = make_scheduler()
     requests = ["one"]
-    turn.before = lambda: turn.soon() if requests and requests.pop() else None
-    turn.soon()
+    turn.before_flush = lambda: turn.schedule_flush() if requests and requests.pop() else None
+    turn.schedule_flush()
     clock.advance(0)
-    assert notes == ["flush", "after"]
+    assert calls == ["flush", "after"]
     assert not clock.getDelayedCalls()
 
 
-def test_a_mistake_before_the_flush_does_not_end_all_turns() -> None:
-    clock, turn, notes = make()
-    mistakes = [ValueError("a mistake")]
+def test_scheduler_survives_exception_before_flush() -> None:
+    clock, turn, calls = make_scheduler()
+    errors = [ValueError("hook failed")]
 
-    def before() -> None:
-        if mistakes:
-            raise mistakes.pop()
+    def before_flush() -> None:
+        if errors:
+            raise errors.pop()
 
-    turn.before = before
-    turn.soon()
-    with pytest.raises(ValueError, match="a mistake"):
+    turn.before_flush = before_flush
+    turn.schedule_flush()
+    with pytest.raises(ValueError, match="hook failed"):
         clock.advance(0)
-    turn.soon()
+    turn.schedule_flush()
     clock.advance(0)
-    assert notes == ["flush", "after"]
+    assert calls == ["flush", "after"]
 
 
-def test_an_input_during_the_flush_leads_to_another_turn() -> None:
-    clock, turn, notes = make()
+def test_input_during_flush_schedules_another_turn() -> None:
+    clock, turn, calls = make_scheduler()
 
     def flush() -> None:
-        notes.append("flush")
-        if len(notes) == 1:
-            turn.soon()
+        calls.append("flush")
+        if len(calls) == 1:
+            turn.schedule_flush()
 
     turn.flush = flush
-    turn.soon()
+    turn.schedule_flush()
     clock.advance(0)
     clock.advance(0)
-    assert notes == ["flush", "after", "flush", "after"]
+    assert calls == ["flush", "after", "flush", "after"]
 
 
-def test_a_connection_that_cannot_be_written_disturbs_no_other() -> None:
-    clock, turn, notes = make()
-    turn.push_soon(Recorder(notes, "a", OSError("gone")))
-    turn.push_soon(Recorder(notes, "b"))
+def test_write_failure_aborts_only_that_connection() -> None:
+    clock, turn, calls = make_scheduler()
+    turn.schedule_write(RecordingWriter(calls, "a", OSError("gone")))
+    turn.schedule_write(RecordingWriter(calls, "b"))
     clock.advance(0)
-    assert notes == ["flush", "push a", "abort a", "push b", "after"]
+    assert calls == ["flush", "push a", "abort a", "push b", "after"]
 
 
-def test_after_stop_nothing_goes_out_any_more() -> None:
-    clock, turn, notes = make()
-    turn.push_soon(Recorder(notes, "a"))
+def test_stop_discards_pending_writes() -> None:
+    clock, turn, calls = make_scheduler()
+    turn.schedule_write(RecordingWriter(calls, "a"))
     turn.stop()
     clock.advance(0)
-    assert notes == []
+    assert calls == []
 
 
-def test_a_flush_that_stops_the_turn_pushes_nothing() -> None:
-    clock, turn, notes = make()
-    turn.push_soon(Recorder(notes, "a"))
+def test_stop_during_flush_suppresses_writes() -> None:
+    clock, turn, calls = make_scheduler()
+    turn.schedule_write(RecordingWriter(calls, "a"))
     turn.flush = turn.stop
     clock.advance(0)
-    assert notes == []
+    assert calls == []

@@ -1,4 +1,4 @@
-"""An application that raises: the operation is undone, refused alike at every replica, and no process ends."""
+"""Tests that an application exception is rolled back and rejected identically on every replica."""
 
 import sys
 from collections.abc import Callable
@@ -11,49 +11,49 @@ import pytest
 from paxos_twisted.apps.auction import state_machine as auction
 from paxos_twisted.apps.auction.limits import AUCTION_EVENTS_MAX
 from paxos_twisted.apps.auction.state_machine import AuctionHouse, Auctions, Bid, Close, Remove, Start, Status
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankSeries
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankOpBatch
 from paxos_twisted.apps.chat import state_machine as chat
 from paxos_twisted.apps.chat.state_machine import Chat, History, Post, Rooms
 from paxos_twisted.apps.chat.state_machine import Remove as RemoveRoom
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyValueStore, List, Put
 from paxos_twisted.common.types import ClientId, Slot
-from paxos_twisted.protocol.command import Command, Refusal, Series
+from paxos_twisted.protocol.command import Command, OpBatch, Rejection
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of, pieces_of
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.sessions import FAILED
 
 CLIENT = ClientId(7)
 
 
-def command(seq: int, op: Any, ack: int = 1) -> Command[Any]:
-    return Command(client=CLIENT, birth=-1, seq=seq, ack=ack, op=op)
+def make_command(seq: int, op: Any, ack: int = 1) -> Command[Any]:
+    return Command(client=CLIENT, session_start=-1, seq=seq, ack=ack, op=op)
 
 
-def do(state: ReplicatedState, *commands: Any) -> list[Any]:
+def apply_commands(state: ReplicatedState, *commands: Any) -> list[Any]:
     return state.apply(Slot(state.applied + 1), commands)
 
 
-def rows(application: Application) -> bytes:
+def encode_rows(application: Application) -> bytes:
     return msgspec.msgpack.encode([list(table.items()) for table in application.tables()])
 
 
-def digest(state: ReplicatedState) -> str:
-    return digest_of(state.applied, list(pieces_of(state)))
+def compute_digest(state: ReplicatedState) -> str:
+    return compute_snapshot_digest(state.applied, list(iter_snapshot_chunks(state)))
 
 
-class Mistake(Exception):
-    """What the application raises."""
+class InjectedError(Exception):
+    """The exception injected into applications."""
 
 
-class RaiseAt:
-    """Lets the code of a file raise before the line that it would execute after `line` others."""
+class LineFaultInjector:
+    """Context manager that raises `InjectedError` after a given number of lines of `file` have run."""
 
     def __init__(self, file: str, line: int) -> None:
-        self._file, self._left = file, line
+        self._file, self._remaining_lines = file, line
         self.has_raised = False
 
-    def __enter__(self) -> "RaiseAt":
+    def __enter__(self) -> "LineFaultInjector":
         sys.settrace(self._trace)
         return self
 
@@ -65,20 +65,20 @@ class RaiseAt:
         if self.has_raised or code.co_filename != self._file or code.co_name == "stamp":
             return None
         if event == "line":
-            self._left -= 1
-            if self._left < 0:
+            self._remaining_lines -= 1
+            if self._remaining_lines < 0:
                 self.has_raised = True
-                raise Mistake
+                raise InjectedError
         return self._trace
 
 
-def post(number: int, room: str = "hall") -> Post:
+def make_post(number: int, room: str = "hall") -> Post:
     return Post(room, number.to_bytes(16, "big"), "ann", "x" * 1900, 5)
 
 
 BIDS = [Bid("lamp", "ann", amount) for amount in range(1, AUCTION_EVENTS_MAX)]
 
-LIVES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]] = [
+ROLLBACK_CASES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]] = [
     (
         KeyValueStore,
         kv,
@@ -88,8 +88,16 @@ LIVES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]] = [
     (
         Chat,
         chat,
-        [post(number) for number in range(67)],  # the room is full: a further message pushes others out
-        [post(1000), post(1001, "new"), post(3), Rooms(), History("hall"), RemoveRoom("new"), RemoveRoom("hall")],
+        [make_post(number) for number in range(67)],  # Fill the room, so that the next post evicts messages.
+        [
+            make_post(1000),
+            make_post(1001, "new"),
+            make_post(3),
+            Rooms(),
+            History("hall"),
+            RemoveRoom("new"),
+            RemoveRoom("hall"),
+        ],
     ),
     (
         AuctionHouse,
@@ -106,135 +114,140 @@ LIVES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]] = [
         ],
     ),
 ]
-"""Applications, their modules, what was done before, and what is tried."""
+"""Tuples of (application factory, module, setup operations, operations under test)."""
 
 
-@pytest.mark.parametrize(("make", "module", "before", "ops"), LIVES, ids=["kv", "chat", "auction"])
-def test_wherever_an_application_raises_all_is_as_it_was(
-    make: Callable[[], Application], module: Any, before: list[Any], ops: list[Any]
+@pytest.mark.parametrize(("factory", "module", "setup_ops", "ops"), ROLLBACK_CASES, ids=["kv", "chat", "auction"])
+def test_exception_on_any_line_is_rolled_back(
+    factory: Callable[[], Application], module: Any, setup_ops: list[Any], ops: list[Any]
 ) -> None:
-    state, untouched = ReplicatedState(make(), 10**6), ReplicatedState(make(), 10**6)
+    state, reference = ReplicatedState(factory(), 10**6), ReplicatedState(factory(), 10**6)
     seq = 0
-    for op in before:
+    for op in setup_ops:
         seq += 1
-        assert do(state, command(seq, op, ack=seq)) == do(untouched, command(seq, op, ack=seq))
+        assert apply_commands(state, make_command(seq, op, ack=seq)) == apply_commands(
+            reference, make_command(seq, op, ack=seq)
+        )
     for op in ops:
-        was = rows(state.application)
+        rows_before = encode_rows(state.application)
         for line in range(10_000):
             seq += 1
-            with RaiseAt(module.__file__, line) as mistake:
-                (result,) = do(state, command(seq, op, ack=seq))
-            if not mistake.has_raised:
+            with LineFaultInjector(module.__file__, line) as injector:
+                (result,) = apply_commands(state, make_command(seq, op, ack=seq))
+            if not injector.has_raised:
                 break
             assert result is FAILED
-            assert rows(state.application) == was, f"line {line} of {op}"
+            assert encode_rows(state.application) == rows_before, f"line {line} of {op}"
         assert line > 1
-        assert do(untouched, command(seq, op, ack=seq)) == [result]
-        assert rows(state.application) == rows(untouched.application)
-        assert state.application.due(10**12) == untouched.application.due(10**12)
-        assert "Mistake" in state.failures[-1].text
+        assert apply_commands(reference, make_command(seq, op, ack=seq)) == [result]
+        assert encode_rows(state.application) == encode_rows(reference.application)
+        assert state.application.due_operations(10**12) == reference.application.due_operations(10**12)
+        assert "InjectedError" in state.failures[-1].text
         assert type(op).__name__ in state.failures[-1].text
 
 
-class Brittle(KeyValueStore):
-    """Raises in the middle of its work at some values."""
+class FailingStore(KeyValueStore):
+    """Store that raises after writing the value b"no"."""
 
-    raised: type[Exception] = Mistake
+    error_type: type[Exception] = InjectedError
 
     def apply(self, op: Any, client: int) -> Any:
         result = super().apply(op, client)
         if isinstance(op, Put) and op.value == b"no":
-            raise self.raised
+            raise self.error_type
         return result
 
 
-def test_replicas_refuse_alike_for_ever_and_count_the_slot() -> None:
-    first, second = ReplicatedState(Brittle(), 10**6), ReplicatedState(Brittle(), 10**6)
-    failing = command(2, Put("a", b"no"))
+def test_failure_is_cached_identically_on_all_replicas() -> None:
+    first, second = ReplicatedState(FailingStore(), 10**6), ReplicatedState(FailingStore(), 10**6)
+    failing = make_command(2, Put("a", b"no"))
     for state in (first, second):
-        results = do(state, command(1, Put("a", b"1")), failing, command(3, Get("a")), failing)
-        assert results[1] == results[3] == Refusal("failed")
+        results = apply_commands(state, make_command(1, Put("a", b"1")), failing, make_command(3, Get("a")), failing)
+        assert results[1] == results[3] == Rejection("failed")
         assert results[2] == kv.Value(b"1")
         assert (state.commands_applied, state.duplicates) == (3, 1)
-    assert digest(first) == digest(second)
-    # One that was repaired meanwhile, and learns it from a snapshot: a late copy must not succeed now.
+    assert compute_digest(first) == compute_digest(second)
+    # A replica without the bug installs the snapshot. A late duplicate must still fail there.
     repaired = ReplicatedState(KeyValueStore(), 10**6)
-    repaired.install(first.applied, list(pieces_of(first)), digest(first))
-    assert do(repaired, failing) == [Refusal("failed")]
+    repaired.install(first.applied, list(iter_snapshot_chunks(first)), compute_digest(first))
+    assert apply_commands(repaired, failing) == [Rejection("failed")]
 
 
-def test_a_first_operation_of_a_session_may_fail() -> None:
-    state = ReplicatedState(Brittle(), 10**6)
-    assert do(state, command(1, Put("a", b"no")), command(1, Put("a", b"no"))) == [FAILED, FAILED]
+def test_failure_of_first_session_command_is_cached() -> None:
+    state = ReplicatedState(FailingStore(), 10**6)
+    assert apply_commands(state, make_command(1, Put("a", b"no")), make_command(1, Put("a", b"no"))) == [FAILED, FAILED]
     assert not state.application.entries  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize("error", [MemoryError, RecursionError, OSError])
-def test_what_may_happen_to_one_replica_only_ends_it(error: type[Exception]) -> None:
-    state = ReplicatedState(Brittle(), 10**6)
-    state.application.raised = error  # type: ignore[attr-defined]
+def test_nondeterministic_error_propagates(error: type[Exception]) -> None:
+    state = ReplicatedState(FailingStore(), 10**6)
+    state.application.error_type = error  # type: ignore[attr-defined]
     with pytest.raises(error):
-        do(state, command(1, Put("a", b"no")))
+        apply_commands(state, make_command(1, Put("a", b"no")))
 
 
 @pytest.mark.parametrize("is_ordered", [True, False])
-def test_an_application_that_cannot_say_how_large_it_is_goes_on(
-    is_ordered: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failing_size_method_does_not_stop_replica(is_ordered: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     def size(self: KeyValueStore) -> int:
-        raise Mistake
+        raise InjectedError
 
     monkeypatch.setattr(KeyValueStore, "size", size)
     state = ReplicatedState(KeyValueStore(), 10**6, is_ordered=is_ordered)
-    results = [do(state, command(seq, Put("a", b"1"))) for seq in range(1, 10)]
-    assert results == [[kv.Done()]] * 9
-    assert not state.wants_barrier
-    assert "how large the state is" in state.failures[0].text
+    results = [apply_commands(state, make_command(seq, Put("a", b"1"))) for seq in range(1, 10)]
+    assert results == [[kv.Stored()]] * 9
+    assert not state.needs_barrier
+    assert "computing the state size" in state.failures[0].text
 
 
-class BrittleBank(Bank):
-    """Knows one operation less than it should. Writes as applications do that need not be fast."""
+class FailingBank(Bank):
+    """Bank that logs every write for rollback, and raises on an amount of 13."""
 
     def apply(self, op: BankOp, client: int) -> Any:
         self.accounts.writable(op.account)
         result = super().apply(op, client)
         if op.amount == 13:
-            raise Mistake
+            raise InjectedError
         return result
 
-    def apply_series(self, ops: Any, client: int) -> Any:
-        return Application.apply_series(self, ops, client)
+    def apply_batch(self, ops: Any, client: int) -> Any:
+        return Application.apply_batch(self, ops, client)
 
 
-def test_a_series_fails_as_a_whole() -> None:
-    state = ReplicatedState(BrittleBank(), 10**6)
+def test_op_batch_fails_atomically() -> None:
+    state = ReplicatedState(FailingBank(), 10**6)
     ops = [BankOp(DEPOSIT, account, amount) for account, amount in ((1, 5), (2, 6), (3, 13), (4, 7))]
-    series: Series[Any] = Series(CLIENT, -1, 1, 1, BankSeries.of(ops))
-    assert do(state, series, None, None, None) == [FAILED, None, None, None]
+    op_batch: OpBatch[Any] = OpBatch(CLIENT, -1, 1, 1, BankOpBatch.from_ops(ops))
+    assert apply_commands(state, op_batch, None, None, None) == [FAILED, None, None, None]
     assert not state.application.accounts  # type: ignore[attr-defined]
-    assert do(state, series, None, None, None) == [FAILED, None, None, None]
+    assert apply_commands(state, op_batch, None, None, None) == [FAILED, None, None, None]
     assert (state.commands_applied, state.duplicates) == (4, 4)
 
 
-# --- A number that is used again
+# Sequence number reuse
 
 
 @pytest.mark.parametrize("is_installed", [False, True])
-def test_another_operation_under_a_used_number_is_told_so(is_installed: bool) -> None:
+def test_reused_seq_with_different_operation_is_rejected(is_installed: bool) -> None:
     state = ReplicatedState(KeyValueStore(), 10**6)
-    first, other = command(1, Put("a", b"1")), command(1, Put("a", b"2"))
-    do(state, first)
-    if is_installed:  # the mark is part of the state
+    first, other = make_command(1, Put("a", b"1")), make_command(1, Put("a", b"2"))
+    apply_commands(state, first)
+    if is_installed:  # The operation checksum must survive a snapshot.
         installed = ReplicatedState(KeyValueStore(), 10**6)
-        installed.install(state.applied, list(pieces_of(state)), digest(state))
+        installed.install(state.applied, list(iter_snapshot_chunks(state)), compute_digest(state))
         state = installed
-    assert do(state, other, first, command(2, Get("a"))) == [Refusal("reused"), kv.Done(), kv.Value(b"1")]
+    assert apply_commands(state, other, first, make_command(2, Get("a"))) == [
+        Rejection("reused"),
+        kv.Stored(),
+        kv.Value(b"1"),
+    ]
 
 
-def test_a_repetition_that_was_stamped_anew_is_the_same_operation() -> None:
+def test_retry_with_new_timestamp_is_deduplicated() -> None:
     state = ReplicatedState(AuctionHouse(), 10**6)
-    first, again, other = (
-        command(1, op) for op in (Start("vase", 0, at=5), Start("vase", 0, at=9), Start("vase", 1, at=5))
+    first, retry, other = (
+        make_command(1, op)
+        for op in (Start("vase", 0, timestamp_ms=5), Start("vase", 0, timestamp_ms=9), Start("vase", 1, timestamp_ms=5))
     )
-    (opened,) = do(state, first)
-    assert do(state, again, other) == [opened, Refusal("reused")]
+    (opened,) = apply_commands(state, first)
+    assert apply_commands(state, retry, other) == [opened, Rejection("reused")]

@@ -1,4 +1,4 @@
-"""Many operations in one request: a slot each, one answer, exactly once as a whole."""
+"""Tests for operation batches, which take one slot per operation and are applied exactly once."""
 
 from typing import Any
 
@@ -7,49 +7,49 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankResult, BankSeries
-from paxos_twisted.common.limits import LIMITS, SERIES_MAX, SERIES_RESULT_BYTES_MAX
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankOpBatch, BankResult
+from paxos_twisted.common.limits import COMPACT_RESULT_BYTES_MAX, LIMITS, OP_BATCH_MAX
 from paxos_twisted.common.types import ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos import Promise, Proposer
-from paxos_twisted.protocol.command import Command, Refusal, Series, array_of, as_run, split_run
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, pieces_of
+from paxos_twisted.protocol.command import Command, OpBatch, Rejection, pad_op_batch, split_run, wrap_in_array
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
 
-ONE = ClientId(7)
+CLIENT = ClientId(7)
 
 encode = msgspec.msgpack.encode
 
 
-def results_of(request: Series[BankSeries], outcome: Any) -> list[BankResult]:
-    return list(request.ops.results(msgspec.msgpack.decode(outcome, type=list[BankSeries.told_type])))
+def decode_results(request: OpBatch[BankOpBatch], outcome: Any) -> list[BankResult]:
+    return list(request.ops.expand_results(msgspec.msgpack.decode(outcome, type=list[BankOpBatch.compact_result_type])))
 
 
-def series(seq: int, *ops: BankOp, client: ClientId = ONE, ack: int | None = None) -> Series[BankSeries]:
-    return Series(client, -1, seq, seq if ack is None else ack, BankSeries.of(ops))
+def make_batch(seq: int, *ops: BankOp, client: ClientId = CLIENT, ack: int | None = None) -> OpBatch[BankOpBatch]:
+    return OpBatch(client, -1, seq, seq if ack is None else ack, BankOpBatch.from_ops(ops))
 
 
-def deposits(seq: int, count: int, client: ClientId = ONE) -> Series[BankSeries]:
-    return series(seq, *(BankOp(DEPOSIT, 1, 10) for _ in range(count)), client=client)
+def make_deposit_batch(seq: int, count: int, client: ClientId = CLIENT) -> OpBatch[BankOpBatch]:
+    return make_batch(seq, *(BankOp(DEPOSIT, 1, 10) for _ in range(count)), client=client)
 
 
-def state() -> ReplicatedState:
+def make_state() -> ReplicatedState:
     return ReplicatedState(Bank(), 10**6)
 
 
 def apply(target: ReplicatedState, *commands: Any) -> list[Any]:
-    """Apply them in as many slots as they take, and decode them before as a replica would."""
-    body = b"".join(as_run(encode(c), c) if isinstance(c, Series) else encode(c) for c in commands)
-    count = sum(len(c.ops) if isinstance(c, Series) else 1 for c in commands)
-    outcomes = target.apply(Slot(target.applied + 1), target.decoder.decode(array_of(body, count)))
+    """Encode, decode and apply commands as a replica would, and return the results without padding."""
+    body = b"".join(pad_op_batch(encode(c), c) if isinstance(c, OpBatch) else encode(c) for c in commands)
+    count = sum(len(c.ops) if isinstance(c, OpBatch) else 1 for c in commands)
+    outcomes = target.apply(Slot(target.applied + 1), target.decoder.decode(wrap_in_array(body, count)))
     assert len(outcomes) == count
     return [outcome for outcome in outcomes if outcome is not None]
 
 
-def test_operations_are_applied_in_order_and_each_has_its_own_result() -> None:
-    bank = state()
-    request = series(1, BankOp(DEPOSIT, 1, 10), BankOp(WITHDRAW, 1, 99), BankOp(TRANSFER, 1, 4, 2))
+def test_operations_apply_in_order_with_individual_results() -> None:
+    bank = make_state()
+    request = make_batch(1, BankOp(DEPOSIT, 1, 10), BankOp(WITHDRAW, 1, 99), BankOp(TRANSFER, 1, 4, 2))
     (outcome,) = apply(bank, request)
-    first, second, third = results_of(request, outcome)
+    first, second, third = decode_results(request, outcome)
     assert (first.balance, first.error) == (10, None)
     assert second.error is not None
     assert second.error == "funds"
@@ -57,106 +57,112 @@ def test_operations_are_applied_in_order_and_each_has_its_own_result() -> None:
 
 
 def test_each_operation_takes_a_slot() -> None:
-    bank = state()
-    apply(bank, deposits(1, 100), Command(ONE, -1, 2, 2, BankOp(DEPOSIT, 1, 10)), deposits(3, 5))
+    bank = make_state()
+    apply(bank, make_deposit_batch(1, 100), Command(CLIENT, -1, 2, 2, BankOp(DEPOSIT, 1, 10)), make_deposit_batch(3, 5))
     assert bank.applied == 105
     assert (bank.commands_applied, bank.noops, bank.duplicates) == (106, 0, 0)
 
 
-def test_a_repeated_series_gets_the_same_answer_and_changes_nothing() -> None:
-    bank = state()
-    (first,) = apply(bank, deposits(1, 50))
-    (again,) = apply(bank, deposits(1, 50))
-    assert again == first
+def test_duplicate_batch_returns_cached_results() -> None:
+    bank = make_state()
+    (first,) = apply(bank, make_deposit_batch(1, 50))
+    (duplicate,) = apply(bank, make_deposit_batch(1, 50))
+    assert duplicate == first
     assert bank.application.accounts.get(1) == 500  # type: ignore[attr-defined]
     assert (bank.commands_applied, bank.duplicates) == (50, 50)
 
 
-def test_after_it_was_acknowledged_a_repetition_is_stale() -> None:
-    bank = state()
-    (_, _, refusal) = apply(bank, deposits(1, 3), deposits(2, 3), deposits(1, 3))
-    assert isinstance(refusal, Refusal)
-    assert refusal.reason == "stale"
+def test_retry_of_acknowledged_batch_is_stale() -> None:
+    bank = make_state()
+    (_, _, rejection) = apply(bank, make_deposit_batch(1, 3), make_deposit_batch(2, 3), make_deposit_batch(1, 3))
+    assert isinstance(rejection, Rejection)
+    assert rejection.reason == "stale"
 
 
-def test_a_session_has_one_series_without_an_answer() -> None:
-    bank = state()
-    (_, refusal) = apply(bank, deposits(1, 3), series(2, BankOp(DEPOSIT, 1, 1), ack=1))
-    assert isinstance(refusal, Refusal)
-    assert refusal.reason == "window"
+def test_session_allows_one_unacknowledged_batch() -> None:
+    bank = make_state()
+    (_, rejection) = apply(bank, make_deposit_batch(1, 3), make_batch(2, BankOp(DEPOSIT, 1, 1), ack=1))
+    assert isinstance(rejection, Rejection)
+    assert rejection.reason == "window"
     assert bank.application.accounts.get(1) == 30  # type: ignore[attr-defined]
 
 
-def test_one_number_is_either_a_series_or_a_single_request() -> None:
-    bank = state()
-    _, single = apply(bank, deposits(1, 3), Command(ONE, -1, 1, 1, BankOp(DEPOSIT, 1, 10)))
-    assert isinstance(single, Refusal)
+def test_seq_cannot_be_shared_by_batch_and_single_command() -> None:
+    bank = make_state()
+    _, single = apply(bank, make_deposit_batch(1, 3), Command(CLIENT, -1, 1, 1, BankOp(DEPOSIT, 1, 10)))
+    assert isinstance(single, Rejection)
     assert single.reason == "reused"
-    _, whole = apply(bank, Command(ONE, -1, 2, 2, BankOp(DEPOSIT, 1, 10)), deposits(2, 3))
-    assert isinstance(whole, Refusal)
+    _, whole = apply(bank, Command(CLIENT, -1, 2, 2, BankOp(DEPOSIT, 1, 10)), make_deposit_batch(2, 3))
+    assert isinstance(whole, Rejection)
     assert whole.reason == "reused"
 
 
 @pytest.mark.parametrize("length", [1, 2, 50])
-def test_however_a_run_is_cut_the_state_is_the_same(length: int) -> None:
-    whole, cut = state(), state()
-    (outcome,) = apply(whole, deposits(1, length))
-    parts = split_run(as_run(encode(deposits(1, length)), deposits(1, length)), length)
-    outcomes = [cut.apply(Slot(slot), cut.decoder.decode(array_of(part, 1)))[0] for slot, part in enumerate(parts)]
+def test_state_is_independent_of_run_boundaries(length: int) -> None:
+    whole, cut = make_state(), make_state()
+    (outcome,) = apply(whole, make_deposit_batch(1, length))
+    parts = split_run(pad_op_batch(encode(make_deposit_batch(1, length)), make_deposit_batch(1, length)), length)
+    outcomes = [cut.apply(Slot(slot), cut.decoder.decode(wrap_in_array(part, 1)))[0] for slot, part in enumerate(parts)]
     assert outcomes == [outcome, *[None] * (length - 1)]
     assert (cut.commands_applied, cut.noops) == (length, 0)
-    assert list(pieces_of(cut)) == list(pieces_of(whole))
+    assert list(iter_snapshot_chunks(cut)) == list(iter_snapshot_chunks(whole))
 
 
-def test_what_lost_its_beginning_is_nothing() -> None:
-    bank = state()
-    body = as_run(encode(deposits(1, 5)), deposits(1, 5))
-    rest = b"".join(split_run(body, 5)[2:])
-    assert bank.apply(Slot(0), bank.decoder.decode(array_of(rest, 3))) == [None] * 3
+def test_padding_without_batch_is_noop() -> None:
+    bank = make_state()
+    body = pad_op_batch(encode(make_deposit_batch(1, 5)), make_deposit_batch(1, 5))
+    padding = b"".join(split_run(body, 5)[2:])
+    assert bank.apply(Slot(0), bank.decoder.decode(wrap_in_array(padding, 3))) == [None] * 3
     assert (bank.commands_applied, bank.noops) == (0, 3)
 
 
-def test_a_snapshot_carries_the_results() -> None:
-    bank, fresh = state(), state()
-    (outcome,) = apply(bank, deposits(1, SERIES_MAX))
-    picture = bank.photograph()
-    pieces = []
-    while (piece := picture.next_piece()) is not None:
-        pieces.append(piece)
-    fresh.install(bank.applied, pieces, picture.digest())
-    assert apply(fresh, deposits(1, SERIES_MAX)) == [outcome]
+def test_snapshot_includes_batch_results() -> None:
+    bank, fresh = make_state(), make_state()
+    (outcome,) = apply(bank, make_deposit_batch(1, OP_BATCH_MAX))
+    builder = bank.begin_snapshot()
+    chunks = []
+    while (chunk := builder.next_chunk()) is not None:
+        chunks.append(chunk)
+    fresh.install(bank.applied, chunks, builder.digest())
+    assert apply(fresh, make_deposit_batch(1, OP_BATCH_MAX)) == [outcome]
 
 
-def test_sessions_expire_in_the_slots_of_a_series_too() -> None:
+def test_sessions_expire_during_batch_padding() -> None:
     bank = ReplicatedState(Bank(), 10)
-    apply(bank, Command(ONE, -1, 1, 1, BankOp(DEPOSIT, 1, 10)))
-    for seq in range(1, 2 * LIMITS.shards * LIMITS.shards // SERIES_MAX):
-        apply(bank, deposits(seq, SERIES_MAX, ClientId(8)))
-        if ONE not in bank.sessions.table.parts[ONE]:
+    apply(bank, Command(CLIENT, -1, 1, 1, BankOp(DEPOSIT, 1, 10)))
+    for seq in range(1, 2 * LIMITS.shards * LIMITS.shards // OP_BATCH_MAX):
+        apply(bank, make_deposit_batch(seq, OP_BATCH_MAX, ClientId(8)))
+        if CLIENT not in bank.sessions.table.shards[CLIENT]:
             return
-    raise AssertionError("it stayed for ever")
+    raise AssertionError("the session never expired")
 
 
-def test_the_longest_results_fit_the_limit() -> None:
+def test_largest_compact_results_fit_limit() -> None:
     bank = Bank()
-    most = 2**53 - 1
+    max_account = 2**53 - 1
     for _ in range(4612):
-        bank.apply(BankOp(DEPOSIT, most, 10**15), ONE)
-    for op in (BankOp(DEPOSIT, most, 10**15), BankOp(DEPOSIT, most, -(2**63)), BankOp(WITHDRAW, 1, 10**15)):
-        result = bank.apply(op, ONE)
+        bank.apply(BankOp(DEPOSIT, max_account, 10**15), CLIENT)
+    for op in (
+        BankOp(DEPOSIT, max_account, 10**15),
+        BankOp(DEPOSIT, max_account, -(2**63)),
+        BankOp(WITHDRAW, 1, 10**15),
+    ):
+        result = bank.apply(op, CLIENT)
         assert result.error is not None
-        assert len(encode(BankSeries.brief(result))) <= SERIES_RESULT_BYTES_MAX
+        assert len(encode(BankOpBatch.compact_result(result))) <= COMPACT_RESULT_BYTES_MAX
 
 
-@pytest.mark.parametrize("ops", [(), tuple(BankOp(DEPOSIT, 1, 1) for _ in range(SERIES_MAX + 1))], ids=["none", "more"])
-def test_an_empty_or_too_long_series_does_not_decode(ops: tuple[BankOp, ...]) -> None:
+@pytest.mark.parametrize(
+    "ops", [(), tuple(BankOp(DEPOSIT, 1, 1) for _ in range(OP_BATCH_MAX + 1))], ids=["none", "more"]
+)
+def test_empty_or_oversized_batch_is_rejected(ops: tuple[BankOp, ...]) -> None:
     with pytest.raises(msgspec.ValidationError):
-        msgspec.msgpack.decode(encode(series(1, *ops)), type=Series[BankSeries])
+        msgspec.msgpack.decode(encode(make_batch(1, *ops)), type=OpBatch[BankOpBatch])
 
 
-def test_a_series_of_uneven_columns_does_not_decode() -> None:
-    with pytest.raises(msgspec.ValidationError, match="the columns of a series must have one length"):
-        msgspec.msgpack.decode(encode([11, 7, -1, 1, 1, [[1, 1], [5, 6], [10], [0, 0]]]), type=Series[BankSeries])
+def test_batch_with_uneven_columns_is_rejected() -> None:
+    with pytest.raises(msgspec.ValidationError, match="all columns of a batch must have the same length"):
+        msgspec.msgpack.decode(encode([11, 7, -1, 1, 1, [[1, 1], [5, 6], [10], [0, 0]]]), type=OpBatch[BankOpBatch])
 
 
 _op = st.builds(BankOp, st.integers(0, 4), st.integers(0, 3), st.integers(-1, 50), st.integers(0, 3))
@@ -164,44 +170,44 @@ _request = st.tuples(st.booleans(), st.lists(_op, min_size=1, max_size=8))
 
 
 @given(st.lists(_request, max_size=12), st.lists(st.integers(0, 30), max_size=12), st.randoms(use_true_random=False))
-def test_in_any_order_of_repetitions_and_cuts_it_is_one_request_after_the_other(
+def test_duplicates_and_split_runs_match_sequential_execution(
     requests: list[tuple[bool, list[BankOp]]], repeated: list[int], rng: Any
 ) -> None:
-    """Against the obvious: the operations of all requests, each applied once, in the order of their first decision."""
+    """Compare with a reference bank that applies each request once, in order of first decision."""
     sent: list[Any] = []
-    for seq, (is_series, ops) in enumerate(requests, 1):
-        sent.append(series(seq, *ops) if is_series else Command(ONE, -1, seq, 1, ops[0]))
+    for seq, (is_batch, ops) in enumerate(requests, 1):
+        sent.append(make_batch(seq, *ops) if is_batch else Command(CLIENT, -1, seq, 1, ops[0]))
     decided: list[Any] = []
     for command in sent:
         decided.append(command)
         decided += [command for index in repeated if index % (len(sent) or 1) == command.seq - 1]
-    obvious = Bank()
+    reference = Bank()
     expected = {}
     for command in sent:
-        ops = command.ops if isinstance(command, Series) else (command.op,)
-        expected[command.seq] = [obvious.apply(op, ONE) for op in ops]
-    body = b"".join(as_run(encode(c), c) if isinstance(c, Series) else encode(c) for c in decided)
-    count = sum(len(c.ops) if isinstance(c, Series) else 1 for c in decided)
+        ops = command.ops if isinstance(command, OpBatch) else (command.op,)
+        expected[command.seq] = [reference.apply(op, CLIENT) for op in ops]
+    body = b"".join(pad_op_batch(encode(c), c) if isinstance(c, OpBatch) else encode(c) for c in decided)
+    count = sum(len(c.ops) if isinstance(c, OpBatch) else 1 for c in decided)
     parts = split_run(body, count)
-    bank = state()
+    bank = make_state()
     while parts:
         cut = rng.randint(1, len(parts))
         run, parts = parts[:cut], parts[cut:]
-        commands = bank.decoder.decode(array_of(b"".join(run), cut))
+        commands = bank.decoder.decode(wrap_in_array(b"".join(run), cut))
         for command, outcome in zip(commands, bank.apply(Slot(bank.applied + 1), commands), strict=True):
-            if isinstance(command, Series):
-                assert results_of(command, outcome) == expected[command.seq]
-            elif command is not None and not isinstance(outcome, Refusal):
+            if isinstance(command, OpBatch):
+                assert decode_results(command, outcome) == expected[command.seq]
+            elif command is not None and not isinstance(outcome, Rejection):
                 assert [outcome] == expected[command.seq]
-    assert list(bank.application.accounts.items()) == list(obvious.accounts.items())  # type: ignore[attr-defined]
+    assert list(bank.application.accounts.items()) == list(reference.accounts.items())  # type: ignore[attr-defined]
     assert bank.commands_applied + bank.duplicates == count
     assert bank.noops == 0
 
 
-# ---- the window
+# The proposer's window
 
 
-def leading(alpha: int) -> Proposer:
+def make_leader(alpha: int) -> Proposer:
     proposer = Proposer(NodeId(1), 1, alpha=alpha)
     proposer.increase_crnd()
     proposer.prepare()
@@ -209,11 +215,11 @@ def leading(alpha: int) -> Proposer:
     return proposer
 
 
-def test_a_series_waits_until_the_window_has_room_for_all_of_it() -> None:
-    proposer = leading(10)
-    body = as_run(encode(deposits(1, 6)), deposits(1, 6))
+def test_batch_waits_until_it_fits_window() -> None:
+    proposer = make_leader(10)
+    body = pad_op_batch(encode(make_deposit_batch(1, 6)), make_deposit_batch(1, 6))
     for _ in range(2):
-        proposer.propose(Batch(body, 6, is_whole=True))
+        proposer.propose(Batch(body, 6, avoid_split=True))
     assert [(accept.slot, accept.count) for accept in proposer.take_accepts()] == [(0, 6)]
     proposer.advance(Slot(0))
     assert proposer.take_accepts() == []
@@ -221,9 +227,11 @@ def test_a_series_waits_until_the_window_has_room_for_all_of_it() -> None:
     assert [(accept.slot, accept.values) for accept in proposer.take_accepts()] == [(6, body)]
 
 
-def test_a_series_that_no_window_could_hold_goes_in_parts() -> None:
-    proposer = leading(4)
-    proposer.propose(Batch(as_run(encode(deposits(1, 6)), deposits(1, 6)), 6, is_whole=True))
+def test_batch_larger_than_window_is_split() -> None:
+    proposer = make_leader(4)
+    proposer.propose(
+        Batch(pad_op_batch(encode(make_deposit_batch(1, 6)), make_deposit_batch(1, 6)), 6, avoid_split=True)
+    )
     assert [accept.count for accept in proposer.take_accepts()] == [4]
     proposer.advance(Slot(3))
     assert [accept.count for accept in proposer.take_accepts()] == [2]

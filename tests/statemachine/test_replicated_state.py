@@ -1,4 +1,4 @@
-"""The replicated state: order, exactly once, pictures, and installing a picture elsewhere. [EQ, XO, rule 28]"""
+"""Tests for ordered, exactly-once execution and for creating and installing snapshots [rule 28]."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -9,59 +9,59 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankResult
-from paxos_twisted.common.limits import LIMITS, SNAPSHOT_PIECE_BYTES_MAX, Limits
+from paxos_twisted.common.limits import LIMITS, SNAPSHOT_CHUNK_BYTES_MAX, Limits
 from paxos_twisted.common.types import ClientId, Slot
-from paxos_twisted.protocol.command import NOOP, Command, Refusal, Seal, array_of
+from paxos_twisted.protocol.command import NOOP, Command, Reconfiguration, Rejection, wrap_in_array
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotError,
-    digest_of,
-    is_refusal,
-    pieces_of,
+    compute_snapshot_digest,
+    is_rejection,
+    iter_snapshot_chunks,
 )
 
-EXPIRY = 100_000
+TTL_SLOTS = 100_000
 
 BankCommand = Command[BankOp]
 
 
-def a_state(expiry_slots: int = EXPIRY) -> ReplicatedState:
-    return ReplicatedState(Bank(), expiry_slots)
+def make_state(ttl_slots: int = TTL_SLOTS) -> ReplicatedState:
+    return ReplicatedState(Bank(), ttl_slots)
 
 
-def command(seq: int, op: BankOp, client: int = 7, ack: int = 1) -> BankCommand:
-    return BankCommand(client=ClientId(client), birth=-1, seq=seq, ack=ack, op=op)
+def make_command(seq: int, op: BankOp, client: int = 7, ack: int = 1) -> BankCommand:
+    return BankCommand(client=ClientId(client), session_start=-1, seq=seq, ack=ack, op=op)
 
 
-def digest(state: ReplicatedState) -> str:
-    return digest_of(state.applied, list(pieces_of(state)))
+def compute_digest(state: ReplicatedState) -> str:
+    return compute_snapshot_digest(state.applied, list(iter_snapshot_chunks(state)))
 
 
-def contents(state: ReplicatedState) -> list[list[tuple[Any, Any]]]:
-    """Everything in the tables, as values that later writes do not change."""
+def dump_tables(state: ReplicatedState) -> list[list[tuple[Any, Any]]]:
+    """Return a deep copy of the rows of all tables."""
     rows = msgspec.msgpack.encode([list(table.items()) for table in state.tables().values()])
     return msgspec.msgpack.decode(rows)  # type: ignore[no-any-return]
 
 
-def copy_of(state: ReplicatedState) -> ReplicatedState:
-    """Another replica that installed the picture of `state`."""
-    other = a_state()
-    other.install(state.applied, list(pieces_of(state)), digest(state))
+def clone_via_snapshot(state: ReplicatedState) -> ReplicatedState:
+    """Return a new replica restored from a snapshot of `state`."""
+    other = make_state()
+    other.install(state.applied, list(iter_snapshot_chunks(state)), compute_digest(state))
     return other
 
 
-# --- Applying
+# Applying commands
 
 
-def test_commands_are_applied_in_slot_order_and_a_failed_one_takes_its_slot() -> None:
-    state = a_state()
+def test_commands_apply_in_slot_order() -> None:
+    state = make_state()
     results = state.apply(
         0,
         [
-            command(1, BankOp(WITHDRAW, 17, 5)),
-            command(2, BankOp(DEPOSIT, 17, 9)),
+            make_command(1, BankOp(WITHDRAW, 17, 5)),
+            make_command(2, BankOp(DEPOSIT, 17, 9)),
             None,
-            command(3, BankOp(WITHDRAW, 17, 5)),
+            make_command(3, BankOp(WITHDRAW, 17, 5)),
         ],
     )
     assert results == [
@@ -74,76 +74,81 @@ def test_commands_are_applied_in_slot_order_and_a_failed_one_takes_its_slot() ->
     assert (state.commands_applied, state.noops, state.duplicates) == (3, 1, 0)
 
 
-def test_a_no_op_moves_only_the_position() -> None:
-    state = a_state()
-    before = contents(state)
+def test_noop_only_advances_applied_slot() -> None:
+    state = make_state()
+    before = dump_tables(state)
     assert state.apply(0, [None]) == [None]
     assert state.applied == 0
-    assert contents(state) == before
+    assert dump_tables(state) == before
 
 
 @pytest.mark.parametrize("is_ordered", [True, False])
-def test_what_stands_behind_a_seal_is_void(is_ordered: bool) -> None:
-    state = ReplicatedState(Bank(), EXPIRY, is_ordered=is_ordered)
-    stale, seal = Seal(7, (), Slot(0)), Seal(0, (), Slot(0))
-    run: list[Any] = [command(1, BankOp(DEPOSIT, 1, 5)), stale, command(2, BankOp(DEPOSIT, 1, 5)), seal]
-    results = state.apply(0, [*run, command(3, BankOp(DEPOSIT, 1, 5))])
-    assert (len(results), state.applied, state.seal) == (4, 3, seal)
+def test_commands_after_reconfiguration_are_ignored(is_ordered: bool) -> None:
+    state = ReplicatedState(Bank(), TTL_SLOTS, is_ordered=is_ordered)
+    stale, reconfiguration = Reconfiguration(7, (), Slot(0)), Reconfiguration(0, (), Slot(0))
+    run: list[Any] = [
+        make_command(1, BankOp(DEPOSIT, 1, 5)),
+        stale,
+        make_command(2, BankOp(DEPOSIT, 1, 5)),
+        reconfiguration,
+    ]
+    results = state.apply(0, [*run, make_command(3, BankOp(DEPOSIT, 1, 5))])
+    assert (len(results), state.applied, state.reconfiguration) == (4, 3, reconfiguration)
     assert state.application.apply(BankOp(BALANCE, 1), 7).balance == 10
 
 
-def test_nothing_is_applied_at_first() -> None:
-    assert a_state().applied == -1
+def test_initial_state_has_no_applied_slot() -> None:
+    assert make_state().applied == -1
 
 
-def test_a_command_that_is_decided_twice_changes_the_accounts_once() -> None:
-    state = a_state()
-    deposit = command(1, BankOp(DEPOSIT, 17, 100))
+def test_command_decided_twice_is_applied_once() -> None:
+    state = make_state()
+    deposit = make_command(1, BankOp(DEPOSIT, 17, 100))
     assert state.apply(0, [deposit, deposit]) == [BankResult(17, 100)] * 2
     assert state.apply(2, [deposit]) == [BankResult(17, 100)]
     assert state.duplicates == 2
     assert dict(state.application.accounts.items()) == {17: 100}  # type: ignore[attr-defined]
 
 
-def test_a_refusal_by_the_session_table_is_not_an_answer_of_the_bank() -> None:
-    state = a_state()
-    refused, answered = state.apply(
-        0, [command(LIMITS.session_window + 1, BankOp(DEPOSIT, 1, 1)), command(1, BankOp(BALANCE, 1))]
+def test_session_rejection_is_distinct_from_application_result() -> None:
+    state = make_state()
+    rejection, result = state.apply(
+        0, [make_command(LIMITS.session_window + 1, BankOp(DEPOSIT, 1, 1)), make_command(1, BankOp(BALANCE, 1))]
     )
-    assert is_refusal(refused)
-    assert isinstance(refused, Refusal)
-    assert not is_refusal(answered)
-    assert answered == BankResult(1, 0), "the refused deposit was executed"
+    assert is_rejection(rejection)
+    assert isinstance(rejection, Rejection)
+    assert not is_rejection(result)
+    assert result == BankResult(1, 0), "the rejected deposit was executed"
 
 
 @pytest.mark.parametrize("slot", [-1, 0, 2, 3])
-def test_a_slot_out_of_order_is_a_bug_of_ours(slot: int) -> None:
-    state = a_state()
+def test_out_of_order_slot_fails_assertion(slot: int) -> None:
+    state = make_state()
     state.apply(0, [None])
     with pytest.raises(AssertionError, match="not the next"):
         state.apply(slot, [None])
 
 
-def test_a_session_expires_at_the_same_slot_whatever_the_batches_were() -> None:
-    one, other = a_state(expiry_slots=10), a_state(expiry_slots=10)
-    opening = [command(1, BankOp(DEPOSIT, 1, 1), client=0)]
-    rest: list[BankCommand | None] = [None] * (LIMITS.shards * LIMITS.shards)
-    one.apply(0, [*opening, *rest])
+def test_session_expiry_is_independent_of_batching() -> None:
+    replica, other = make_state(ttl_slots=10), make_state(ttl_slots=10)
+    opening = [make_command(1, BankOp(DEPOSIT, 1, 1), client=0)]
+    noops: list[BankCommand | None] = [None] * (LIMITS.shards * LIMITS.shards)
+    replica.apply(0, [*opening, *noops])
     other.apply(0, opening)
-    for slot in range(1, len(rest) + 1, 1000):
-        other.apply(slot, rest[slot - 1 : slot + 999])
-    assert one.applied == other.applied
-    assert len(one.sessions) == len(other.sessions) == 0
-    assert digest(one) == digest(other)
+    for slot in range(1, len(noops) + 1, 1000):
+        other.apply(slot, noops[slot - 1 : slot + 999])
+    assert replica.applied == other.applied
+    assert len(replica.sessions) == len(other.sessions) == 0
+    assert compute_digest(replica) == compute_digest(other)
 
 
-def test_the_decoder_takes_a_run_with_no_ops_as_it_travels() -> None:
-    first, last = command(1, BankOp(DEPOSIT, 1, 5)), command(2, BankOp(WITHDRAW, 1, 3))
+def test_decoder_handles_run_with_noops() -> None:
+    first, last = make_command(1, BankOp(DEPOSIT, 1, 5)), make_command(2, BankOp(WITHDRAW, 1, 3))
     run = msgspec.msgpack.encode(first) + NOOP + msgspec.msgpack.encode(last)
-    assert a_state().decoder.decode(array_of(run, 3)) == [first, None, last]
+    assert make_state().decoder.decode(wrap_in_array(run, 3)) == [first, None, last]
 
 
-# --- Pictures
+# Snapshots
 
 ops = st.builds(
     BankOp,
@@ -156,7 +161,11 @@ histories = st.lists(
     st.one_of(
         st.none(),
         st.builds(
-            command, st.integers(1, 12), ops, st.sampled_from([3, 4, 3 + LIMITS.shards, 2**63 - 1]), st.integers(1, 4)
+            make_command,
+            st.integers(1, 12),
+            ops,
+            st.sampled_from([3, 4, 3 + LIMITS.shards, 2**63 - 1]),
+            st.integers(1, 4),
         ),
     ),
     min_size=1,
@@ -165,8 +174,8 @@ histories = st.lists(
 cuts = st.lists(st.integers(0, 40), max_size=5).map(sorted)
 
 
-def play(state: ReplicatedState, history: Sequence[BankCommand | None], cuts: Sequence[int]) -> list[Any]:
-    """Apply a history in batches that end at `cuts`."""
+def apply_history(state: ReplicatedState, history: Sequence[BankCommand | None], cuts: Sequence[int]) -> list[Any]:
+    """Apply a history in batches that end at the indexes in `cuts`."""
     results: list[Any] = []
     for start, stop in zip([0, *cuts], [*cuts, len(history)], strict=True):
         results += state.apply(state.applied + 1, history[start:stop])
@@ -174,206 +183,212 @@ def play(state: ReplicatedState, history: Sequence[BankCommand | None], cuts: Se
 
 
 @given(histories, cuts, cuts)
-def test_replicas_with_equal_slots_are_equal_whatever_the_batches_were(  # [EQ]
+def test_state_is_independent_of_batching(
     history: list[BankCommand | None], cuts: list[int], other_cuts: list[int]
 ) -> None:
-    one, other = a_state(), a_state()
-    assert play(one, history, cuts) == play(other, history, other_cuts)
-    assert digest(one) == digest(other)
+    replica, other = make_state(), make_state()
+    assert apply_history(replica, history, cuts) == apply_history(other, history, other_cuts)
+    assert compute_digest(replica) == compute_digest(other)
 
 
 @given(histories, histories, st.integers(0, 8))
-def test_a_picture_shows_the_slot_at_which_it_was_started_whatever_is_applied_meanwhile(
-    before: list[BankCommand | None], after: list[BankCommand | None], pieces_first: int
+def test_snapshot_is_isolated_from_later_commands(
+    before: list[BankCommand | None], after: list[BankCommand | None], interleaved_chunks: int
 ) -> None:
-    state, quiet = a_state(), a_state()
-    play(state, before, [])
-    play(quiet, before, [])
-    picture = state.photograph()
-    taken = []
+    state, reference = make_state(), make_state()
+    apply_history(state, before, [])
+    apply_history(reference, before, [])
+    builder = state.begin_snapshot()
+    chunks = []
     for cmd in after:
-        if pieces_first:
-            pieces_first -= 1
-            taken.append(picture.next_piece())
+        if interleaved_chunks:
+            interleaved_chunks -= 1
+            chunks.append(builder.next_chunk())
         state.apply(state.applied + 1, [cmd])
-    while (piece := picture.next_piece()) is not None:
-        taken.append(piece)
-    assert picture.slot == quiet.applied
-    assert [piece for piece in taken if piece is not None] == list(pieces_of(quiet))
-    assert picture.digest() == digest(quiet)
+    while (chunk := builder.next_chunk()) is not None:
+        chunks.append(chunk)
+    assert builder.slot == reference.applied
+    assert [chunk for chunk in chunks if chunk is not None] == list(iter_snapshot_chunks(reference))
+    assert builder.digest() == compute_digest(reference)
 
 
 @given(histories, histories)
-def test_a_replica_that_installed_a_picture_goes_on_like_the_others(  # [rule 28, scenario 25]
+def test_restored_replica_behaves_like_original(  # [rule 28, scenario 25]
     before: list[BankCommand | None], after: list[BankCommand | None]
 ) -> None:
-    state = a_state()
-    play(state, before, [])
-    other = copy_of(state)
-    assert contents(other) == contents(state)
-    assert digest(other) == digest(state)
-    assert play(other, after, []) == play(state, after, [])
-    assert digest(other) == digest(state)
+    state = make_state()
+    apply_history(state, before, [])
+    other = clone_via_snapshot(state)
+    assert dump_tables(other) == dump_tables(state)
+    assert compute_digest(other) == compute_digest(state)
+    assert apply_history(other, after, []) == apply_history(state, after, [])
+    assert compute_digest(other) == compute_digest(state)
 
 
-def test_two_states_that_differ_in_anything_have_different_digests() -> None:
-    deposit = command(1, BankOp(DEPOSIT, 17, 100))
+def test_different_states_have_different_digests() -> None:
+    deposit = make_command(1, BankOp(DEPOSIT, 17, 100))
     histories: list[list[BankCommand | None]] = [
         [None],
         [None, None],
         [deposit],
-        [command(1, BankOp(DEPOSIT, 17, 101))],
-        [command(1, BankOp(DEPOSIT, 18, 100))],
-        [command(2, BankOp(DEPOSIT, 17, 100))],
-        [command(1, BankOp(DEPOSIT, 17, 100), client=8)],
-        [command(2, BankOp(DEPOSIT, 17, 100), ack=2)],
+        [make_command(1, BankOp(DEPOSIT, 17, 101))],
+        [make_command(1, BankOp(DEPOSIT, 18, 100))],
+        [make_command(2, BankOp(DEPOSIT, 17, 100))],
+        [make_command(1, BankOp(DEPOSIT, 17, 100), client=8)],
+        [make_command(2, BankOp(DEPOSIT, 17, 100), ack=2)],
         [deposit, deposit],
     ]
     digests = set()
     for history in histories:
-        state = a_state()
-        play(state, history, [])
-        digests.add(digest(state))
+        state = make_state()
+        apply_history(state, history, [])
+        digests.add(compute_digest(state))
     assert len(digests) == len(histories)
 
 
-def test_the_same_part_in_another_table_has_another_digest() -> None:
-    assert digest_of(0, [encoded((0, [[1, 2]]))]) != digest_of(0, [encoded((1, [[1, 2]]))])
+def test_digest_depends_on_table_id() -> None:
+    assert compute_snapshot_digest(0, [encode_chunk((0, [[1, 2]]))]) != compute_snapshot_digest(
+        0, [encode_chunk((1, [[1, 2]]))]
+    )
 
 
-def test_the_digest_does_not_depend_on_how_parts_are_spread_over_pieces() -> None:
-    state = a_state()
-    play(state, [command(seq, BankOp(DEPOSIT, seq, 1)) for seq in range(1, 30)], [])
-    few = len(list(pieces_of(state)))
-    state.limits = Limits(piece_bytes=1)
-    picture = state.photograph()
-    pieces = []
-    while (piece := picture.next_piece()) is not None:
-        pieces.append(piece)
-    assert len(pieces) > few
-    assert picture.digest() == digest_of(state.applied, pieces) == digest(state)
+def test_digest_is_independent_of_chunk_size() -> None:
+    state = make_state()
+    apply_history(state, [make_command(seq, BankOp(DEPOSIT, seq, 1)) for seq in range(1, 30)], [])
+    default_chunk_count = len(list(iter_snapshot_chunks(state)))
+    state.limits = Limits(chunk_bytes=1)
+    builder = state.begin_snapshot()
+    chunks = []
+    while (chunk := builder.next_chunk()) is not None:
+        chunks.append(chunk)
+    assert len(chunks) > default_chunk_count
+    assert builder.digest() == compute_snapshot_digest(state.applied, chunks) == compute_digest(state)
 
 
-@pytest.mark.parametrize("to", [2, 5000], ids=["inside one part", "into another part"])
-def test_a_picture_of_the_moment_before_a_transfer_shows_neither_side_of_it(to: int) -> None:
-    state = a_state()
-    play(state, [command(1, BankOp(DEPOSIT, account, 100), client=account) for account in (*range(1, 2000), to)], [])
-    before = digest(state)
-    picture = state.photograph()
-    play(state, [command(3, BankOp(TRANSFER, 1, 60, to))], [])
-    while picture.next_piece() is not None:
+@pytest.mark.parametrize("destination", [2, 5000], ids=["same shard", "different shard"])
+def test_snapshot_excludes_both_sides_of_later_transfer(destination: int) -> None:
+    state = make_state()
+    apply_history(
+        state,
+        [make_command(1, BankOp(DEPOSIT, account, 100), client=account) for account in (*range(1, 2000), destination)],
+        [],
+    )
+    before = compute_digest(state)
+    builder = state.begin_snapshot()
+    apply_history(state, [make_command(3, BankOp(TRANSFER, 1, 60, destination))], [])
+    while builder.next_chunk() is not None:
         pass
-    assert picture.digest() == before
+    assert builder.digest() == before
 
 
-def test_pieces_stay_far_below_their_limit_and_together_hold_every_row() -> None:
-    state = a_state()
+def test_chunks_are_bounded_and_contain_all_rows() -> None:
+    state = make_state()
     accounts = state.application.accounts  # type: ignore[attr-defined]
     for account in range(100_000):
         accounts.writable(account)[account] = 10**12 + account
-    pieces = list(pieces_of(state))
-    assert len(pieces) > 3
-    assert all(len(piece) < 2 * LIMITS.piece_bytes < SNAPSHOT_PIECE_BYTES_MAX for piece in pieces)
-    other = copy_of(state)
-    assert contents(other) == contents(state)
+    chunks = list(iter_snapshot_chunks(state))
+    assert len(chunks) > 3
+    assert all(len(chunk) < 2 * LIMITS.chunk_bytes < SNAPSHOT_CHUNK_BYTES_MAX for chunk in chunks)
+    other = clone_via_snapshot(state)
+    assert dump_tables(other) == dump_tables(state)
 
 
-# --- Installing what is wrong
+# Invalid snapshots
 
 
-def installed_pieces() -> tuple[int, list[bytes], str]:
-    state = a_state()
-    play(state, [command(1, BankOp(DEPOSIT, 17, 100)), command(2, BankOp(DEPOSIT, 2000, 5))], [])
-    return state.applied, list(pieces_of(state)), digest(state)
+def make_snapshot() -> tuple[int, list[bytes], str]:
+    state = make_state()
+    apply_history(state, [make_command(1, BankOp(DEPOSIT, 17, 100)), make_command(2, BankOp(DEPOSIT, 2000, 5))], [])
+    return state.applied, list(iter_snapshot_chunks(state)), compute_digest(state)
 
 
-def corrupted(pieces: list[bytes]) -> list[bytes]:
-    return [pieces[0][:-1] + bytes([pieces[0][-1] ^ 1]), *pieces[1:]]
+def flip_bit(chunks: list[bytes]) -> list[bytes]:
+    return [chunks[0][:-1] + bytes([chunks[0][-1] ^ 1]), *chunks[1:]]
 
 
-def encoded(*parts: Any) -> bytes:
-    return msgspec.msgpack.encode([(index, len(rows), msgspec.msgpack.encode(rows)[1:]) for index, rows in parts])
+def encode_chunk(*sections: Any) -> bytes:
+    return msgspec.msgpack.encode([(index, len(rows), msgspec.msgpack.encode(rows)[1:]) for index, rows in sections])
 
 
-@pytest.mark.parametrize("what", ["a flipped bit", "a missing piece", "another slot", "another digest"])
-def test_a_picture_without_its_digest_is_refused_and_changes_nothing(what: str) -> None:
-    slot, pieces, name = installed_pieces()
-    match what:
+@pytest.mark.parametrize("fault", ["a flipped bit", "a missing chunk", "another slot", "another digest"])
+def test_digest_mismatch_is_rejected_without_changing_state(fault: str) -> None:
+    slot, chunks, expected_digest = make_snapshot()
+    match fault:
         case "a flipped bit":
-            pieces = corrupted(pieces)
-        case "a missing piece":
-            pieces = pieces[1:]
+            chunks = flip_bit(chunks)
+        case "a missing chunk":
+            chunks = chunks[1:]
         case "another slot":
             slot += 1
         case _:
-            name = "0" * 64
-    state = a_state()
-    play(state, [command(1, BankOp(DEPOSIT, 1, 1))], [])
-    before = digest(state)
+            expected_digest = "0" * 64
+    state = make_state()
+    apply_history(state, [make_command(1, BankOp(DEPOSIT, 1, 1))], [])
+    before = compute_digest(state)
     with pytest.raises(SnapshotError, match="digest"):
-        state.install(slot, pieces, name)
-    assert digest(state) == before
+        state.install(slot, chunks, expected_digest)
+    assert compute_digest(state) == before
 
 
 @pytest.mark.parametrize(
-    "piece",
+    "chunk",
     [
-        pytest.param(b"", id="an empty piece"),
-        pytest.param(b"\xc1", id="no msgpack"),
+        pytest.param(b"", id="empty chunk"),
+        pytest.param(b"\xc1", id="invalid msgpack"),
         pytest.param(msgspec.msgpack.encode({"accounts": []}), id="a map"),
-        pytest.param(encoded((9, [[1, 2]])), id="a table that does not exist"),
-        pytest.param(encoded((-1, [[1, 2]])), id="a table before the first"),
-        pytest.param(encoded((2**40, [[1, 2]])), id="a table beyond all bounds"),
-        pytest.param(encoded((1, [["one", 2]])), id="a row of another type"),
+        pytest.param(encode_chunk((9, [[1, 2]])), id="unknown table"),
+        pytest.param(encode_chunk((-1, [[1, 2]])), id="negative table ID"),
+        pytest.param(encode_chunk((2**40, [[1, 2]])), id="table ID out of range"),
+        pytest.param(encode_chunk((1, [["one", 2]])), id="wrong row type"),
         pytest.param(
-            encoded((0, [[7, [1, 1, {1: [17, 0, "text", None]}]]])).replace(b"text", b"te\xfft"),
+            encode_chunk((0, [[7, [1, 1, {1: [17, 0, "text", None]}]]])).replace(b"text", b"te\xfft"),
             id="text that is not UTF-8",
         ),
-        pytest.param(b"\x91" * 100_000, id="arrays in arrays in arrays"),
-        pytest.param(encoded((0, [[7, [1, 1, {1: "no result"}]]])), id="an answer of another type"),
-        pytest.param(encoded((1, [[1, 2]])) + b"\x00", id="bytes behind the end"),
+        pytest.param(b"\x91" * 100_000, id="excessive nesting"),
+        pytest.param(encode_chunk((0, [[7, [1, 1, {1: "no result"}]]])), id="wrong result type"),
+        pytest.param(encode_chunk((1, [[1, 2]])) + b"\x00", id="trailing bytes"),
     ],
 )
-def test_a_picture_that_does_not_decode_is_refused_and_changes_nothing(piece: bytes) -> None:
-    good = encoded((1, [[5, 5]]))
-    state = a_state()
-    play(state, [command(1, BankOp(DEPOSIT, 1, 1))], [])
-    before = digest(state)
+def test_malformed_snapshot_is_rejected_without_changing_state(chunk: bytes) -> None:
+    valid_chunk = encode_chunk((1, [[5, 5]]))
+    state = make_state()
+    apply_history(state, [make_command(1, BankOp(DEPOSIT, 1, 1))], [])
+    before = compute_digest(state)
     with pytest.raises(SnapshotError, match="decode"):
-        state.install(10, [good, piece], digest_of(10, [good, piece]))
-    assert digest(state) == before
+        state.install(10, [valid_chunk, chunk], compute_snapshot_digest(10, [valid_chunk, chunk]))
+    assert compute_digest(state) == before
 
 
-def test_a_picture_being_taken_survives_an_install() -> None:
-    state = a_state()
-    play(state, [command(1, BankOp(DEPOSIT, 17, 100))], [])
-    expected = digest(state)
-    picture = state.photograph()
-    state.install(*installed_pieces())
-    while picture.next_piece() is not None:
+def test_snapshot_in_progress_survives_install() -> None:
+    state = make_state()
+    apply_history(state, [make_command(1, BankOp(DEPOSIT, 17, 100))], [])
+    expected = compute_digest(state)
+    builder = state.begin_snapshot()
+    state.install(*make_snapshot())
+    while builder.next_chunk() is not None:
         pass
-    assert picture.digest() == expected
+    assert builder.digest() == expected
 
 
-KEYS = {
-    "neighbours": lambda number: number,
+KEY_PATTERNS = {
+    "consecutive": lambda number: number,
     "1024 apart": lambda number: 5 + 1024 * number,
     "far apart": lambda number: number * 2**33,
 }
 
 
-@pytest.mark.parametrize("name", KEYS)
-def test_no_choice_of_keys_makes_a_step_of_a_picture_or_a_write_beside_it_long(name: str) -> None:
-    """Steps are counted in bytes and rows, as time depends on the machine."""
-    state = a_state()
-    accounts = [KEYS[name](number) for number in range(60_000)]
-    state.apply(0, [command(1, BankOp(DEPOSIT, account, 1), client=account) for account in accounts])
-    picture = state.photograph()
-    pieces: list[bytes] = []
-    while (piece := picture.next_piece()) is not None:
-        pieces.append(piece)
-    assert max(map(len, pieces)) < 2 * LIMITS.piece_bytes
-    assert max(len(part) for table in state.tables().values() for part in table.parts) <= LIMITS.part_rows
-    other = a_state()
-    other.install(picture.slot, pieces, picture.digest())
-    assert contents(other) == contents(state)
+@pytest.mark.parametrize("name", KEY_PATTERNS)
+def test_chunk_and_shard_sizes_are_bounded_for_any_key_pattern(name: str) -> None:
+    """Work is measured in bytes and rows, because timing depends on the host."""
+    state = make_state()
+    accounts = [KEY_PATTERNS[name](number) for number in range(60_000)]
+    state.apply(0, [make_command(1, BankOp(DEPOSIT, account, 1), client=account) for account in accounts])
+    builder = state.begin_snapshot()
+    chunks: list[bytes] = []
+    while (chunk := builder.next_chunk()) is not None:
+        chunks.append(chunk)
+    assert max(map(len, chunks)) < 2 * LIMITS.chunk_bytes
+    assert max(len(shard) for table in state.tables().values() for shard in table.shards) <= LIMITS.shard_rows
+    other = make_state()
+    other.install(builder.slot, chunks, builder.digest())
+    assert dump_tables(other) == dump_tables(state)

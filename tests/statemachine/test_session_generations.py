@@ -1,4 +1,4 @@
-"""Sessions where replicas apply commands in different orders: counted in generations, and gone at barriers only."""
+"""Tests for sessions without a total order, which age in generations and are evicted at barriers."""
 
 from collections.abc import Iterable
 
@@ -7,88 +7,88 @@ import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.limits import LIMITS, Limits
-from paxos_twisted.protocol.command import Barrier, Command, array_of
+from paxos_twisted.protocol.command import Barrier, Command, wrap_in_array
 from paxos_twisted.statemachine import sessions
-from paxos_twisted.statemachine.replicated_state import ENGINE_PART, ReplicatedState, is_refusal
-from paxos_twisted.statemachine.users import session_id
+from paxos_twisted.statemachine.replicated_state import ENGINE_STATE_ID, ReplicatedState, is_rejection
+from paxos_twisted.statemachine.users import make_session_id
 
 
-def state(expiry: int = 10**6, limits: Limits = LIMITS) -> ReplicatedState:
-    return ReplicatedState(Bank(), expiry, is_ordered=False, limits=limits)
+def make_state(ttl_slots: int = 10**6, limits: Limits = LIMITS) -> ReplicatedState:
+    return ReplicatedState(Bank(), ttl_slots, is_ordered=False, limits=limits)
 
 
-def command(client: int, seq: int = 1, birth: int = 0, account: int = 1) -> Command[BankOp]:
-    return Command(client, birth, seq, 1, BankOp(DEPOSIT, account, 1))
+def make_command(client: int, seq: int = 1, session_start: int = 0, account: int = 1) -> Command[BankOp]:
+    return Command(client, session_start, seq, 1, BankOp(DEPOSIT, account, 1))
 
 
-def run(one: ReplicatedState, *commands: object) -> list[object]:
+def apply_commands(replica: ReplicatedState, *commands: object) -> list[object]:
     raw = b"".join(map(msgspec.msgpack.encode, commands))
-    return one.apply(one.applied + 1, one.decoder.decode(array_of(raw, len(commands))))
+    return replica.apply(replica.applied + 1, replica.decoder.decode(wrap_in_array(raw, len(commands))))
 
 
-def digest(one: ReplicatedState) -> str:
-    picture = one.photograph()
-    while picture.next_piece() is not None:
+def compute_digest(replica: ReplicatedState) -> str:
+    builder = replica.begin_snapshot()
+    while builder.next_chunk() is not None:
         pass
-    return picture.digest()
+    return builder.digest()
 
 
-def test_replicas_that_apply_independent_commands_in_other_orders_hold_the_same() -> None:
-    one, other = state(), state()
-    commands = [command(client, account=client) for client in range(40)]
-    run(one, *commands)
-    run(other, *reversed(commands))
-    assert digest(one) == digest(other)
-    run(one, Barrier(), command(99))
-    run(other, Barrier(), command(99))
-    assert digest(one) == digest(other)
-    assert one.birth == other.birth == 1
+def test_order_of_independent_commands_does_not_affect_state() -> None:
+    replica, other = make_state(), make_state()
+    commands = [make_command(client, account=client) for client in range(40)]
+    apply_commands(replica, *commands)
+    apply_commands(other, *reversed(commands))
+    assert compute_digest(replica) == compute_digest(other)
+    apply_commands(replica, Barrier(), make_command(99))
+    apply_commands(other, Barrier(), make_command(99))
+    assert compute_digest(replica) == compute_digest(other)
+    assert replica.session_start == other.session_start == 1
 
 
-def test_where_there_is_one_order_positions_count_as_before() -> None:
+def test_ordered_state_uses_slots_instead_of_generations() -> None:
     ordered = ReplicatedState(Bank(), 10**6)
-    ordered.apply(0, [command(1, birth=-1)])
-    assert ordered.birth == ordered.applied == 0
-    assert ordered.sessions.table.parts[1][1].active == 0
-    assert not ordered.wants_barrier
+    ordered.apply(0, [make_command(1, session_start=-1)])
+    assert ordered.session_start == ordered.applied == 0
+    assert ordered.sessions.table.shards[1][1].last_active == 0
+    assert not ordered.needs_barrier
 
 
-def busy(one: ReplicatedState, commands: Iterable[Command[BankOp]]) -> None:
-    """Apply them, and a barrier whenever the replica wants one."""
-    for each in commands:
-        run(one, msgspec.structs.replace(each, birth=one.birth))
-        if one.wants_barrier:
-            one.apply(one.applied + 1, one.decoder.decode(array_of(one.barrier, 1)))
+def apply_with_barriers(replica: ReplicatedState, commands: Iterable[Command[BankOp]]) -> None:
+    """Apply commands, inserting a barrier whenever the replica requests one."""
+    for request in commands:
+        apply_commands(replica, msgspec.structs.replace(request, session_start=replica.session_start))
+        if replica.needs_barrier:
+            replica.apply(replica.applied + 1, replica.decoder.decode(wrap_in_array(replica.barrier, 1)))
 
 
-def test_a_flood_of_sessions_neither_ends_those_of_others_nor_grows_the_table() -> None:
-    limits = Limits(shards=32, sessions_per_shard=8, sessions_visited=64)
-    one, ann = state(limits=limits), session_id(1, 7)
-    one.sessions.store(0, command(ann), "done")
-    busy(one, (command(session_id(2, number)) for number in range(10_000)))
-    assert one.birth > 100
-    assert one.sessions.table.parts[ann % 32][ann].active == 0
-    assert len(one.sessions) <= 2 * 32 * 8
+def test_session_flood_is_bounded_and_spares_other_users() -> None:
+    limits = Limits(shards=32, sessions_per_shard=8, sessions_per_barrier=64)
+    replica, ann = make_state(limits=limits), make_session_id(1, 7)
+    replica.sessions.store(0, make_command(ann), "done")
+    apply_with_barriers(replica, (make_command(make_session_id(2, number)) for number in range(10_000)))
+    assert replica.session_start > 100
+    assert replica.sessions.table.shards[ann % 32][ann].last_active == 0
+    assert len(replica.sessions) <= 2 * 32 * 8
 
 
-def test_a_session_goes_after_slots_of_silence_and_its_late_retry_is_refused() -> None:
-    one = state(expiry=80)
-    (first,) = run(one, command(7))
-    busy(one, (command(9, seq) for seq in range(1, 80)))
-    (again,) = run(one, command(7))
-    assert again == first
-    busy(one, (command(9, seq) for seq in range(80, 120)))
-    assert len(one.sessions) == 1
-    (refused,) = run(one, command(7))
-    assert is_refusal(refused)
-    assert len(run(one, command(8, birth=one.birth))) == 1
-    assert len(one.sessions) == 2
+def test_idle_session_expires_and_late_retry_is_rejected() -> None:
+    replica = make_state(ttl_slots=80)
+    (first,) = apply_commands(replica, make_command(7))
+    apply_with_barriers(replica, (make_command(9, seq) for seq in range(1, 80)))
+    (retry,) = apply_commands(replica, make_command(7))
+    assert retry == first
+    apply_with_barriers(replica, (make_command(9, seq) for seq in range(80, 120)))
+    assert len(replica.sessions) == 1
+    (rejection,) = apply_commands(replica, make_command(7))
+    assert is_rejection(rejection)
+    assert len(apply_commands(replica, make_command(8, session_start=replica.session_start))) == 1
+    assert len(replica.sessions) == 2
 
 
-def test_one_barrier_looks_at_a_bounded_number_of_sessions() -> None:
-    table = sessions.Sessions(str, 10**6, in_generations=True, limits=Limits(sessions_visited=100))
+def test_barrier_sweeps_bounded_number_of_sessions() -> None:
+    table = sessions.SessionManager(str, 10**6, uses_generations=True, limits=Limits(sessions_per_barrier=100))
     for client in range(3 * LIMITS.shards):
-        table.store(0, command(client), "done")
+        table.store(0, make_command(client), "done")
     counts = []
     while len(table):
         before = len(table)
@@ -98,75 +98,75 @@ def test_one_barrier_looks_at_a_bounded_number_of_sessions() -> None:
     assert len(counts) <= 3 * LIMITS.shards // 100 + 2
 
 
-def test_a_session_born_in_the_last_generation_of_the_evicted_one_is_taken_for_it() -> None:
-    """Birth and last activity may be the same generation: the horizon lies one above."""
-    one = state()
-    run(one, command(7, birth=0))
-    run(one, Barrier(oldest=1))
-    (refused,) = run(one, command(7, seq=2, birth=0))
-    assert is_refusal(refused)
+def test_session_started_in_evicted_generation_is_rejected() -> None:
+    """A session can start and end in one generation, so the horizon must be one higher."""
+    replica = make_state()
+    apply_commands(replica, make_command(7, session_start=0))
+    apply_commands(replica, Barrier(oldest_generation=1))
+    (rejection,) = apply_commands(replica, make_command(7, seq=2, session_start=0))
+    assert is_rejection(rejection)
 
 
-def test_a_full_part_of_the_table_is_trimmed_at_the_barrier_and_not_before() -> None:
-    one, other = state(limits=Limits(sessions_per_shard=3)), state(limits=Limits(sessions_per_shard=3))
+def test_full_shard_is_trimmed_only_at_barrier() -> None:
+    replica, other = make_state(limits=Limits(sessions_per_shard=3)), make_state(limits=Limits(sessions_per_shard=3))
     clients = [LIMITS.shards * number for number in range(1, 8)]
-    run(one, *(command(client, account=client) for client in clients))
-    run(other, *(command(client, account=client) for client in reversed(clients)))
-    assert len(one.sessions) == 7
-    for each in (one, other):
-        run(each, Barrier())
-    assert len(one.sessions) == 3
-    assert digest(one) == digest(other)
+    apply_commands(replica, *(make_command(client, account=client) for client in clients))
+    apply_commands(other, *(make_command(client, account=client) for client in reversed(clients)))
+    assert len(replica.sessions) == 7
+    for target in (replica, other):
+        apply_commands(target, Barrier())
+    assert len(replica.sessions) == 3
+    assert compute_digest(replica) == compute_digest(other)
 
 
-def test_a_replica_that_has_taken_a_picture_lets_the_same_sessions_go() -> None:
-    """Packed answers count for less. So all must pack alike, also in a part that a picture has made them copy."""
+def test_snapshot_does_not_affect_eviction() -> None:
+    """Packed results are smaller, so replicas must pack identically even in shards copied for a snapshot."""
     limits = Limits(shards=2, sessions_per_shard=4, session_bytes=1000)
-    one, other = state(limits=limits), state(limits=limits)
-    for each in one, other:
-        run(each, *(command(client, seq) for client in (1, 3) for seq in range(1, 11)), Barrier())
-        run(each, *(command(client, seq) for client in (5, 7, 9) for seq in range(1, 11)))
-    digest(one)
-    for each in one, other:
-        run(each, Barrier())
-    assert digest(one) == digest(other)
+    replica, other = make_state(limits=limits), make_state(limits=limits)
+    for target in replica, other:
+        apply_commands(target, *(make_command(client, seq) for client in (1, 3) for seq in range(1, 11)), Barrier())
+        apply_commands(target, *(make_command(client, seq) for client in (5, 7, 9) for seq in range(1, 11)))
+    compute_digest(replica)
+    for target in replica, other:
+        apply_commands(target, Barrier())
+    assert compute_digest(replica) == compute_digest(other)
 
 
-def test_a_barrier_is_wanted_after_enough_commands_or_new_sessions() -> None:
-    one = state(expiry=sessions.EXPIRY_STEPS * 5, limits=Limits(sessions_visited=4))
-    run(one, *(command(1, seq) for seq in range(1, 5)))
-    assert not one.wants_barrier
-    run(one, command(1, 5))
-    assert one.wants_barrier
-    run(one, Barrier())
-    assert not one.wants_barrier
-    run(one, command(2), command(3))
-    assert one.wants_barrier
+def test_barrier_is_needed_after_enough_commands_or_sessions() -> None:
+    replica = make_state(ttl_slots=sessions.BARRIERS_PER_TTL * 5, limits=Limits(sessions_per_barrier=4))
+    apply_commands(replica, *(make_command(1, seq) for seq in range(1, 5)))
+    assert not replica.needs_barrier
+    apply_commands(replica, make_command(1, 5))
+    assert replica.needs_barrier
+    apply_commands(replica, Barrier())
+    assert not replica.needs_barrier
+    apply_commands(replica, make_command(2), make_command(3))
+    assert replica.needs_barrier
 
 
-def test_a_barrier_is_wanted_when_answers_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only barriers remove them, and with a long expiry none would come."""
-    monkeypatch.setattr(sessions, "ANSWERS_ADDED_MAX", 10)
-    one = state(expiry=10**15)
-    run(one, *(msgspec.structs.replace(command(1, seq), ack=seq) for seq in range(1, 100)))
-    assert not one.wants_barrier, "this client acknowledges"
-    run(one, *(command(2, seq) for seq in range(1, 12)))
-    assert one.wants_barrier
-    run(one, Barrier())
-    assert not one.wants_barrier
+def test_barrier_is_needed_when_results_accumulate(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only barriers evict results, and a long TTL alone would never trigger one."""
+    monkeypatch.setattr(sessions, "RESULTS_PER_BARRIER", 10)
+    replica = make_state(ttl_slots=10**15)
+    apply_commands(replica, *(msgspec.structs.replace(make_command(1, seq), ack=seq) for seq in range(1, 100)))
+    assert not replica.needs_barrier, "acknowledged results do not accumulate"
+    apply_commands(replica, *(make_command(2, seq) for seq in range(1, 12)))
+    assert replica.needs_barrier
+    apply_commands(replica, Barrier())
+    assert not replica.needs_barrier
 
 
-def test_the_engines_part_travels_in_the_snapshot_and_state_digests_do_not_know_it() -> None:
-    one = state()
-    run(one, *(command(client) for client in range(5)))
-    part = bytes(range(256)) * 3000
-    picture = one.photograph()
-    picture.add_engine_part(part)
-    pieces = []
-    while (piece := picture.next_piece()) is not None:
-        pieces.append(piece)
-    other = state()
-    other.install(one.applied, pieces, picture.digest())
-    assert other.engine_part == part
-    assert digest(other) == digest(one)
-    assert ENGINE_PART == 255
+def test_engine_state_is_in_snapshot_but_not_in_state_digest() -> None:
+    replica = make_state()
+    apply_commands(replica, *(make_command(client) for client in range(5)))
+    engine_state = bytes(range(256)) * 3000
+    builder = replica.begin_snapshot()
+    builder.set_engine_state(engine_state)
+    chunks = []
+    while (chunk := builder.next_chunk()) is not None:
+        chunks.append(chunk)
+    other = make_state()
+    other.install(replica.applied, chunks, builder.digest())
+    assert other.engine_state == engine_state
+    assert compute_digest(other) == compute_digest(replica)
+    assert ENGINE_STATE_ID == 255

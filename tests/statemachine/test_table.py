@@ -1,4 +1,4 @@
-"""Tables that are photographed while they change, and stay quick whatever keys they are given."""
+"""Tests for copy-on-write tables and their bounds under arbitrary key patterns."""
 
 from collections.abc import Iterator
 from itertools import pairwise
@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from paxos_twisted.common.limits import LIMITS
-from paxos_twisted.protocol.command import array_of
-from paxos_twisted.statemachine.table import Rows, Table, undo
+from paxos_twisted.protocol.command import wrap_in_array
+from paxos_twisted.statemachine.table import EncodedRows, Table, roll_back
 
-PART_ROWS = 4
-"""Few, so that parts are cut and joined all the time."""
+SHARD_ROWS = 4
+"""Tiny shard size, so that splits and merges are frequent."""
 
 keys = st.integers(0, 30)
 
@@ -24,31 +24,31 @@ class Row(msgspec.Struct, array_like=True):
     values: list[int]
 
 
-class Shot:
-    """A picture being taken, and what it must show."""
+class PendingSnapshot:
+    """A partially consumed view and the rows that it must produce."""
 
-    def __init__(self, photograph: Iterator[Rows], shows: dict[int, tuple[int, ...]]) -> None:
-        self.photograph = photograph
-        self.shows = shows
-        self.taken: list[Rows] = []
+    def __init__(self, view: Iterator[EncodedRows], expected: dict[int, tuple[int, ...]]) -> None:
+        self.view = view
+        self.expected = expected
+        self.row_groups: list[EncodedRows] = []
 
 
-class PhotographedTable(RuleBasedStateMachine):
-    """Writes of every kind between the steps of several pictures: each picture shows the contents at its `freeze`."""
+class TableStateMachine(RuleBasedStateMachine):
+    """State machine that interleaves writes with snapshots and checks that the snapshots are isolated."""
 
     @initialize()
     def start(self) -> None:
         self.table: Table[int, Row] = Table("rows", tuple[int, Row])
-        self.table.part_rows = PART_ROWS
-        self.table.notes = []
+        self.table.shard_rows = SHARD_ROWS
+        self.table.undo_log = []
         self.expected: dict[int, tuple[int, ...]] = {}
-        self.before: dict[int, tuple[int, ...]] = {}
-        """When the operation began that is under way."""
-        self.shots: list[Shot] = []
+        self.committed: dict[int, tuple[int, ...]] = {}
+        """Expected rows at the start of the current operation."""
+        self.snapshots: list[PendingSnapshot] = []
 
     def teardown(self) -> None:
-        while self.shots:
-            self.take(0, 100)
+        while self.snapshots:
+            self.advance_snapshot(0, 100)
 
     @rule(key=keys, value=st.integers(0, 99))
     def put(self, key: int, value: int) -> None:
@@ -56,8 +56,8 @@ class PhotographedTable(RuleBasedStateMachine):
         self.expected[key] = (value,)
 
     @rule(key=keys, value=st.integers(0, 99))
-    def change_a_row_in_place(self, key: int, value: int) -> None:
-        row = self.table.change(key)
+    def update_in_place(self, key: int, value: int) -> None:
+        row = self.table.get_for_update(key)
         assert (row is None) == (key not in self.expected)
         if row is not None:
             row.values = [*row.values, value]
@@ -70,103 +70,105 @@ class PhotographedTable(RuleBasedStateMachine):
                 assert tuple(self.table.pop(key).values) == self.expected.pop(key)
 
     @rule(is_undone=st.booleans())
-    def end_an_operation(self, is_undone: bool) -> None:
-        assert self.table.notes is not None
+    def end_operation(self, is_undone: bool) -> None:
+        assert self.table.undo_log is not None
         if is_undone:
-            undo(self.table.notes)
-            self.expected = dict(self.before)
-        self.table.notes.clear()
-        self.before = dict(self.expected)
+            roll_back(self.table.undo_log)
+            self.expected = dict(self.committed)
+        self.table.undo_log.clear()
+        self.committed = dict(self.expected)
 
     @rule(contents=st.dictionaries(keys, st.lists(st.integers(0, 99), max_size=2)))
     def replace(self, contents: dict[int, list[int]]) -> None:
-        other = self.table.like()
+        other = self.table.make_empty()
         for key, values in sorted(contents.items()):
             other.load((1, msgspec.msgpack.encode((key, Row(values)))))
-        self.table.take_over(other)
-        assert self.table.notes is not None
-        self.table.notes.clear()
-        self.before = self.expected = {key: tuple(values) for key, values in contents.items()}
-        self.before = dict(self.expected)
+        self.table.replace_contents(other)
+        assert self.table.undo_log is not None
+        self.table.undo_log.clear()
+        self.committed = self.expected = {key: tuple(values) for key, values in contents.items()}
+        self.committed = dict(self.expected)
 
     @rule()
-    @precondition(lambda self: len(self.shots) < 3)
+    @precondition(lambda self: len(self.snapshots) < 3)
     def freeze(self) -> None:
-        self.shots.append(Shot(self.table.freeze(), dict(self.expected)))
+        self.snapshots.append(PendingSnapshot(self.table.freeze(), dict(self.expected)))
 
-    @rule(which=st.integers(0, 2), steps=st.integers(1, 6))
-    @precondition(lambda self: self.shots)
-    def take(self, which: int, steps: int) -> None:
-        shot = self.shots[which % len(self.shots)]
+    @rule(index=st.integers(0, 2), steps=st.integers(1, 6))
+    @precondition(lambda self: self.snapshots)
+    def advance_snapshot(self, index: int, steps: int) -> None:
+        snapshot = self.snapshots[index % len(self.snapshots)]
         for _ in range(steps):
-            rows = next(shot.photograph, None)
+            rows = next(snapshot.view, None)
             if rows is None:
-                self.develop(shot)
-                self.shots.remove(shot)
+                self.verify_snapshot(snapshot)
+                self.snapshots.remove(snapshot)
                 return
-            shot.taken.append(rows)
+            snapshot.row_groups.append(rows)
 
-    def develop(self, shot: Shot) -> None:
-        body = b"".join([body for _, body in shot.taken])
-        rows = msgspec.msgpack.decode(array_of(body, sum(count for count, _ in shot.taken)), type=list[tuple[int, Row]])
-        assert [(key, tuple(row.values)) for key, row in rows] == sorted(shot.shows.items())
-        copy = self.table.like()
-        for some in shot.taken:
-            copy.load(some)
+    def verify_snapshot(self, snapshot: PendingSnapshot) -> None:
+        body = b"".join([body for _, body in snapshot.row_groups])
+        rows = msgspec.msgpack.decode(
+            wrap_in_array(body, sum(count for count, _ in snapshot.row_groups)), type=list[tuple[int, Row]]
+        )
+        assert [(key, tuple(row.values)) for key, row in rows] == sorted(snapshot.expected.items())
+        copy = self.table.make_empty()
+        for row_group in snapshot.row_groups:
+            copy.load(row_group)
         assert list(copy.items()) == rows
 
     @invariant()
-    def the_table_itself_holds_what_was_written(self) -> None:
+    def table_matches_model(self) -> None:
         table, expected = self.table, sorted(self.expected.items())
         assert [(key, tuple(row.values)) for key, row in table.items()] == expected
         assert len(table) == len(expected)
         assert all(table.get(key) is not None for key in self.expected)
-        assert [(key, tuple(row.values)) for key, row in table.walk(7)] == [line for line in expected if line[0] >= 7]
+        assert [(key, tuple(row.values)) for key, row in table.scan(7)] == [item for item in expected if item[0] >= 7]
 
     @invariant()
-    def parts_are_neither_too_large_nor_too_many(self) -> None:
-        parts = self.table.parts
-        assert max(map(len, parts)) <= PART_ROWS
-        assert len(parts) == len(self.table.bounds) + 1 == len(self.table.is_shown)
+    def shards_are_consistent(self) -> None:
+        shards = self.table.shards
+        assert max(map(len, shards)) <= SHARD_ROWS
+        assert len(shards) == len(self.table.bounds) + 1 == len(self.table.is_shared)
         assert sorted(self.table.bounds) == self.table.bounds
 
 
-PhotographedTable.TestCase.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
-TestPhotographedTable = PhotographedTable.TestCase
+TableStateMachine.TestCase.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
+TestTableStateMachine = TableStateMachine.TestCase
 
 
-@pytest.mark.parametrize("stride", [1, -1, 1024, 2**32], ids=["up", "down", "one part of 1024", "far apart"])
-def test_no_part_grows_long_whatever_keys_are_chosen(stride: int) -> None:
+@pytest.mark.parametrize("stride", [1, -1, 1024, 2**32], ids=["up", "down", "1024 apart", "far apart"])
+def test_shard_size_is_bounded_for_any_key_pattern(stride: int) -> None:
     table: Table[int, int] = Table("rows", tuple[int, int])
     for number in range(20_000):
         table.writable(number * stride)[number * stride] = number
-    assert max(map(len, table.parts)) <= LIMITS.part_rows
-    assert len(table.parts) < 50
+    assert max(map(len, table.shards)) <= LIMITS.shard_rows
+    assert len(table.shards) < 50
 
 
-def test_parts_go_with_the_rows_that_were_in_them() -> None:
+def test_emptied_shards_are_merged() -> None:
     table: Table[int, int] = Table("rows", tuple[int, int])
-    for number in range(100_000):  # as in a queue: new ones at its end, the oldest are removed
+    for number in range(100_000):  # Queue pattern: append new keys and delete the oldest.
         table.writable(number)[number] = number
         if number >= 100:
             table.pop(number - 100)
-    assert len(table.parts) <= 3
+    assert len(table.shards) <= 3
 
 
-def test_a_part_is_copied_for_a_picture_once_by_the_first_write() -> None:
+def test_shared_shard_is_copied_once_on_first_write() -> None:
     table: Table[int, int] = Table("rows", tuple[int, int])
     table.writable(1)[1] = 10
-    before = table.parts[0]
-    photograph = table.freeze()
+    before = table.shards[0]
+    view = table.freeze()
     table.writable(1)[1] = 20
-    copy = table.parts[0]
+    copy = table.shards[0]
     assert copy is not before
     table.writable(1)[1] = 30
-    assert table.parts[0] is copy
-    assert list(photograph) == [(1, msgspec.msgpack.encode((1, 10)))]
+    assert table.shards[0] is copy
+    assert list(view) == [(1, msgspec.msgpack.encode((1, 10)))]
 
 
-def test_rows_that_are_not_in_order_are_not_loaded() -> None:
+def test_load_rejects_unsorted_rows() -> None:
     table: Table[int, int] = Table("rows", tuple[int, int])
     table.load((1, msgspec.msgpack.encode((5, 1))))
     with pytest.raises(ValueError, match="the rows of rows are not in order"):
@@ -182,14 +184,14 @@ def test_rows_that_are_not_in_order_are_not_loaded() -> None:
         pytest.param({"1": 2}, id="a map"),
     ],
 )
-def test_other_rows_are_not_loaded(row: Any) -> None:
+def test_load_rejects_rows_of_wrong_type(row: Any) -> None:
     table: Table[int, int] = Table("rows", tuple[int, int])
     with pytest.raises(msgspec.ValidationError):
         table.load((1, msgspec.msgpack.encode(row)))
     assert len(table) == 0
 
 
-def test_all_parts_are_cut_and_joined_where_their_bounds_say() -> None:
+def test_bounds_stay_consistent_after_inserts_and_deletes() -> None:
     table: Table[int, int] = Table("rows", tuple[int, int])
     for number in range(5000):
         table.writable(number)[number] = number
@@ -197,5 +199,5 @@ def test_all_parts_are_cut_and_joined_where_their_bounds_say() -> None:
         table.pop(number)
     assert all(
         max(left) < bound <= min(right)
-        for (left, right), bound in zip(pairwise(table.parts), table.bounds, strict=True)
+        for (left, right), bound in zip(pairwise(table.shards), table.bounds, strict=True)
     )

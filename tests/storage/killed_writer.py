@@ -1,8 +1,7 @@
-"""A process that writes records until it is killed, and says on standard output how far it is durable.
+"""A process that writes records until it is killed, printing each durable sequence number.
 
-    python killed_writer.py DIRECTORY
-
-Which record has which number is fixed (`record_of`), so that whoever reads the log later knows what belongs there.
+Usage: `python killed_writer.py DIRECTORY`. The records are deterministic (see `make_record`), so the test can verify
+the log afterward.
 """
 
 import os
@@ -11,24 +10,24 @@ from itertools import count
 from pathlib import Path
 from threading import Semaphore
 
-from paxos_twisted.consensus.records import LogRecord, Promised, Record, Truncated
+from paxos_twisted.consensus.records import LogRecord, PromiseRecord, Record, TruncationRecord
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from tests.storage.stores import CLUSTER, NODE, snapshot, voted
+from tests.storage.stores import CLUSTER, NODE, make_snapshot, make_vote
 
-SNAPSHOT_EVERY = 300
-
-
-def record_of(seq: int) -> LogRecord:
-    """Record number `seq`."""
-    if seq % SNAPSHOT_EVERY == 0:
-        return Promised(seq)
-    return voted(seq * 10, size=20 + 977 * seq % 9000)
+SNAPSHOT_INTERVAL = 300
 
 
-def write(path: Path) -> None:
-    """Never returns."""
+def make_record(seq: int) -> LogRecord:
+    """Return the record with sequence number `seq`."""
+    if seq % SNAPSHOT_INTERVAL == 0:
+        return PromiseRecord(seq)
+    return make_vote(seq * 10, size=20 + 977 * seq % 9000)
+
+
+def write_forever(path: Path) -> None:
+    """Append records and snapshots to the store at `path` forever."""
     outstanding = Semaphore(16)
-    seqs: dict[int, int] = {}  # write number -> number of its last record
+    seqs: dict[int, int] = {}  # Write number -> sequence number of its last record.
 
     def on_durable(write_no: int) -> None:
         os.write(1, b"%d\n" % seqs[write_no])
@@ -46,24 +45,24 @@ def write(path: Path) -> None:
         on_failed=print,
         reserve_bytes=0,
     )
-    first = store.open().last_seq + 1
-    numbers = count(1)
+    first_seq = store.open().last_seq + 1
+    write_numbers = count(1)
 
     def submit(seq: int, *records: Record) -> None:
         outstanding.acquire()
-        number = next(numbers)
+        number = next(write_numbers)
         seqs[number] = seq
         store.submit(number, records)
-        store.hand_over()
+        store.flush()
 
-    for seq in count(first):
-        if seq % SNAPSHOT_EVERY == 0:
-            end = seq * 10 - 1
-            submit(seq - 1, *snapshot(end))
-            submit(seq, record_of(seq), Truncated(end))
+    for seq in count(first_seq):
+        if seq % SNAPSHOT_INTERVAL == 0:
+            last_slot = seq * 10 - 1
+            submit(seq - 1, *make_snapshot(last_slot))
+            submit(seq, make_record(seq), TruncationRecord(last_slot))
         else:
-            submit(seq, record_of(seq))
+            submit(seq, make_record(seq))
 
 
 if __name__ == "__main__":
-    write(Path(sys.argv[1]))
+    write_forever(Path(sys.argv[1]))

@@ -1,4 +1,4 @@
-"""What the storage tests share: records, and a store whose callbacks land in queues instead of a reactor."""
+"""Record factories and a reactor-free store harness for the storage tests."""
 
 import sqlite3
 from collections.abc import Callable, Sequence
@@ -12,67 +12,70 @@ from hypothesis import strategies as st
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.records import (
-    Chosen,
-    Header,
+    AduRecord,
+    DecisionRecord,
     LogRecord,
-    Promised,
-    Reached,
+    PromiseRecord,
     Record,
-    SnapshotPiece,
-    SnapshotTaken,
-    Voted,
+    RecordHeader,
+    SnapshotChunkRecord,
+    SnapshotCompleteRecord,
+    VoteRecord,
 )
-from paxos_twisted.statemachine.replicated_state import digest_of
-from paxos_twisted.storage.checksum import Seal
+from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest
+from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted.storage.directory import create
-from paxos_twisted.storage.recovery import Recovered
+from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.sqlite_store import SqliteStore
 
 CLUSTER, NODE = "demo", NodeId(1)
-WAIT_S = 20.0
-"""Longer than any step takes, so that a broken store fails a test instead of hanging it."""
+TIMEOUT_S = 20.0
+"""Generous timeout, so that a broken store fails a test instead of hanging it."""
 
 rounds = st.integers(-1, 2**40)
 slots = st.integers(0, 2**40)
 log_records: st.SearchStrategy[LogRecord] = st.one_of(
-    st.builds(Promised, rnd=rounds),
-    st.builds(Voted, rounds, slots, st.integers(1, 500), st.binary(max_size=300), st.integers(-1, 2**40)),
-    st.builds(Chosen, slots, st.integers(1, 500), st.binary(max_size=300)),
-    st.builds(Reached, adu=st.integers(-1, 2**40)),
+    st.builds(PromiseRecord, rnd=rounds),
+    st.builds(VoteRecord, rounds, slots, st.integers(1, 500), st.binary(max_size=300), st.integers(-1, 2**40)),
+    st.builds(DecisionRecord, slots, st.integers(1, 500), st.binary(max_size=300)),
+    st.builds(AduRecord, adu=st.integers(-1, 2**40)),
 )
-headers = st.builds(Header, st.integers(-1, 2**40), st.integers(0, 500), rounds)
+headers = st.builds(RecordHeader, st.integers(-1, 2**40), st.integers(0, 500), rounds)
 
 
-def voted(slot: int, count: int = 10, size: int = 30, rnd: int = 3001) -> Voted:
-    """A vote for `count` slots from `slot` on, with recognisable values."""
-    return Voted(rnd, slot, count, (b"%d." % slot).ljust(size, b"x"), slot - 1)
+def make_vote(slot: int, count: int = 10, size: int = 30, rnd: int = 3001) -> VoteRecord:
+    """Return a vote for `count` slots starting at `slot`, with a payload that identifies the slot."""
+    return VoteRecord(rnd, slot, count, (b"%d." % slot).ljust(size, b"x"), slot - 1)
 
 
-PIECES = tuple(msgspec.msgpack.encode([(0, number, b"rows %d" % number)]) for number in range(2))
-"""Two pieces of a snapshot, as the replicated state makes them."""
+CHUNKS = tuple(msgspec.msgpack.encode([(0, number, b"rows %d" % number)]) for number in range(2))
+"""Two well-formed snapshot chunks."""
 
 
-def taken(slot: int, pieces: Sequence[bytes] = PIECES) -> SnapshotTaken:
-    """The record that makes `pieces` the snapshot of `slot`."""
-    return SnapshotTaken(slot, len(pieces), digest_of(slot, pieces))
+def make_snapshot_complete(slot: int, chunks: Sequence[bytes] = CHUNKS) -> SnapshotCompleteRecord:
+    """Return the record that commits `chunks` as the snapshot at `slot`."""
+    return SnapshotCompleteRecord(slot, len(chunks), compute_snapshot_digest(slot, chunks))
 
 
-def snapshot(slot: int, pieces: Sequence[bytes] = PIECES) -> list[Record]:
-    """A whole snapshot, as a node writes it."""
-    return [*(SnapshotPiece(slot, index, piece) for index, piece in enumerate(pieces)), taken(slot, pieces)]
+def make_snapshot(slot: int, chunks: Sequence[bytes] = CHUNKS) -> list[Record]:
+    """Return all records of a snapshot, in the order in which a node writes them."""
+    return [
+        *(SnapshotChunkRecord(slot, index, chunk) for index, chunk in enumerate(chunks)),
+        make_snapshot_complete(slot, chunks),
+    ]
 
 
-def sealed(seal: Seal, records: list[LogRecord], first: int = 1) -> dict[int, bytes]:
-    """The rows of consecutive records."""
-    rows, previous = {}, Header()
-    for seq, record in enumerate(records, first):
-        rows[seq] = seal.seal(seq, previous, record)
+def encode_rows(codec: ChecksumCodec, records: list[LogRecord], first_seq: int = 1) -> dict[int, bytes]:
+    """Encode consecutive records as rows, keyed by sequence number."""
+    rows, previous = {}, RecordHeader()
+    for seq, record in enumerate(records, first_seq):
+        rows[seq] = codec.encode_record(seq, previous, record)
         previous = record.header
     return rows
 
 
-class Store:
-    """A real store in a directory, driven without a reactor: callbacks run in the writer thread and fill queues."""
+class StoreHarness:
+    """Wrapper for a real store whose callbacks run on the writer thread and fill queues."""
 
     def __init__(self, path: Path, node: NodeId = NODE, **options: Any) -> None:
         self.durable: SimpleQueue[int] = SimpleQueue()
@@ -95,58 +98,58 @@ class Store:
         self.calls.append(getattr(function, "__qualname__", "?"))
         function(*arguments)
 
-    def open(self) -> Recovered:
+    def open(self) -> RecoveryResult:
         return self.store.open()
 
     def submit(self, *records: Record) -> int:
         self.write_no += 1
         self.store.submit(self.write_no, records)
-        self.store.hand_over()
+        self.store.flush()
         return self.write_no
 
     def wait(self, write_no: int) -> list[int]:
-        """Wait until `write_no` is durable; return what `on_durable` was called with."""
-        seen = []
-        while not seen or seen[-1] < write_no:
-            seen.append(self.durable.get(timeout=WAIT_S))
-        return seen
+        """Wait until `write_no` is durable, and return the write numbers reported meanwhile."""
+        reported = []
+        while not reported or reported[-1] < write_no:
+            reported.append(self.durable.get(timeout=TIMEOUT_S))
+        return reported
 
     def write(self, *records: Record) -> None:
         self.wait(self.submit(*records))
 
-    def wait_until_tidy(self) -> None:
-        """Wait until everything is deleted that may go. The writer does that when it has nothing else to do."""
-        while self.store._planner.has_leftovers:
+    def wait_for_deletes(self) -> None:
+        """Wait until the idle writer has planned all pending deletes."""
+        while self.store._planner.has_pending_deletes:
             sleep(0.001)
 
-    def read_piece(self, slot: int, index: int) -> bytes | None:
-        answer: SimpleQueue[bytes | None] = SimpleQueue()
-        self.store.read_piece(slot, index, answer.put)
-        return answer.get(timeout=WAIT_S)
+    def read_chunk(self, slot: int, index: int) -> bytes | None:
+        results: SimpleQueue[bytes | None] = SimpleQueue()
+        self.store.read_chunk(slot, index, results.put)
+        return results.get(timeout=TIMEOUT_S)
 
     def close(self) -> None:
         self.store.close()
-        assert self.store.join(WAIT_S)
+        assert self.store.join(TIMEOUT_S)
 
 
-def new_store(path: Path, node: NodeId = NODE, **options: Any) -> Store:
-    """A store in a new data directory, opened."""
+def create_store(path: Path, node: NodeId = NODE, **options: Any) -> StoreHarness:
+    """Create a data directory and open a store in it."""
     create(path, CLUSTER, node)
-    store = Store(path, node, **options)
+    store = StoreHarness(path, node, **options)
     store.open()
     return store
 
 
-def recovered_from(path: Path) -> Recovered:
-    """Start a node on `path`, as it is, and stop it again."""
-    store = Store(path)
+def recover_from(path: Path) -> RecoveryResult:
+    """Open and close the store at `path`, and return its recovery result."""
+    store = StoreHarness(path)
     recovered = store.open()
     store.close()
     return recovered
 
 
-def sqlite_error(text: str, code: int) -> sqlite3.OperationalError:
-    """An error as SQLite reports it."""
+def make_sqlite_error(text: str, code: int) -> sqlite3.OperationalError:
+    """Build a SQLite exception with the given error code."""
     error = sqlite3.OperationalError(text)
     error.sqlite_errorcode = code
     return error

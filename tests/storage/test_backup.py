@@ -1,4 +1,4 @@
-"""A backup gives back what it was made of, or says that it is damaged."""
+"""Tests for backup round trips and corruption detection."""
 
 import gzip
 from io import BytesIO
@@ -6,54 +6,53 @@ from io import BytesIO
 import pytest
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, pieces_of
-from paxos_twisted.storage.backup import Backup, BackupError, Head, stream
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
+from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader, stream_backup
 
 
-def state() -> ReplicatedState:
-    """A small bank."""
-    made = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
-    op = made.application.op_type
-    made.apply(Slot(0), [Command(ClientId(5), Slot(0), seq, 1, op(1, seq, 100)) for seq in range(1, 50)])
-    return made
+def make_state() -> ReplicatedState:
+    """Return a bank state with a few dozen accounts."""
+    bank = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
+    op = bank.application.op_type
+    bank.apply(Slot(0), [Command(ClientId(5), Slot(0), seq, 1, op(1, seq, 100)) for seq in range(1, 50)])
+    return bank
 
 
-BANK = state()
-HEAD = Head(NEWEST, "0.2.0", "local", "multipaxos", "bank", BANK.applied, 0)
-WHOLE = b"".join(stream(HEAD, BANK.photograph()))
+BANK = make_state()
+HEADER = BackupHeader(LATEST_FORMAT, "0.2.0", "local", "multipaxos", "bank", BANK.applied, 0)
+BACKUP_BYTES = b"".join(stream_backup(HEADER, BANK.begin_snapshot()))
 
 
-def read(data: bytes) -> list[bytes]:
-    """Its pieces."""
-    return list(Backup(BytesIO(data)))
+def read_chunks(data: bytes) -> list[bytes]:
+    return list(BackupReader(BytesIO(data)))
 
 
-def test_a_backup_has_the_pieces_and_the_digest_of_the_state() -> None:
-    backup = Backup(BytesIO(WHOLE))
-    assert backup.head == HEAD
-    assert list(backup) == list(pieces_of(BANK))
-    copy = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
-    copy.install(BANK.applied, read(WHOLE), backup.digest)
-    assert list(pieces_of(copy)) == list(pieces_of(BANK))
+def test_backup_round_trips() -> None:
+    backup = BackupReader(BytesIO(BACKUP_BYTES))
+    assert backup.header == HEADER
+    assert list(backup) == list(iter_snapshot_chunks(BANK))
+    restored = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
+    restored.install(BANK.applied, read_chunks(BACKUP_BYTES), backup.digest)
+    assert list(iter_snapshot_chunks(restored)) == list(iter_snapshot_chunks(BANK))
 
 
-def test_no_beginning_of_a_backup_is_taken_for_the_whole() -> None:
-    for size in range(len(WHOLE)):
-        with pytest.raises(BackupError, match="not complete"):
-            read(WHOLE[:size])
+def test_truncation_at_any_offset_is_detected() -> None:
+    for size in range(len(BACKUP_BYTES)):
+        with pytest.raises(BackupError, match="truncated"):
+            read_chunks(BACKUP_BYTES[:size])
 
 
-def test_no_byte_of_a_backup_can_change_unnoticed() -> None:
-    for at in range(len(WHOLE)):
+def test_corruption_of_any_byte_is_detected() -> None:
+    for offset in range(len(BACKUP_BYTES)):
         with pytest.raises(BackupError):
-            read(WHOLE[:at] + bytes([WHOLE[at] ^ 1]) + WHOLE[at + 1 :])
+            read_chunks(BACKUP_BYTES[:offset] + bytes([BACKUP_BYTES[offset] ^ 1]) + BACKUP_BYTES[offset + 1 :])
 
 
-@pytest.mark.parametrize("data", [b"", b"a letter to somebody", gzip.compress(b"x", mtime=0)[:-3]])
-def test_another_file_is_called_no_backup(data: bytes) -> None:
+@pytest.mark.parametrize("data", [b"", b"some unrelated text", gzip.compress(b"x", mtime=0)[:-3]])
+def test_unrelated_file_is_rejected(data: bytes) -> None:
     for source in (BytesIO(data), gzip.GzipFile(fileobj=BytesIO(data))):
         with pytest.raises(BackupError):
-            Backup(source)
+            BackupReader(source)

@@ -1,4 +1,4 @@
-"""Bits change in the files of a node: nothing acknowledged is forgotten, and nothing is invented.
+"""Tests that file corruption never silently loses or invents an acknowledged record.
 
 [rules 51 to 53; scenarios 42 to 46, 50, 51]
 """
@@ -15,31 +15,32 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos_twisted.consensus.records import LogRecord, Promised, SnapshotPiece, SnapshotTaken
-from paxos_twisted.storage.directory import DATABASE, WAL
-from paxos_twisted.storage.errors import StorageCorrupt
-from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted.storage.verify import examine, open_log
-from tests.storage.stores import CLUSTER, NODE, Store, new_store, snapshot, voted
+from paxos_twisted.consensus.records import LogRecord, PromiseRecord, SnapshotChunkRecord, SnapshotCompleteRecord
+from paxos_twisted.storage.directory import DATABASE_FILE, WAL_FILE
+from paxos_twisted.storage.errors import StorageCorruptError
+from paxos_twisted.storage.recovery import RecoveryResult
+from paxos_twisted.storage.verify import open_log, verify_store
+from tests.storage.stores import CLUSTER, NODE, StoreHarness, create_store, make_snapshot, make_vote
 
 RECORDS: list[LogRecord] = [
-    Promised(3001) if number % 5 == 0 else voted(number * 10, size=20 + 211 * number % 6000) for number in range(1, 41)
+    PromiseRecord(3001) if number % 5 == 0 else make_vote(number * 10, size=20 + 211 * number % 6000)
+    for number in range(1, 41)
 ]
-"""Records 1 to 40: small ones, and ones of more than a page."""
+"""Records 1 to 40, ranging from a few bytes to more than a page."""
 
-FRAME_HEADER = 24
-FRAME = FRAME_HEADER + 4096
+FRAME_HEADER_BYTES = 24
+FRAME_BYTES = FRAME_HEADER_BYTES + 4096
 
 
-class Image:
-    """A copy of the data directory of a node that was killed: what was committed is in the write-ahead file."""
+class DiskImage:
+    """A copy of a data directory that tests can corrupt."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def examine(self) -> Recovered:
+    def recover(self) -> RecoveryResult:
         with closing(open_log(self.path)) as connection:
-            return examine(self.path, connection, CLUSTER, NODE).recovered
+            return verify_store(self.path, connection, CLUSTER, NODE).recovered
 
     def flip(self, name: str, bit: int) -> None:
         data = bytearray((self.path / name).read_bytes())
@@ -47,29 +48,29 @@ class Image:
         (self.path / name).write_bytes(data)
 
     def frames(self) -> list[tuple[int, bool]]:
-        """(where it starts, whether it ends a transaction) of each frame of the current round of the file."""
-        wal = (self.path / WAL).read_bytes()
-        salts, found = wal[16:24], []
-        for start in range(32, len(wal) - FRAME + 1, FRAME):
+        """Return the `(offset, is_commit)` of each WAL frame written since the last checkpoint."""
+        wal = (self.path / WAL_FILE).read_bytes()
+        salts, wal_frames = wal[16:24], []
+        for start in range(32, len(wal) - FRAME_BYTES + 1, FRAME_BYTES):
             if wal[start + 8 : start + 16] != salts:
                 break
-            found.append((start, struct.unpack_from(">I", wal, start + 4)[0] != 0))
-        return found
+            wal_frames.append((start, struct.unpack_from(">I", wal, start + 4)[0] != 0))
+        return wal_frames
 
     def used_pages(self) -> list[int]:
-        """Where the pages of the database start that hold more than the pointer of a free page."""
-        database = (self.path / DATABASE).read_bytes()
+        """Return the offsets of the database pages that are not almost entirely zero."""
+        database = (self.path / DATABASE_FILE).read_bytes()
         return [start for start in range(0, len(database), 4096) if database.count(0, start, start + 4096) < 4080]
 
 
 @pytest.fixture(scope="module")
-def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directory of a node that was killed after 40 acknowledged records and a snapshot."""
+def killed_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the directory of a node killed after 40 records and a snapshot, all still in the WAL."""
     base = tmp_path_factory.mktemp("killed")
-    store = new_store(base / "data")
+    store = create_store(base / "data")
     for record in RECORDS[:20]:
         store.write(record)
-    store.write(*snapshot(55))
+    store.write(*make_snapshot(55))
     for record in RECORDS[20:]:
         store.write(record)
     shutil.copytree(base / "data", base / "image")
@@ -78,60 +79,60 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def stopped(killed: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The same after a clean stop: everything is in the database file."""
+def stopped_dir(killed_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a copy of `killed_dir` after a clean shutdown has checkpointed the WAL."""
     path = tmp_path_factory.mktemp("stopped") / "data"
-    shutil.copytree(killed, path)
-    store = Store(path)
+    shutil.copytree(killed_dir, path)
+    store = StoreHarness(path)
     store.open()
     store.close()
     return path
 
 
 @pytest.fixture
-def image(killed: Path, tmp_path: Path) -> Image:
-    shutil.copytree(killed, tmp_path / "data")
-    return Image(tmp_path / "data")
+def image(killed_dir: Path, tmp_path: Path) -> DiskImage:
+    shutil.copytree(killed_dir, tmp_path / "data")
+    return DiskImage(tmp_path / "data")
 
 
 @contextmanager
-def copied(path: Path) -> Iterator[Image]:
+def copy_image(path: Path) -> Iterator[DiskImage]:
     with TemporaryDirectory() as name:
         shutil.copytree(path, Path(name) / "data")
-        yield Image(Path(name) / "data")
+        yield DiskImage(Path(name) / "data")
 
 
-def transactions(frames: list[tuple[int, bool]]) -> list[list[int]]:
-    """The starts of the frames, by transaction."""
-    found: list[list[int]] = [[]]
+def group_by_transaction(frames: list[tuple[int, bool]]) -> list[list[int]]:
+    """Group frame offsets by transaction."""
+    groups: list[list[int]] = [[]]
     for start, is_commit in frames:
-        found[-1].append(start)
+        groups[-1].append(start)
         if is_commit:
-            found.append([])
-    return found[:-1]
+            groups.append([])
+    return groups[:-1]
 
 
-def test_a_killed_node_finds_everything(image: Image) -> None:
-    assert len(transactions(image.frames())) == 41
-    recovered = image.examine()
+def test_killed_node_recovers_all_records(image: DiskImage) -> None:
+    assert len(group_by_transaction(image.frames())) == 41
+    recovered = image.recover()
     assert recovered.records == RECORDS
-    assert (recovered.findings, recovered.lost, recovered.last_seq) == ([], [], 40)
+    assert (recovered.findings, recovered.lost_headers, recovered.last_seq) == ([], [], 40)
     assert recovered.snapshot is not None
 
 
-@pytest.mark.parametrize("number", [0, 1, 20, 40])
-@pytest.mark.parametrize("place", [4, 8, 16, 20, FRAME_HEADER, FRAME_HEADER + 2000], ids=str)
-def test_rot_in_the_write_ahead_file_ends_the_log_there(image: Image, number: int, place: int) -> None:
-    """SQLite takes it for a torn write. What is left is whole, and shorter: peers remember that there was more."""
-    image.flip(WAL, (transactions(image.frames())[number][0] + place) * 8)
-    recovered = image.examine()
-    left = min(number, 20) + max(number - 21, 0)  # transaction 20 is that of the snapshot
-    assert recovered.records == RECORDS[:left]
-    assert (recovered.last_seq, recovered.findings) == (left, [])
+@pytest.mark.parametrize("transaction_index", [0, 1, 20, 40])
+@pytest.mark.parametrize("offset", [4, 8, 16, 20, FRAME_HEADER_BYTES, FRAME_HEADER_BYTES + 2000], ids=str)
+def test_wal_corruption_truncates_log(image: DiskImage, transaction_index: int, offset: int) -> None:
+    """SQLite treats it as a torn write. The log is consistent but shorter, which peers detect."""
+    image.flip(WAL_FILE, (group_by_transaction(image.frames())[transaction_index][0] + offset) * 8)
+    recovered = image.recover()
+    surviving = min(transaction_index, 20) + max(transaction_index - 21, 0)  # Transaction 20 holds the snapshot.
+    assert recovered.records == RECORDS[:surviving]
+    assert (recovered.last_seq, recovered.findings) == (surviving, [])
 
 
-def rotten_rows(path: Path, *seqs: int) -> None:
-    connection = sqlite3.connect(path / DATABASE)
+def corrupt_rows(path: Path, *seqs: int) -> None:
+    connection = sqlite3.connect(path / DATABASE_FILE)
     for seq in seqs:
         (row,) = connection.execute("SELECT row FROM log WHERE seq = ?", (seq,)).fetchone()
         connection.execute("UPDATE log SET row = ? WHERE seq = ?", (row[:5] + bytes([row[5] ^ 16]) + row[6:], seq))
@@ -139,36 +140,36 @@ def rotten_rows(path: Path, *seqs: int) -> None:
     connection.close()
 
 
-def test_a_rotten_row_is_lost_until_healed_and_the_node_goes_on(stopped: Path, tmp_path: Path) -> None:
-    shutil.copytree(stopped, tmp_path / "data")
-    rotten_rows(tmp_path / "data", 7, 40)
-    store = Store(tmp_path / "data")
+def test_corrupt_row_is_reported_lost_and_store_stays_writable(stopped_dir: Path, tmp_path: Path) -> None:
+    shutil.copytree(stopped_dir, tmp_path / "data")
+    corrupt_rows(tmp_path / "data", 7, 40)
+    store = StoreHarness(tmp_path / "data")
     recovered = store.open()
-    assert recovered.lost == [RECORDS[6].header, RECORDS[39].header]
+    assert recovered.lost_headers == [RECORDS[6].header, RECORDS[39].header]
     assert len(recovered.records) == 38
-    store.write(voted(900))
+    store.write(make_vote(900))
     store.close()
-    recovered = Image(tmp_path / "data").examine()
-    assert recovered.records[-1] == voted(900)
-    assert recovered.lost == [RECORDS[6].header, RECORDS[39].header]
+    recovered = DiskImage(tmp_path / "data").recover()
+    assert recovered.records[-1] == make_vote(900)
+    assert recovered.lost_headers == [RECORDS[6].header, RECORDS[39].header]
 
 
-def test_two_rotten_neighbours_are_a_lost_disk(stopped: Path, tmp_path: Path) -> None:
-    shutil.copytree(stopped, tmp_path / "data")
-    rotten_rows(tmp_path / "data", 7, 8)
-    with pytest.raises(StorageCorrupt, match="neither record 7 nor the copy of its header can be read"):
-        Store(tmp_path / "data").open()
+def test_adjacent_corrupt_rows_are_unrecoverable(stopped_dir: Path, tmp_path: Path) -> None:
+    shutil.copytree(stopped_dir, tmp_path / "data")
+    corrupt_rows(tmp_path / "data", 7, 8)
+    with pytest.raises(StorageCorruptError, match="neither record 7 nor the copy of its header can be read"):
+        StoreHarness(tmp_path / "data").open()
 
 
-def check_is_safe(image: Image) -> str:
-    """A start-up either refuses, or knows each record, or knows which one it has lost."""
+def assert_recovery_is_safe(image: DiskImage) -> str:
+    """Assert that recovery either fails or accounts for every record as read or lost."""
     try:
-        recovered = image.examine()
-    except StorageCorrupt:
-        return "refused"
+        recovered = image.recover()
+    except StorageCorruptError:
+        return "rejected"
     assert recovered.last_seq == 40
     unread = iter(recovered.records)
-    lost = iter(recovered.lost)
+    lost = iter(recovered.lost_headers)
     current = next(unread, None)
     for record in RECORDS:
         if record == current:
@@ -177,55 +178,55 @@ def check_is_safe(image: Image) -> str:
             assert next(lost) == record.header
     assert current is None
     assert next(lost, None) is None
-    assert len(recovered.findings) == len(recovered.lost) + (recovered.snapshot_lost is not None)
-    if recovered.snapshot_lost is None:
-        *pieces, taken = snapshot(55)
-        assert isinstance(taken, SnapshotTaken)
-        assert recovered.snapshot == taken
-        assert recovered.pieces == [piece.data for piece in pieces if isinstance(piece, SnapshotPiece)]
-    return "healed" if recovered.findings else "untouched"
+    assert len(recovered.findings) == len(recovered.lost_headers) + (recovered.lost_snapshot_slot is not None)
+    if recovered.lost_snapshot_slot is None:
+        *chunks, snapshot_record = make_snapshot(55)
+        assert isinstance(snapshot_record, SnapshotCompleteRecord)
+        assert recovered.snapshot == snapshot_record
+        assert recovered.chunks == [chunk.data for chunk in chunks if isinstance(chunk, SnapshotChunkRecord)]
+    return "recoverable" if recovered.findings else "untouched"
 
 
-def test_a_schema_that_is_no_text_any_more(stopped: Path) -> None:
-    """SQLite quotes it in its complaint, which then is no text either."""
-    with copied(stopped) as image:
-        image.flip(DATABASE, 4096 * 8 - 1)  # the first page ends with how the first table was made
-        with pytest.raises(StorageCorrupt, match=r"node\.db is damaged"):
-            image.examine()
+def test_non_utf8_schema_is_reported_as_corruption(stopped_dir: Path) -> None:
+    """SQLite quotes the schema in its error message, which then cannot be decoded either."""
+    with copy_image(stopped_dir) as image:
+        image.flip(DATABASE_FILE, 4096 * 8 - 1)  # The first page ends with the first CREATE TABLE statement.
+        with pytest.raises(StorageCorruptError, match=r"node\.db is corrupt"):
+            image.recover()
 
 
 @settings(max_examples=60)
 @given(data=st.data())
-def test_one_bit_anywhere_in_the_database(stopped: Path, data: st.DataObject) -> None:
-    with copied(stopped) as image:
-        # Most of the file is free space, for a fast start.
+def test_any_bit_flip_in_database_is_safe(stopped_dir: Path, data: st.DataObject) -> None:
+    with copy_image(stopped_dir) as image:
+        # Most of the file is free pages left by WAL preallocation.
         image.flip(
-            DATABASE, data.draw(st.sampled_from(image.used_pages())) * 8 + data.draw(st.integers(0, 4096 * 8 - 1))
+            DATABASE_FILE, data.draw(st.sampled_from(image.used_pages())) * 8 + data.draw(st.integers(0, 4096 * 8 - 1))
         )
-        check_is_safe(image)
+        assert_recovery_is_safe(image)
 
 
 @settings(max_examples=60)
 @given(data=st.data())
-def test_one_bit_anywhere_in_the_write_ahead_file(killed: Path, data: st.DataObject) -> None:
-    with copied(killed) as image:
+def test_any_bit_flip_in_wal_leaves_log_prefix(killed_dir: Path, data: st.DataObject) -> None:
+    with copy_image(killed_dir) as image:
         starts = [start for start, _ in image.frames()]
-        image.flip(WAL, data.draw(st.sampled_from(starts)) * 8 + data.draw(st.integers(0, FRAME * 8 - 1)))
-        recovered = image.examine()
+        image.flip(WAL_FILE, data.draw(st.sampled_from(starts)) * 8 + data.draw(st.integers(0, FRAME_BYTES * 8 - 1)))
+        recovered = image.recover()
         assert recovered.records == RECORDS[: recovered.last_seq]
         assert recovered.findings == []
 
 
 @settings(max_examples=30)
 @given(data=st.data())
-def test_one_lost_page_write(stopped: Path, data: st.DataObject) -> None:
-    """A page of the database that never reached the disk, although the disk said so: zeros, or another page."""
-    with copied(stopped) as image:
-        database = bytearray((image.path / DATABASE).read_bytes())
+def test_lost_page_write_is_safe(stopped_dir: Path, data: st.DataObject) -> None:
+    """A lost or misdirected write leaves a page with zeros or with another page's contents."""
+    with copy_image(stopped_dir) as image:
+        database = bytearray((image.path / DATABASE_FILE).read_bytes())
         pages = len(database) // 4096
         page = data.draw(st.integers(0, pages - 1))
         other = data.draw(st.integers(0, pages))
         contents = bytes(4096) if other == pages else database[other * 4096 : other * 4096 + 4096]
         database[page * 4096 : page * 4096 + 4096] = contents
-        (image.path / DATABASE).write_bytes(database)
-        check_is_safe(image)
+        (image.path / DATABASE_FILE).write_bytes(database)
+        assert_recovery_is_safe(image)

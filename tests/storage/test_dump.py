@@ -1,4 +1,4 @@
-"""What a person sees who looks into a data directory."""
+"""Tests for the data directory dump tool."""
 
 import shutil
 import sqlite3
@@ -7,28 +7,28 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.node_metadata import PeerSeen, Standing
-from paxos_twisted.consensus.records import Chosen, Promised, Reached
-from paxos_twisted.storage.directory import DATABASE, create
+from paxos_twisted.consensus.node_metadata import NodeMetadata, PeerWatermark
+from paxos_twisted.consensus.records import AduRecord, DecisionRecord, PromiseRecord
+from paxos_twisted.storage.directory import DATABASE_FILE, create
 from paxos_twisted.storage.dump import main
-from tests.storage.stores import CLUSTER, NODE, Store, new_store, snapshot, voted
+from tests.storage.stores import CLUSTER, NODE, StoreHarness, create_store, make_snapshot, make_vote
 
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """The directory of a node that was killed."""
-    store = new_store(tmp_path / "live")
-    store.write(Promised(3001), voted(0), Chosen(10, 1, b"x"), Reached(10))
-    store.write(Standing(is_member=True, peers=(PeerSeen(NodeId(2), 3, "5eed", 7),)))
-    store.write(*snapshot(5))
+    """Return the data directory of a killed node."""
+    store = create_store(tmp_path / "live")
+    store.write(PromiseRecord(3001), make_vote(0), DecisionRecord(10, 1, b"x"), AduRecord(10))
+    store.write(NodeMetadata(is_member=True, peers=(PeerWatermark(NodeId(2), 3, "5eed", 7),)))
+    store.write(*make_snapshot(5))
     shutil.copytree(tmp_path / "live", tmp_path / "data")
     store.close()
     return tmp_path / "data"
 
 
-def rot(directory: Path, *seqs: int) -> None:
-    """One byte of these rows changes."""
-    connection = sqlite3.connect(directory / DATABASE)
+def corrupt_rows(directory: Path, *seqs: int) -> None:
+    """Flip one bit in each of the given rows."""
+    connection = sqlite3.connect(directory / DATABASE_FILE)
     for seq in seqs:
         (row,) = connection.execute("SELECT row FROM log WHERE seq = ?", (seq,)).fetchone()
         connection.execute("UPDATE log SET row = ? WHERE seq = ?", (row[:-1] + bytes([row[-1] ^ 1]), seq))
@@ -36,56 +36,58 @@ def rot(directory: Path, *seqs: int) -> None:
     connection.close()
 
 
-def test_a_whole_log(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_dump_shows_log_without_modifying_it(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     before = {entry.name: entry.read_bytes() for entry in directory.iterdir()}
     assert main([str(directory)]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[:2] == ["cluster    demo", "node       1"]
     assert lines[4:7] == [
-        "standing   member",
-        "peer       node 2 had started 3 times, and written record 7",
-        "log        4 records are kept: 1 to 4",
+        "state      member",
+        "peer       node 2, incarnation 3, last record 7",
+        "log        4 records retained: 1 to 4",
     ]
-    assert lines[7].startswith("snapshot   of slot 5, 2 pieces, ")
+    assert lines[7].startswith("snapshot   of slot 5, 2 chunks, ")
     assert lines[8:] == [
-        "finding    none: all is well",
+        "finding    none",
         "rows       4",
-        "         1 promised  round 3001",
-        "         2 voted     round 3001, slots 0 to 9, 30 bytes, decided up to -1",
-        "         3 chosen    slot 10, 1 bytes",
-        "         4 reached   decided up to 10",
+        "         1 PromiseRecord      round 3001",
+        "         2 VoteRecord         round 3001, slots 0 to 9, 30 bytes, decided up to -1",
+        "         3 DecisionRecord     slot 10, 1 bytes",
+        "         4 AduRecord          decided up to 10",
     ]
     assert {entry.name: entry.read_bytes() for entry in directory.iterdir()} == before
 
 
-def test_an_empty_log(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_dump_of_empty_log(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     create(tmp_path, CLUSTER, NODE)
     assert main([str(tmp_path)]) == 0
     assert "log        empty\n" in capsys.readouterr().out
 
 
-def test_only_the_last_rows(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tail_option_limits_rows(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([str(directory), "--tail", "1"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[-2:] == ["rows       4", "         4 reached   decided up to 10"]
+    assert lines[-2:] == ["rows       4", "         4 AduRecord          decided up to 10"]
 
 
-def test_a_finding_has_its_own_exit_code(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    rot(directory, 2)
+def test_recoverable_corruption_exits_with_1(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    corrupt_rows(directory, 2)
     assert main([str(directory)]) == 1
-    assert "finding    record 2 has a wrong checksum. It held a vote of round 3001" in capsys.readouterr().out
+    assert "finding    record 2 has an invalid checksum. It contained a vote of round 3001" in capsys.readouterr().out
 
 
-def test_a_log_that_would_be_refused_is_shown_all_the_same(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    rot(directory, 2, 3)
+def test_unrecoverable_log_is_still_listed(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    corrupt_rows(directory, 2, 3)
     assert main([str(directory)]) == 2
     out = capsys.readouterr().out
-    assert "refused    neither record 2 nor the copy of its header can be read" in out
-    assert "         1 promised  round 3001" in out
+    assert "error      neither record 2 nor the copy of its header can be read" in out
+    assert "         1 PromiseRecord      round 3001" in out
 
 
 @pytest.mark.parametrize("name", ["nothing", "directory", "file"])
-def test_what_is_no_log_is_said_to_be_none(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_or_invalid_database_exits_with_2(
+    name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = tmp_path / name
     if name == "directory":
         path.mkdir()
@@ -94,13 +96,13 @@ def test_what_is_no_log_is_said_to_be_none(name: str, tmp_path: Path, capsys: py
         (path / "node.db").write_bytes(b"not a database" * 1000)
     assert main([str(path)]) == 2
     out = capsys.readouterr().out
-    assert out.startswith("refused    ")
+    assert out.startswith("error      ")
     assert str(tmp_path) in out or "node.db" in out
 
 
-def test_a_running_node_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_directory_in_use_is_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     create(tmp_path, CLUSTER, NODE)
-    store = Store(tmp_path)
+    store = StoreHarness(tmp_path)
     store.open()
     assert main([str(tmp_path)]) == 2
     assert "is in use by process" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""A data directory goes from one epoch to the next all at once."""
+"""Tests that a data directory switches epochs atomically."""
 
 import shutil
 import sqlite3
@@ -11,26 +11,38 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
-from paxos_twisted.common.format_version import NEWEST, OLDEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId, Slot
-from paxos_twisted.consensus.node_metadata import Standing, standing_in
-from paxos_twisted.consensus.records import Bridge, Promised, SnapshotTaken
-from paxos_twisted.protocol.command import Command, Seal, Seat
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, digest_of
+from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
+from paxos_twisted.consensus.records import EpochTransitionRecord, PromiseRecord, SnapshotCompleteRecord
+from paxos_twisted.protocol.command import Command, MemberInfo, Reconfiguration
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
 from paxos_twisted.storage import database, directory
-from paxos_twisted.storage.directory import FirstState, create, enter_epoch, place_of, standing_of
+from paxos_twisted.storage.directory import InitialState, create, enter_epoch, get_file_id, read_metadata
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from tests.storage.stores import NODE, Store, new_store, recovered_from, snapshot, sqlite_error, taken, voted
-from tests.storage.stores import PIECES as ROWS
+from tests.storage.stores import CHUNKS as SAMPLE_CHUNKS
+from tests.storage.stores import (
+    NODE,
+    StoreHarness,
+    create_store,
+    make_snapshot,
+    make_snapshot_complete,
+    make_sqlite_error,
+    make_vote,
+    recover_from,
+)
 
 TWO = NodeId(2)
-PIECES = [b"\x90"]
-FIRST = FirstState(SnapshotTaken(Slot(7), 1, digest_of(Slot(7), PIECES)), PIECES)
-SEATS = (Seat(TWO, "db2:7101", "", "x"),)
+PREVIOUS_FORMAT = LATEST_FORMAT - 1
+EMPTY_CHUNKS = [b"\x90"]
+INITIAL_STATE = InitialState(
+    SnapshotCompleteRecord(Slot(7), 1, compute_snapshot_digest(Slot(7), EMPTY_CHUNKS)), EMPTY_CHUNKS
+)
+MEMBERS = (MemberInfo(TWO, "db2:7101", "", "x"),)
 
 
-def opened(path: Path) -> SqliteStore:
-    """A store whose callbacks nobody needs."""
+def make_store(path: Path) -> SqliteStore:
+    """Return an unopened store with no-op callbacks."""
     return SqliteStore(
         path,
         "demo",
@@ -42,186 +54,227 @@ def opened(path: Path) -> SqliteStore:
     )
 
 
-def with_a_vote(path: Path) -> str:
-    """A data directory whose log has a record. Returns its identity."""
-    identity = create(path, "demo", TWO)
-    store = opened(path)
+def create_with_promise(path: Path) -> str:
+    """Create a data directory that contains one promise, and return its storage ID."""
+    storage_id = create(path, "demo", TWO)
+    store = make_store(path)
     store.open()
-    store.submit(1, [Promised(5)])
+    store.submit(1, [PromiseRecord(5)])
     store.close()
     assert store.join(60)
-    return identity
+    return storage_id
 
 
-def test_the_next_epoch_begins_with_the_state_and_without_votes(tmp_path: Path) -> None:
-    identity = with_a_vote(tmp_path / "data")
-    standing = Standing(is_member=True, epoch=1, seats=SEATS)
-    enter_epoch(tmp_path / "data", "demo", TWO, identity, standing, FIRST)
-    told = standing_of(tmp_path / "data")
-    assert (told.epoch, told.seats, told.place) == (1, SEATS, place_of(tmp_path / "data" / directory.DATABASE))
-    store = opened(tmp_path / "data")
-    found = store.open()
+def test_new_epoch_starts_with_snapshot_and_empty_log(tmp_path: Path) -> None:
+    storage_id = create_with_promise(tmp_path / "data")
+    metadata = NodeMetadata(is_member=True, epoch=1, members=MEMBERS)
+    enter_epoch(tmp_path / "data", "demo", TWO, storage_id, metadata, INITIAL_STATE)
+    stored_metadata = read_metadata(tmp_path / "data")
+    assert (stored_metadata.epoch, stored_metadata.members, stored_metadata.file_id) == (
+        1,
+        MEMBERS,
+        get_file_id(tmp_path / "data" / directory.DATABASE_FILE),
+    )
+    store = make_store(tmp_path / "data")
+    recovered = store.open()
     store.close()
     assert store.join(60)
-    assert (found.records, found.snapshot, found.pieces) == ([], FIRST.taken, PIECES)
-    assert (found.identity, found.standing) == (identity, told)
+    assert (recovered.records, recovered.snapshot, recovered.chunks) == ([], INITIAL_STATE.snapshot, EMPTY_CHUNKS)
+    assert (recovered.storage_id, recovered.metadata) == (storage_id, stored_metadata)
 
 
-@pytest.mark.parametrize("step", ["create", "begin_with", "note"])
-def test_a_crash_on_the_way_leaves_the_old_epoch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
-    identity = with_a_vote(tmp_path / "data")
+@pytest.mark.parametrize("step", ["create", "write_initial_snapshot", "write_meta"])
+def test_crash_during_switch_preserves_old_epoch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+    storage_id = create_with_promise(tmp_path / "data")
 
     def crash(*_: object) -> None:
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(database, step, crash)
-        enter_epoch(tmp_path / "data", "demo", TWO, identity, Standing(epoch=1), FIRST)
-    store = opened(tmp_path / "data")
-    assert store.open().records == [Promised(5)]
+        enter_epoch(tmp_path / "data", "demo", TWO, storage_id, NodeMetadata(epoch=1), INITIAL_STATE)
+    store = make_store(tmp_path / "data")
+    assert store.open().records == [PromiseRecord(5)]
     store.close()
     assert store.join(60)
-    enter_epoch(tmp_path / "data", "demo", TWO, identity, Standing(epoch=1), FIRST)
-    assert standing_of(tmp_path / "data").epoch == 1
+    enter_epoch(tmp_path / "data", "demo", TWO, storage_id, NodeMetadata(epoch=1), INITIAL_STATE)
+    assert read_metadata(tmp_path / "data").epoch == 1
 
 
-def test_a_crash_at_the_last_moment_loses_nothing_of_the_write_ahead_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A store that is closed on a full disk leaves that file, as a killed one does."""
-    store = new_store(tmp_path / "live")
-    store.write(Promised(5))
+def test_crash_before_rename_preserves_wal_contents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A store leaves its WAL behind if it is killed, or closed on a full disk."""
+    store = create_store(tmp_path / "live")
+    store.write(PromiseRecord(5))
     shutil.copytree(tmp_path / "live", tmp_path / "data")
     store.close()
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(Path, "rename", Mock(side_effect=KeyboardInterrupt))
-        enter_epoch(tmp_path / "data", "demo", NODE, "same", Standing(epoch=1), FIRST)
-    assert recovered_from(tmp_path / "data").records == [Promised(5)]
+        enter_epoch(tmp_path / "data", "demo", NODE, "same", NodeMetadata(epoch=1), INITIAL_STATE)
+    assert recover_from(tmp_path / "data").records == [PromiseRecord(5)]
 
 
-def test_a_copy_of_a_new_data_directory_is_one_in_its_first_epoch(tmp_path: Path) -> None:
-    """It was made while the node was a learner. The original may have voted since."""
-    seats = (Seat(TWO, "db2:7101", "", create(tmp_path / "data", "demo", TWO)),)
+def test_copy_of_learner_directory_is_detected_in_first_epoch(tmp_path: Path) -> None:
+    """The copy was made while the node was a learner, and the original may have voted since."""
+    members = (MemberInfo(TWO, "db2:7101", "", create(tmp_path / "data", "demo", TWO)),)
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
     for path, is_member in (tmp_path / "data", True), (tmp_path / "copy", False):
-        place = place_of(path / directory.DATABASE)
-        assert standing_in(1, seats, TWO, seats[0].identity, standing_of(path), place).is_member is is_member
+        file_id = get_file_id(path / directory.DATABASE_FILE)
+        assert (
+            metadata_for_epoch(1, members, TWO, members[0].storage_id, read_metadata(path), file_id).is_member
+            is is_member
+        )
 
 
-def test_a_restored_data_directory_tells_the_format_of_its_backup(tmp_path: Path) -> None:
-    create(tmp_path, "demo", TWO, FIRST._replace(format=OLDEST))
-    assert directory.told_by(tmp_path)[0] == OLDEST
+def test_restored_directory_keeps_backup_format(tmp_path: Path) -> None:
+    create(tmp_path, "demo", TWO, INITIAL_STATE._replace(format=PREVIOUS_FORMAT))
+    assert directory.read_format_and_metadata(tmp_path)[0] == PREVIOUS_FORMAT
 
 
-BRIDGE = Bridge(Slot(9), ((Slot(10), 10, b"commands"),), Standing(is_member=True, epoch=1, begins=Slot(19)))
+TRANSITION = EpochTransitionRecord(
+    Slot(9), ((Slot(10), 10, b"commands"),), NodeMetadata(is_member=True, epoch=1, epoch_base_slot=Slot(19))
+)
 
 
-def test_a_bridge_ends_the_log_and_keeps_the_snapshot(tmp_path: Path) -> None:
-    store = new_store(tmp_path)
-    store.write(voted(0), *snapshot(9), voted(10))
-    store.write(voted(20), BRIDGE)
-    store.write(*snapshot(15), Promised(3))  # below the beginning of the epoch: it is not kept
+def test_transition_clears_log_and_keeps_snapshot(tmp_path: Path) -> None:
+    store = create_store(tmp_path)
+    store.write(make_vote(0), *make_snapshot(9), make_vote(10))
+    store.write(make_vote(20), TRANSITION)
+    store.write(*make_snapshot(15), PromiseRecord(3))  # The snapshot predates the epoch, so it is discarded.
     store.close()
-    found = recovered_from(tmp_path)
-    assert (found.records, found.findings, found.standing) == ([Promised(3)], [], BRIDGE.standing)
-    assert (found.snapshot, found.pieces, found.bridge) == (taken(9), list(ROWS), BRIDGE)
-    assert (found.floor, found.newest) == (19, None)
+    recovered = recover_from(tmp_path)
+    assert (recovered.records, recovered.findings, recovered.metadata) == ([PromiseRecord(3)], [], TRANSITION.metadata)
+    assert (recovered.snapshot, recovered.chunks, recovered.transition) == (
+        make_snapshot_complete(9),
+        list(SAMPLE_CHUNKS),
+        TRANSITION,
+    )
+    assert (recovered.floor, recovered.current_snapshot) == (19, None)
 
 
-def test_the_first_snapshot_of_the_epoch_replaces_the_bridge(tmp_path: Path) -> None:
-    store = new_store(tmp_path)
-    store.write(*snapshot(9), BRIDGE)
-    store.write(*snapshot(19))
+def test_first_snapshot_of_epoch_replaces_transition_record(tmp_path: Path) -> None:
+    store = create_store(tmp_path)
+    store.write(*make_snapshot(9), TRANSITION)
+    store.write(*make_snapshot(19))
     store.close()
-    found = recovered_from(tmp_path)
-    assert (found.newest, found.bridge, found.findings) == (taken(19), None, [])
+    recovered = recover_from(tmp_path)
+    assert (recovered.current_snapshot, recovered.transition, recovered.findings) == (
+        make_snapshot_complete(19),
+        None,
+        [],
+    )
 
 
 def test_transition_record_with_extra_fields_is_rejected() -> None:
     """Earlier builds appended references to more commands. Ignoring them would lose those commands."""
-    fields = msgspec.msgpack.decode(msgspec.msgpack.encode(BRIDGE))
+    fields = msgspec.msgpack.decode(msgspec.msgpack.encode(TRANSITION))
     with pytest.raises(msgspec.ValidationError):
-        msgspec.msgpack.decode(msgspec.msgpack.encode([*fields, [123]]), type=Bridge)
+        msgspec.msgpack.decode(msgspec.msgpack.encode([*fields, [123]]), type=EpochTransitionRecord)
 
 
-@pytest.mark.parametrize("is_tidy", [False, True])
-def test_the_old_log_is_deleted_after_the_step_and_never_counts_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_tidy: bool
+@pytest.mark.parametrize("allow_deletes", [False, True])
+def test_previous_epoch_rows_are_ignored_and_deleted_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, allow_deletes: bool
 ) -> None:
-    monkeypatch.setattr("paxos_twisted.storage.sqlite_store.CALM_S", 0 if is_tidy else 1e9)
-    store = new_store(tmp_path)
-    store.write(*map(voted, range(0, 10_000, 10)), *snapshot(9))
-    store.write(BRIDGE)
-    store.write(*snapshot(19))
-    if is_tidy:
-        store.wait_until_tidy()
+    monkeypatch.setattr("paxos_twisted.storage.sqlite_store.DELETE_PAUSE_S", 0 if allow_deletes else 1e9)
+    store = create_store(tmp_path)
+    store.write(*map(make_vote, range(0, 10_000, 10)), *make_snapshot(9))
+    store.write(TRANSITION)
+    store.write(*make_snapshot(19))
+    if allow_deletes:
+        store.wait_for_deletes()
     store.close()
-    with closing(sqlite3.connect(tmp_path / directory.DATABASE)) as connection:
-        assert connection.execute("SELECT count(*) FROM log").fetchone() == (0 if is_tidy else 1000,)
-    for _ in range(2):  # the first start deletes, too
-        found = recovered_from(tmp_path)
-        assert (found.records, found.findings, found.newest, found.last_seq) == ([], [], taken(19), 1000)
+    with closing(sqlite3.connect(tmp_path / directory.DATABASE_FILE)) as connection:
+        assert connection.execute("SELECT count(*) FROM log").fetchone() == (0 if allow_deletes else 1000,)
+    for _ in range(2):  # The first recovery also deletes rows.
+        recovered = recover_from(tmp_path)
+        assert (recovered.records, recovered.findings, recovered.current_snapshot, recovered.last_seq) == (
+            [],
+            [],
+            make_snapshot_complete(19),
+            1000,
+        )
 
 
-def test_a_node_starts_on_a_full_disk_that_still_has_the_old_log(tmp_path: Path) -> None:
-    class Full(sqlite3.Connection):
-        def execute(self, sql: str, *more: Any) -> sqlite3.Cursor:
+def test_store_opens_on_full_disk_with_previous_epoch_rows(tmp_path: Path) -> None:
+    class FullDiskConnection(sqlite3.Connection):
+        def execute(self, sql: str, *args: Any) -> sqlite3.Cursor:
             if sql.startswith("DELETE FROM log"):
-                raise sqlite_error("database or disk is full", sqlite3.SQLITE_FULL)
-            return super().execute(sql, *more)
+                raise make_sqlite_error("database or disk is full", sqlite3.SQLITE_FULL)
+            return super().execute(sql, *args)
 
-    store = new_store(tmp_path)
-    store.write(voted(0), voted(10), *snapshot(9), BRIDGE)
+    store = create_store(tmp_path)
+    store.write(make_vote(0), make_vote(10), *make_snapshot(9), TRANSITION)
     store.close()
-    store = Store(tmp_path, connection=Full)
+    store = StoreHarness(tmp_path, connection_factory=FullDiskConnection)
     assert store.open().records == []
     store.close()
 
 
-def test_what_a_learner_has_written_counts_only_with_its_bridge(tmp_path: Path) -> None:
-    """Otherwise it could found a cluster with other new nodes, and begin with another state than they."""
-    *pieces, whole = snapshot(9)
-    store = new_store(tmp_path / "live")
-    store.write(*pieces)
+def test_learner_snapshot_takes_effect_only_with_transition(tmp_path: Path) -> None:
+    """Otherwise, it could bootstrap a cluster with other new nodes and start from a different state."""
+    *chunks, snapshot_record = make_snapshot(9)
+    store = create_store(tmp_path / "live")
+    store.write(*chunks)
     shutil.copytree(tmp_path / "live", tmp_path / "crashed")
-    store.write(whole, BRIDGE)
+    store.write(snapshot_record, TRANSITION)
     store.close()
-    before, after = recovered_from(tmp_path / "crashed"), recovered_from(tmp_path / "live")
-    assert (before.snapshot, before.floor, before.findings, before.standing.epoch) == (None, NO_SLOT, [], 0)
-    assert (after.snapshot, after.pieces, after.bridge, after.standing) == (whole, list(ROWS), BRIDGE, BRIDGE.standing)
+    before, after = recover_from(tmp_path / "crashed"), recover_from(tmp_path / "live")
+    assert (before.snapshot, before.floor, before.findings, before.metadata.epoch) == (None, NO_SLOT, [], 0)
+    assert (after.snapshot, after.chunks, after.transition, after.metadata) == (
+        snapshot_record,
+        list(SAMPLE_CHUNKS),
+        TRANSITION,
+        TRANSITION.metadata,
+    )
 
 
-def test_a_bridge_into_another_format_is_applied_in_the_old_one(tmp_path: Path) -> None:
+def test_upgrade_transition_is_replayed_in_old_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.common.format_version.OLDEST_FORMAT", PREVIOUS_FORMAT)
     formats = []
 
-    class Watched(Bank):
+    class FormatRecordingBank(Bank):
         def apply(self, op: BankOp, client: int) -> BankResult:
             formats.append(self.format)
             return super().apply(op, client)
 
-    commands = Command(ClientId(5), Slot(0), 1, 1, BankOp(DEPOSIT, 7, 1)), Seal(0, SEATS, Slot(1), NEWEST)
+    commands = (
+        Command(ClientId(5), Slot(0), 1, 1, BankOp(DEPOSIT, 7, 1)),
+        Reconfiguration(0, MEMBERS, Slot(1), LATEST_FORMAT),
+    )
     runs = ((Slot(0), 2, b"".join(map(msgspec.msgpack.encode, commands))),)
-    create(tmp_path, "demo", TWO, FirstState(SnapshotTaken(NO_SLOT, 0, ""), (), OLDEST))
-    store = opened(tmp_path)
+    create(tmp_path, "demo", TWO, InitialState(SnapshotCompleteRecord(NO_SLOT, 0, ""), (), PREVIOUS_FORMAT))
+    store = make_store(tmp_path)
     store.open()
-    store.submit(1, [Bridge(NO_SLOT, runs, Standing(epoch=1, begins=Slot(1)), (OLDEST, NEWEST))])
+    store.submit(
+        1,
+        [
+            EpochTransitionRecord(
+                NO_SLOT, runs, NodeMetadata(epoch=1, epoch_base_slot=Slot(1)), (PREVIOUS_FORMAT, LATEST_FORMAT)
+            )
+        ],
+    )
     store.close()
     assert store.join(60)
-    state = ReplicatedState(Watched(), 1000)
-    state.application.format, _ = directory.told_by(tmp_path)
-    assert state.application.format == NEWEST
-    store = opened(tmp_path)
-    store.open().fill(state)
+    state = ReplicatedState(FormatRecordingBank(), 1000)
+    state.application.format, _ = directory.read_format_and_metadata(tmp_path)
+    assert state.application.format == LATEST_FORMAT
+    store = make_store(tmp_path)
+    store.open().restore_state(state)
     store.close()
     assert store.join(60)
-    assert (formats, state.application.format, state.applied, state.epoch) == ([OLDEST], NEWEST, 1, 1)
+    assert (formats, state.application.format, state.applied, state.epoch) == ([PREVIOUS_FORMAT], LATEST_FORMAT, 1, 1)
 
 
-def test_without_its_bridge_a_snapshot_of_the_epoch_before_is_not_used(tmp_path: Path) -> None:
-    store = new_store(tmp_path)
-    store.write(*snapshot(9), BRIDGE)
+def test_previous_epoch_snapshot_is_unusable_without_transition(tmp_path: Path) -> None:
+    store = create_store(tmp_path)
+    store.write(*make_snapshot(9), TRANSITION)
     store.close()
-    with closing(sqlite3.connect(tmp_path / directory.DATABASE, isolation_level=None)) as connection:
-        connection.execute("DELETE FROM meta WHERE name = 'bridge'")
-    found = recovered_from(tmp_path)
-    assert (found.snapshot, found.bridge, found.snapshot_lost, found.floor) == (None, None, 19, 19)
+    with closing(sqlite3.connect(tmp_path / directory.DATABASE_FILE, isolation_level=None)) as connection:
+        connection.execute("DELETE FROM meta WHERE name = 'transition'")
+    recovered = recover_from(tmp_path)
+    assert (recovered.snapshot, recovered.transition, recovered.lost_snapshot_slot, recovered.floor) == (
+        None,
+        None,
+        19,
+        19,
+    )

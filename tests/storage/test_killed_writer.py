@@ -1,4 +1,4 @@
-"""kill -9 in the middle of commits, again and again: every acknowledged record is there afterwards. [DUR]"""
+"""Durability test that repeatedly kills a writer in the middle of its commits."""
 
 import os
 import signal
@@ -10,7 +10,7 @@ import pytest
 
 from paxos_twisted.storage.directory import create
 from tests.storage import killed_writer
-from tests.storage.stores import CLUSTER, NODE, recovered_from
+from tests.storage.stores import CLUSTER, NODE, recover_from
 
 
 @pytest.mark.integration
@@ -22,22 +22,22 @@ def test_every_acknowledged_record_survives_kill_9(tmp_path: Path) -> None:
             [sys.executable, killed_writer.__file__, str(tmp_path)], stdout=subprocess.PIPE, env={**os.environ}
         )
         assert process.stdout is not None
-        wanted = acknowledged + 1 + 97 * round_no
+        kill_at_seq = acknowledged + 1 + 97 * round_no
         try:
             for line in process.stdout:
                 acknowledged = int(line)
-                if acknowledged >= wanted:
+                if acknowledged >= kill_at_seq:
                     break
         finally:
             os.kill(process.pid, signal.SIGKILL)
-            for line in process.stdout.read().split():  # what it said before the signal arrived
+            for line in process.stdout.read().split():  # Output written before the signal arrived.
                 acknowledged = int(line)
             process.stdout.close()
             assert process.wait() == -signal.SIGKILL
-        recovered = recovered_from(tmp_path)
+        recovered = recover_from(tmp_path)
         assert recovered.findings == []
         assert recovered.last_seq >= acknowledged
-        kept = range(recovered.last.first, recovered.last_seq + 1)
-        assert recovered.records == [killed_writer.record_of(seq) for seq in kept]
-    assert recovered.last.first > killed_writer.SNAPSHOT_EVERY
+        retained_seqs = range(recovered.end_marker.first_seq, recovered.last_seq + 1)
+        assert recovered.records == [killed_writer.make_record(seq) for seq in retained_seqs]
+    assert recovered.end_marker.first_seq > killed_writer.SNAPSHOT_INTERVAL
     assert recovered.snapshot is not None

@@ -1,4 +1,4 @@
-"""What a start-up makes of a disk: cut, healed later, or refused. [rules 49 to 53]"""
+"""Tests for recovery from torn writes, repairable losses and fatal corruption [rules 49 to 53]."""
 
 from collections.abc import Callable
 
@@ -7,255 +7,271 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.common.types import NO_SLOT, NodeId
-from paxos_twisted.consensus.records import Chosen, Entered, Header, LogRecord, Promised, Reached, SnapshotTaken
-from paxos_twisted.storage.checksum import Last, Seal
-from paxos_twisted.storage.errors import StorageCorrupt
-from paxos_twisted.storage.recovery import Recovered, Stored, StoredPiece, recover
-from tests.storage.stores import PIECES, log_records, sealed, taken, voted
+from paxos_twisted.consensus.records import (
+    AduRecord,
+    DecisionRecord,
+    LogRecord,
+    PromiseRecord,
+    RecordHeader,
+    SnapshotCompleteRecord,
+    ViewEnteredRecord,
+)
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker
+from paxos_twisted.storage.errors import StorageCorruptError
+from paxos_twisted.storage.recovery import RecoveryResult, StoredChunk, StoredRows, recover
+from tests.storage.stores import CHUNKS, encode_rows, log_records, make_snapshot_complete, make_vote
 
-SEAL = Seal("demo", NodeId(1), "5eed" * 8)
+CODEC = ChecksumCodec("demo", NodeId(1), "5eed" * 8)
 RECORDS: list[LogRecord] = [
-    Promised(3001),
-    voted(0),
-    voted(10),
-    Reached(19),
-    voted(20),
-    Reached(5),
-    voted(30),
+    PromiseRecord(3001),
+    make_vote(0),
+    make_vote(10),
+    AduRecord(19),
+    make_vote(20),
+    AduRecord(5),
+    make_vote(30),
 ]
 """Records 1 to 7."""
 
 
-class Disk:
-    """A disk image that faults can be put into."""
+class FakeDisk:
+    """In-memory store contents with fault injection."""
 
-    def __init__(self, records: list[LogRecord] = RECORDS, first: int = 1) -> None:
-        self.rows = sealed(SEAL, records, first)
-        header = records[-1].header if records else Header()
-        self.last: Last | None = Last(first + len(records) - 1, header, len(records))
-        self.taken: SnapshotTaken | bytes | None = None
-        self.pieces: list[StoredPiece] = []
+    def __init__(self, records: list[LogRecord] = RECORDS, first_seq: int = 1) -> None:
+        self.rows = encode_rows(CODEC, records, first_seq)
+        header = records[-1].header if records else RecordHeader()
+        self.end_marker: LogEndMarker | None = LogEndMarker(first_seq + len(records) - 1, header, len(records))
+        self.snapshot: SnapshotCompleteRecord | bytes | None = None
+        self.chunks: list[StoredChunk] = []
         self.is_atomic = False
 
     def lose(self, *seqs: int) -> None:
         for seq in seqs:
             del self.rows[seq]
 
-    def rot(self, *seqs: int) -> None:
+    def corrupt(self, *seqs: int) -> None:
         for seq in seqs:
             self.rows[seq] = self.rows[seq][:-1] + bytes([self.rows[seq][-1] ^ 1])
 
-    def photograph(self, slot: int, contents: tuple[bytes, ...] = PIECES) -> None:
-        self.pieces = [StoredPiece(slot, i, data, SEAL.piece_crc(slot, i, data)) for i, data in enumerate(contents)]
-        self.taken = taken(slot, contents)
-        assert self.last is not None
-        self.last = Last(self.last.seq, self.last.header, self.last.count, slot)
+    def add_snapshot(self, slot: int, contents: tuple[bytes, ...] = CHUNKS) -> None:
+        self.chunks = [
+            StoredChunk(slot, i, data, CODEC.compute_chunk_crc(slot, i, data)) for i, data in enumerate(contents)
+        ]
+        self.snapshot = make_snapshot_complete(slot, contents)
+        assert self.end_marker is not None
+        self.end_marker = LogEndMarker(self.end_marker.seq, self.end_marker.header, self.end_marker.count, slot)
 
-    def start(self) -> Recovered:
-        last = None if self.last is None else SEAL.seal_last(self.last)
-        taken = SEAL.seal_taken(self.taken) if isinstance(self.taken, SnapshotTaken) else self.taken
+    def run_recovery(self) -> RecoveryResult:
+        end_marker = None if self.end_marker is None else CODEC.encode_end_marker(self.end_marker)
+        snapshot = (
+            CODEC.encode_snapshot(self.snapshot) if isinstance(self.snapshot, SnapshotCompleteRecord) else self.snapshot
+        )
         rows = sorted(self.rows.items())
-        return recover(Stored(rows, last, taken, self.pieces, self.is_atomic), SEAL)
+        return recover(StoredRows(rows, end_marker, snapshot, self.chunks, self.is_atomic), CODEC)
 
 
-def test_a_whole_log_comes_back_without_a_word() -> None:
-    recovered = Disk().start()
+def test_intact_log_is_recovered_without_findings() -> None:
+    recovered = FakeDisk().run_recovery()
     assert recovered.records == RECORDS
-    assert (recovered.lost, recovered.findings) == ([], [])
-    assert (recovered.last_seq, recovered.identity) == (7, "5eed" * 8)
-    assert (recovered.snapshot, recovered.snapshot_lost) == (None, None)
+    assert (recovered.lost_headers, recovered.findings) == ([], [])
+    assert (recovered.last_seq, recovered.storage_id) == (7, "5eed" * 8)
+    assert (recovered.snapshot, recovered.lost_snapshot_slot) == (None, None)
 
 
-def test_an_empty_log_comes_back_without_a_word() -> None:
-    recovered = Disk([]).start()
+def test_empty_log_is_recovered_without_findings() -> None:
+    recovered = FakeDisk([]).run_recovery()
     assert (recovered.records, recovered.findings, recovered.last_seq) == ([], [], 0)
 
 
-def test_a_wholly_truncated_log_still_knows_its_last_number() -> None:
-    disk = Disk([])
-    disk.last = Last(40, voted(0).header, 0)
-    assert disk.start().last_seq == 40
+def test_fully_truncated_log_keeps_last_seq() -> None:
+    disk = FakeDisk([])
+    disk.end_marker = LogEndMarker(40, make_vote(0).header, 0)
+    assert disk.run_recovery().last_seq == 40
 
 
-LOST = [
-    pytest.param(2, "It held a vote of round 3001 for slots 0 to 9: the node is silent about them", id="a lost vote"),
-    pytest.param(1, "It held the promise of round 3001, which is kept all the same", id="a lost promise"),
-    pytest.param(4, "It held a hint that can be lost", id="a lost mark"),
-    pytest.param(6, "It held a hint that can be lost", id="a lost peer"),
-    pytest.param(7, "for slots 30 to 39: the node is silent about them", id="the last record is lost"),
+LOST_RECORD_CASES = [
+    pytest.param(
+        2, "It contained a vote of round 3001 for slots 0 to 9: the node abstains from them", id="a lost vote"
+    ),
+    pytest.param(1, "It contained the promise for round 3001, which is preserved", id="a lost promise"),
+    pytest.param(4, "It contained a hint that is safe to lose", id="a lost adu record"),
+    pytest.param(6, "It contained a hint that is safe to lose", id="a lost stale adu record"),
+    pytest.param(7, "for slots 30 to 39: the node abstains from them", id="the last record is lost"),
 ]
 
 
-@pytest.mark.parametrize("fault", [Disk.lose, Disk.rot])
-@pytest.mark.parametrize(("seq", "sentence"), LOST)
-def test_one_lost_record_is_known_by_its_header(seq: int, sentence: str, fault: Callable[[Disk, int], None]) -> None:
-    disk = Disk()
+@pytest.mark.parametrize("fault", [FakeDisk.lose, FakeDisk.corrupt])
+@pytest.mark.parametrize(("seq", "message"), LOST_RECORD_CASES)
+def test_lost_record_is_identified_by_header_copy(
+    seq: int, message: str, fault: Callable[[FakeDisk, int], None]
+) -> None:
+    disk = FakeDisk()
     fault(disk, seq)
-    recovered = disk.start()
+    recovered = disk.run_recovery()
     assert recovered.records == RECORDS[: seq - 1] + RECORDS[seq:]
-    assert recovered.lost == [RECORDS[seq - 1].header]
+    assert recovered.lost_headers == [RECORDS[seq - 1].header]
     (finding,) = recovered.findings
     assert finding.startswith(f"record {seq} ")
-    assert sentence in finding
+    assert message in finding
 
 
-def test_a_lost_record_without_a_round_may_be_one_of_epaxos() -> None:
-    disk = Disk([Chosen(0, 3, b"\xc0\xc0\xc0"), voted(10)])
+def test_lost_record_without_round_may_be_epaxos_vote() -> None:
+    disk = FakeDisk([DecisionRecord(0, 3, b"\xc0\xc0\xc0"), make_vote(10)])
     disk.lose(1)
-    (finding,) = disk.start().findings
-    assert "It held a decision (EPaxos: perhaps a vote) for slots 0 to 2" in finding
+    (finding,) = disk.run_recovery().findings
+    assert "It contained a decision (or an EPaxos vote) for slots 0 to 2" in finding
 
 
-def test_a_lost_vote_that_the_snapshot_covers_is_said_to_be_harmless() -> None:
-    disk = Disk()
-    disk.photograph(15)
+def test_lost_vote_is_reported_as_covered_by_snapshot() -> None:
+    disk = FakeDisk()
+    disk.add_snapshot(15)
     disk.lose(2)
-    (finding,) = disk.start().findings
+    (finding,) = disk.run_recovery().findings
     assert "for slots 0 to 9, which the snapshot of slot 15 covers" in finding
 
 
-def test_records_apart_are_lost_one_by_one() -> None:
-    disk = Disk()
+def test_nonadjacent_losses_are_recoverable() -> None:
+    disk = FakeDisk()
     disk.lose(2, 7)
-    disk.rot(5)
-    assert disk.start().lost == [RECORDS[1].header, RECORDS[4].header, RECORDS[6].header]
+    disk.corrupt(5)
+    assert disk.run_recovery().lost_headers == [RECORDS[1].header, RECORDS[4].header, RECORDS[6].header]
 
 
-def test_two_lost_neighbours_are_a_lost_disk() -> None:
-    disk = Disk()
+def test_adjacent_losses_are_fatal() -> None:
+    disk = FakeDisk()
     disk.lose(3)
-    disk.rot(4)
-    with pytest.raises(StorageCorrupt, match=r"neither record 3 nor the copy of its header can be read"):
-        disk.start()
+    disk.corrupt(4)
+    with pytest.raises(StorageCorruptError, match=r"neither record 3 nor the copy of its header can be read"):
+        disk.run_recovery()
 
 
-def test_a_longer_gap_is_named_as_one() -> None:
-    disk = Disk()
+def test_long_gap_is_reported_as_range() -> None:
+    disk = FakeDisk()
     disk.lose(2, 3, 4, 5)
-    with pytest.raises(StorageCorrupt, match=r"neither records 2 to 4 nor the copies of their headers"):
-        disk.start()
+    with pytest.raises(StorageCorruptError, match=r"neither records 2 to 4 nor the copies of their headers"):
+        disk.run_recovery()
 
 
-def test_a_torn_write_is_cut() -> None:
-    disk = Disk()
-    disk.rows |= sealed(SEAL, [voted(40), voted(50)], 8)
-    disk.rot(8)
-    recovered = disk.start()
+def test_torn_write_is_discarded() -> None:
+    disk = FakeDisk()
+    disk.rows |= encode_rows(CODEC, [make_vote(40), make_vote(50)], 8)
+    disk.corrupt(8)
+    recovered = disk.run_recovery()
     assert recovered.records == RECORDS
-    assert recovered.lost == []
-    assert recovered.findings == ["cut records 8 to 9: being written when the node stopped, and nobody was told of it"]
+    assert recovered.lost_headers == []
+    assert recovered.findings == ["discarded records 8 to 9: torn write that was never acknowledged"]
 
 
-def test_with_transactions_a_row_behind_the_last_one_is_corruption() -> None:
-    disk = Disk()
-    disk.rows |= sealed(SEAL, [voted(40)], 8)
+def test_row_after_end_marker_is_fatal_with_atomic_writes() -> None:
+    disk = FakeDisk()
+    disk.rows |= encode_rows(CODEC, [make_vote(40)], 8)
     disk.is_atomic = True
-    with pytest.raises(StorageCorrupt, match="found record 8 behind the last one, 7"):
-        disk.start()
+    with pytest.raises(StorageCorruptError, match="found record 8 after the last record, 7"):
+        disk.run_recovery()
 
 
-@pytest.mark.parametrize("last", [None, b"", b"rotten row"])
-def test_without_the_last_row_nothing_can_be_told(last: bytes | None) -> None:
-    with pytest.raises(StorageCorrupt, match="the row that names the last record"):
-        recover(Stored([], last, None, []), SEAL)
+@pytest.mark.parametrize("end_marker", [None, b"", b"corrupt row"])
+def test_unreadable_end_marker_is_fatal(end_marker: bytes | None) -> None:
+    with pytest.raises(StorageCorruptError, match="the log end marker"):
+        recover(StoredRows([], end_marker, None, []), CODEC)
 
 
-def test_two_versions_of_the_truth_are_a_lost_disk() -> None:
-    disk = Disk()
-    disk.rows[3] = SEAL.seal(3, RECORDS[1].header, voted(10, rnd=1001))
-    with pytest.raises(StorageCorrupt, match="record 3 and the copy of its header in record 4 disagree"):
-        disk.start()
+def test_conflicting_header_copy_is_fatal() -> None:
+    disk = FakeDisk()
+    disk.rows[3] = CODEC.encode_record(3, RECORDS[1].header, make_vote(10, rnd=1001))
+    with pytest.raises(StorageCorruptError, match="record 3 and the copy of its header in record 4 disagree"):
+        disk.run_recovery()
 
 
-def test_the_header_of_a_view_has_its_epoch_or_none() -> None:
-    view = Entered(5, (NodeId(1), NodeId(2)), 1, 0)
-    disk = Disk([view])
-    disk.last = Last(1, Header(), 1)
-    assert disk.start().records == [view]
-    disk.last = Last(1, Header(rnd=4), 1)
-    with pytest.raises(StorageCorrupt, match="disagree"):
-        disk.start()
+def test_view_header_copy_may_omit_view_number() -> None:
+    view = ViewEnteredRecord(5, (NodeId(1), NodeId(2)), 1, 0)
+    disk = FakeDisk([view])
+    disk.end_marker = LogEndMarker(1, RecordHeader(), 1)
+    assert disk.run_recovery().records == [view]
+    disk.end_marker = LogEndMarker(1, RecordHeader(rnd=4), 1)
+    with pytest.raises(StorageCorruptError, match="disagree"):
+        disk.run_recovery()
 
 
-def test_an_old_last_row_is_noticed() -> None:
-    disk = Disk()
-    disk.last = Last(7, voted(20).header, 7)
-    with pytest.raises(StorageCorrupt, match="the row that names the last record disagree"):
-        disk.start()
+def test_stale_end_marker_is_detected() -> None:
+    disk = FakeDisk()
+    disk.end_marker = LogEndMarker(7, make_vote(20).header, 7)
+    with pytest.raises(StorageCorruptError, match="the log end marker disagree"):
+        disk.run_recovery()
 
 
-def test_truncated_rows_that_are_still_there_do_not_count() -> None:
-    disk = Disk()
-    disk.last = Last(7, RECORDS[-1].header, 3)
-    recovered = disk.start()
+def test_leftover_truncated_rows_are_ignored() -> None:
+    disk = FakeDisk()
+    disk.end_marker = LogEndMarker(7, RECORDS[-1].header, 3)
+    recovered = disk.run_recovery()
     assert recovered.records == RECORDS[4:]
-    assert recovered.findings == ["deleted records 1 to 4: truncated before, but still there"]
+    assert recovered.findings == ["deleted records 1 to 4: left over from an earlier truncation"]
 
 
-def test_a_snapshot_comes_back_with_its_pieces() -> None:
-    disk = Disk()
-    disk.photograph(15)
-    recovered = disk.start()
-    assert recovered.snapshot == disk.taken
-    assert recovered.pieces == list(PIECES)
-    assert (recovered.snapshot_lost, recovered.findings) == (None, [])
+def test_snapshot_is_recovered_with_chunks() -> None:
+    disk = FakeDisk()
+    disk.add_snapshot(15)
+    recovered = disk.run_recovery()
+    assert recovered.snapshot == disk.snapshot
+    assert recovered.chunks == list(CHUNKS)
+    assert (recovered.lost_snapshot_slot, recovered.findings) == (None, [])
 
 
-def test_a_snapshot_of_nothing_is_a_snapshot() -> None:
-    disk = Disk()
-    disk.photograph(15, ())
-    assert disk.start().snapshot == disk.taken
+def test_empty_snapshot_is_valid() -> None:
+    disk = FakeDisk()
+    disk.add_snapshot(15, ())
+    assert disk.run_recovery().snapshot == disk.snapshot
 
 
-def lose_piece(disk: Disk) -> None:
-    del disk.pieces[1]
+def drop_chunk(disk: FakeDisk) -> None:
+    del disk.chunks[1]
 
 
-def rot_piece(disk: Disk) -> None:
-    disk.pieces[0] = StoredPiece(15, 0, PIECES[1], disk.pieces[0].crc)
+def corrupt_chunk(disk: FakeDisk) -> None:
+    disk.chunks[0] = StoredChunk(15, 0, CHUNKS[1], disk.chunks[0].crc)
 
 
-def wrong_digest(disk: Disk) -> None:
-    disk.taken = SnapshotTaken(15, 2, taken(15, PIECES[:1]).digest)
+def corrupt_digest(disk: FakeDisk) -> None:
+    disk.snapshot = SnapshotCompleteRecord(15, 2, make_snapshot_complete(15, CHUNKS[:1]).digest)
 
 
-def undecodable_piece(disk: Disk) -> None:
-    disk.pieces[0] = StoredPiece(15, 0, b"?", SEAL.piece_crc(15, 0, b"?"))
+def garble_chunk(disk: FakeDisk) -> None:
+    disk.chunks[0] = StoredChunk(15, 0, b"?", CODEC.compute_chunk_crc(15, 0, b"?"))
 
 
-def no_description(disk: Disk) -> None:
-    disk.taken = None
+def drop_descriptor(disk: FakeDisk) -> None:
+    disk.snapshot = None
 
 
-def rotten_description(disk: Disk) -> None:
-    disk.taken = b"rot"
+def corrupt_descriptor(disk: FakeDisk) -> None:
+    disk.snapshot = b"bad"
 
 
-def old_description(disk: Disk) -> None:
-    disk.taken = taken(5, ())
+def revert_descriptor(disk: FakeDisk) -> None:
+    disk.snapshot = make_snapshot_complete(5, ())
 
 
 @pytest.mark.parametrize(
-    ("fault", "sentence"),
+    ("fault", "message"),
     [
-        (lose_piece, "piece 1 of 2 of the snapshot of slot 15 is missing"),
-        (rot_piece, "piece 0 of 2 of the snapshot of slot 15 has a wrong checksum"),
-        (wrong_digest, "the snapshot of slot 15 does not have the digest"),
-        (undecodable_piece, "a piece of the snapshot of slot 15 does not decode"),
-        (no_description, "the snapshot of slot 15 has lost its description"),
-        (rotten_description, "the description of the snapshot of slot 15 has a wrong checksum"),
-        (old_description, "has the description of another one, of slot 5"),
+        (drop_chunk, "chunk 1 of 2 of the snapshot of slot 15 is missing"),
+        (corrupt_chunk, "chunk 0 of 2 of the snapshot of slot 15 has an invalid checksum"),
+        (corrupt_digest, "the snapshot of slot 15 does not match its digest"),
+        (garble_chunk, "a chunk of the snapshot of slot 15 cannot be decoded"),
+        (drop_descriptor, "the descriptor of the snapshot of slot 15 is missing"),
+        (corrupt_descriptor, "the descriptor of the snapshot of slot 15 has an invalid checksum"),
+        (revert_descriptor, "is for slot 5 instead"),
     ],
 )
-def test_a_corrupt_snapshot_is_fetched_from_a_peer(fault: Callable[[Disk], None], sentence: str) -> None:
-    disk = Disk()
-    disk.photograph(15)
+def test_corrupt_snapshot_is_reported_lost(fault: Callable[[FakeDisk], None], message: str) -> None:
+    disk = FakeDisk()
+    disk.add_snapshot(15)
     fault(disk)
-    recovered = disk.start()
-    assert (recovered.snapshot, recovered.pieces, recovered.snapshot_lost) == (None, [], 15)
+    recovered = disk.run_recovery()
+    assert (recovered.snapshot, recovered.chunks, recovered.lost_snapshot_slot) == (None, [], 15)
     (finding,) = recovered.findings
-    assert sentence in finding
-    assert "a peer has to send one before the node can serve" in finding
+    assert message in finding
+    assert "the node cannot serve until a peer sends a snapshot" in finding
     assert recovered.records == RECORDS
 
 
@@ -266,26 +282,28 @@ def test_a_corrupt_snapshot_is_fetched_from_a_peer(fault: Callable[[Disk], None]
     st.sets(st.integers(1, 12)),
     st.integers(0, 12),
 )
-def test_no_acknowledged_record_is_ever_forgotten(
-    records: list[LogRecord], torn: list[LogRecord], missing: set[int], rotten: set[int], truncated: int
+def test_acknowledged_records_are_never_silently_lost(
+    records: list[LogRecord], torn: list[LogRecord], missing: set[int], corrupted: set[int], truncated: int
 ) -> None:
-    """Each record is read back, or its header is in `lost`, or the node does not start. Nothing else is read."""
-    disk = Disk(records)
+    """Each record is recovered or reported as lost, or recovery fails. No other record appears."""
+    disk = FakeDisk(records)
     truncated = min(truncated, len(records))
-    disk.last = Last(len(records), records[-1].header if records else Header(), len(records) - truncated)
-    disk.rows |= sealed(SEAL, torn, len(records) + 1)
-    disk.rot(*(rotten & disk.rows.keys()))
+    disk.end_marker = LogEndMarker(
+        len(records), records[-1].header if records else RecordHeader(), len(records) - truncated
+    )
+    disk.rows |= encode_rows(CODEC, torn, len(records) + 1)
+    disk.corrupt(*(corrupted & disk.rows.keys()))
     disk.lose(*(missing & disk.rows.keys()))
-    unreadable = {seq for seq in missing | rotten if truncated < seq <= len(records)}
+    unreadable = {seq for seq in missing | corrupted if truncated < seq <= len(records)}
     if any(seq + 1 in unreadable for seq in unreadable):
-        with pytest.raises(StorageCorrupt):
-            disk.start()
+        with pytest.raises(StorageCorruptError):
+            disk.run_recovery()
         return
-    recovered = disk.start()
-    kept = range(truncated + 1, len(records) + 1)
-    assert recovered.records == [records[seq - 1] for seq in kept if seq not in unreadable]
-    assert recovered.lost == [records[seq - 1].header for seq in sorted(unreadable)]
-    cut = [finding for finding in recovered.findings if finding.startswith("cut")]
-    assert len(cut) == any(seq > len(records) for seq in disk.rows)
+    recovered = disk.run_recovery()
+    retained_seqs = range(truncated + 1, len(records) + 1)
+    assert recovered.records == [records[seq - 1] for seq in retained_seqs if seq not in unreadable]
+    assert recovered.lost_headers == [records[seq - 1].header for seq in sorted(unreadable)]
+    torn_findings = [finding for finding in recovered.findings if finding.startswith("discarded")]
+    assert len(torn_findings) == any(seq > len(records) for seq in disk.rows)
     assert sum(finding.startswith("record ") for finding in recovered.findings) == len(unreadable)
-    assert recovered.last.snapshot == NO_SLOT
+    assert recovered.end_marker.snapshot == NO_SLOT

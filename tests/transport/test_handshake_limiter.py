@@ -11,27 +11,29 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.security.ca import issue
-from paxos_twisted.security.identity import GUEST, Identity
-from paxos_twisted.server.clients.authentication import LogIn
-from paxos_twisted.statemachine.users import Users
+from paxos_twisted.security.ca import issue_certificates
+from paxos_twisted.security.identity import ANONYMOUS, Identity
+from paxos_twisted.server.clients.authentication import Authenticator
+from paxos_twisted.statemachine.users import UserTable
 from paxos_twisted.transport.handshake_limiter import ADDRESSES_MAX, LONG_LIVED_S
-from paxos_twisted.transport.tls import Handshakes, OpenPort
+from paxos_twisted.transport.tls import OptionalTlsServerFactory, TlsScheduler
 
 ATTACKER, OTHER = "192.0.2.1", "192.0.2.2"
 
 
-class Port:
+class TlsPortHarness:
     """A TLS port on a virtual clock."""
 
     def __init__(self, certs: Path) -> None:
-        issue(certs, "demo", {1: []})
-        self.clock, self.users = Clock(), Users()
-        handshakes = Handshakes(self.clock)
-        handshakes.limiter.is_exempt = LogIn(self.users, self.clock).is_operator
-        self.factory = OpenPort(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), handshakes)
+        issue_certificates(certs, "demo", {1: []})
+        self.clock, self.users = Clock(), UserTable()
+        scheduler = TlsScheduler(self.clock)
+        scheduler.limiter.is_exempt = Authenticator(self.users, self.clock).is_operator
+        self.factory = OptionalTlsServerFactory(
+            Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), scheduler
+        )
 
     def connect(self, count: int, host: str = ATTACKER) -> list[Any]:
         """Attempt `count` connections and return the accepted protocols."""
@@ -41,13 +43,13 @@ class Port:
             protocol.makeConnection(StringTransport())
         return accepted
 
-    def flood(self, count: int, principal: Who | None = None, duration_s: float = 0) -> int:
+    def flood(self, count: int, principal: Principal | None = None, duration_s: float = 0) -> int:
         """Start handshakes, disconnect, and return the number of accepted connections."""
         accepted = self.connect(count)
         self.clock.advance(duration_s)
         for protocol in accepted:
             protocol.dataReceived(b"\x16")
-            protocol.who = principal
+            protocol.principal = principal
             protocol.connectionLost(Failure(ConnectionDone()))
         return len(accepted)
 
@@ -56,11 +58,11 @@ class Port:
 
 
 @pytest.fixture
-def port(tmp_path: Path) -> Port:
-    return Port(tmp_path)
+def port(tmp_path: Path) -> TlsPortHarness:
+    return TlsPortHarness(tmp_path)
 
 
-def test_only_the_flooding_address_is_throttled_until_it_stops(port: Port) -> None:
+def test_only_the_flooding_address_is_throttled_until_it_stops(port: TlsPortHarness) -> None:
     port.flood(400)
     accepted_in_ten_seconds = sum(port.flood(10, duration_s=0.01) for _ in range(1000))
     assert 300 <= accepted_in_ten_seconds <= 400
@@ -74,7 +76,7 @@ def test_only_the_flooding_address_is_throttled_until_it_stops(port: Port) -> No
     [(400, ConnectionDone(), False), (1100, ConnectionDone(), True), (400, ConnectionAborted(), True)],
     ids=["port scan", "flood", "evicted"],
 )
-def test_cost_of_idle_connections(port: Port, count: int, reason: Exception, is_throttled: bool) -> None:
+def test_cost_of_idle_connections(port: TlsPortHarness, count: int, reason: Exception, is_throttled: bool) -> None:
     for protocol in port.connect(count):
         protocol.connectionLost(Failure(reason))
     assert port.is_throttled() is is_throttled
@@ -83,23 +85,23 @@ def test_cost_of_idle_connections(port: Port, count: int, reason: Exception, is_
 @pytest.mark.parametrize(
     ("principal", "duration_s", "is_charged"),
     [
-        pytest.param(Who("demo", "user", "ann", 1), 0, True, id="user"),
-        pytest.param(GUEST, 0, True, id="no certificate"),
+        pytest.param(Principal("demo", "user", "ann", 1), 0, True, id="user"),
+        pytest.param(ANONYMOUS, 0, True, id="no certificate"),
         pytest.param(None, 0, True, id="incomplete handshake"),
-        pytest.param(Who("demo", "user", "operator", 1), 0, True, id="revoked operator"),
-        pytest.param(Who("demo", "user", "operator", 9), 0, False, id="operator"),
-        pytest.param(Who("demo", "node", "2", 1), 0, False, id="peer"),
-        pytest.param(GUEST, LONG_LIVED_S, False, id="long-lived"),
+        pytest.param(Principal("demo", "user", "operator", 1), 0, True, id="revoked operator"),
+        pytest.param(Principal("demo", "user", "operator", 9), 0, False, id="operator"),
+        pytest.param(Principal("demo", "node", "2", 1), 0, False, id="peer"),
+        pytest.param(ANONYMOUS, LONG_LIVED_S, False, id="long-lived"),
     ],
 )
-def test_exemptions(port: Port, principal: Who | None, duration_s: float, is_charged: bool) -> None:
-    port.users.apply(UserChange("", 5, "log-out", "operator"))
+def test_exemptions(port: TlsPortHarness, principal: Principal | None, duration_s: float, is_charged: bool) -> None:
+    port.users.apply(UserChange("", 5, "revoke", "operator"))
     assert port.flood(400, principal, duration_s) == 400
     assert port.is_throttled() is is_charged
 
 
-def test_oldest_address_is_evicted(port: Port) -> None:
+def test_oldest_address_is_evicted(port: TlsPortHarness) -> None:
     port.flood(400)
     for number in range(ADDRESSES_MAX):
-        port.factory.handshakes.limiter.record_close(f"2001:db8::{number:x}", 0, None, False)
+        port.factory.scheduler.limiter.record_close(f"2001:db8::{number:x}", 0, None, False)
     assert not port.is_throttled()

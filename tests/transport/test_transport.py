@@ -1,4 +1,4 @@
-"""The network shell on real loopback sockets, with both kinds of transport: they must not differ but in speed."""
+"""Tests for the eager-write transports, the batch poller and the network layer on loopback sockets."""
 
 import errno
 import random
@@ -19,32 +19,32 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import CLIENT_BUFFER_BYTES_MAX, REDIAL_MAX_S
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.protocol.client import Answer, ProtocolError
-from paxos_twisted.protocol.frames import FrameReader, frame
+from paxos_twisted.protocol.client import OpReply, ProtocolError
+from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import ClientWelcome
-from paxos_twisted.server.batch_poller import Calls, gathered
+from paxos_twisted.server.batch_poller import CrossThreadCallQueue, make_batching_reactor
 from paxos_twisted.server.clients.port import ClientPort
-from paxos_twisted.server.connections import Connections
+from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection
 from paxos_twisted.server.listener import Listener
-from paxos_twisted.server.peers.manager import PeerLinks
-from paxos_twisted.server.turn import Turn
+from paxos_twisted.server.peers.manager import PeerManager
+from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.transport.interfaces import ListeningPort
-from paxos_twisted.transport.transport import ACCEPTS_AT_ONCE, DirectClient, DirectServer, Sockets
-from paxos_twisted_lab.local.ports import free_ports
+from paxos_twisted.transport.transport import ACCEPTS_PER_TURN_MAX, DirectClient, DirectServer, SocketFactory
+from paxos_twisted_lab.local.ports import allocate_ports
 from tests.server.helpers import (
-    ME,
-    MESSAGES,
-    TWO,
+    NODE_1,
+    NODE_2,
+    PEER_MESSAGE_TYPE,
     FakeMetrics,
-    FakeRequests,
+    FakeRequestSink,
     Pump,
     accept,
     client_hello,
+    deposit_request,
     encode,
     heartbeat,
     local_node,
-    request,
 )
 
 pytestmark = pytest.mark.integration
@@ -52,8 +52,8 @@ pytestmark = pytest.mark.integration
 HOST = "127.0.0.1"
 
 
-class Recorder(Protocol):
-    """Keeps what comes, and can write."""
+class RecordingProtocol(Protocol):
+    """A protocol that records its input and disconnection."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -69,45 +69,47 @@ class Recorder(Protocol):
         self.is_lost = True
 
 
-class Pair:
-    """A connection between a protocol of ours, listening, and a plain blocking socket."""
+class SocketPair:
+    """A server-side protocol connected to a plain client socket."""
 
     def __init__(self, reactor: EPollReactor, pump: Pump) -> None:
-        self.ours = Recorder()
-        factory = Factory.forProtocol(lambda: self.ours)
+        self.protocol = RecordingProtocol()
+        factory = Factory.forProtocol(lambda: self.protocol)
         factory.noisy = False
-        self.port = Sockets(reactor, accepted=gathered(reactor, Turn(reactor))).listen(Address(HOST, 0), factory)
-        self.plain = socket.create_connection((HOST, self.port.getHost().port))
-        pump(lambda: self.ours.connected)
-        self.transport: Any = self.ours.transport
+        self.port = SocketFactory(
+            reactor, server_reactor=make_batching_reactor(reactor, TurnScheduler(reactor))
+        ).listen(Address(HOST, 0), factory)
+        self.client_socket = socket.create_connection((HOST, self.port.getHost().port))
+        pump(lambda: self.protocol.connected)
+        self.transport: Any = self.protocol.transport
 
     def close(self) -> None:
-        self.plain.close()
+        self.client_socket.close()
         self.port.stopListening()
 
 
 @pytest.fixture
-def pair(reactor: EPollReactor, pump: Pump) -> Iterator[Pair]:
-    made = Pair(reactor, pump)
-    yield made
-    made.close()
-    pump(lambda: made.ours.is_lost)
+def pair(reactor: EPollReactor, pump: Pump) -> Iterator[SocketPair]:
+    socket_pair = SocketPair(reactor, pump)
+    yield socket_pair
+    socket_pair.close()
+    pump(lambda: socket_pair.protocol.is_lost)
 
 
-def read(sock: socket.socket, size: int, pump: Pump) -> bytes:
-    """Read exactly so many bytes while the reactor turns."""
+def read_bytes(sock: socket.socket, size: int, pump: Pump) -> bytes:
+    """Pump the reactor until at least `size` bytes have been read or the connection closes."""
     sock.setblocking(False)
-    parts: list[bytes] = []
+    chunks: list[bytes] = []
 
     def is_done() -> bool:
         try:
-            parts.append(sock.recv(1 << 20))
+            chunks.append(sock.recv(1 << 20))
         except BlockingIOError:
             return False
-        return not parts[-1] or sum(map(len, parts)) >= size
+        return not chunks[-1] or sum(map(len, chunks)) >= size
 
     pump(is_done)
-    return b"".join(parts)
+    return b"".join(chunks)
 
 
 def has_bytes(sock: socket.socket) -> bool:
@@ -118,303 +120,307 @@ def has_bytes(sock: socket.socket) -> bool:
         return False
 
 
-def test_it_has_sent_when_write_returns(pair: Pair) -> None:
+def test_write_sends_immediately(pair: SocketPair) -> None:
     assert isinstance(pair.transport, DirectServer)
     pair.transport.write(b"now")
-    assert has_bytes(pair.plain)
+    assert has_bytes(pair.client_socket)
 
 
-def test_everything_arrives_in_order_whatever_the_sizes(pair: Pair, pump: Pump) -> None:
+def test_mixed_size_writes_arrive_in_order(pair: SocketPair, pump: Pump) -> None:
     rng = random.Random(1)
-    pieces = [rng.randbytes(rng.choice([0, 1, 50, 5_000, 300_000])) for _ in range(60)]
-    for piece in pieces:
-        pair.transport.write(piece)
+    chunks = [rng.randbytes(rng.choice([0, 1, 50, 5_000, 300_000])) for _ in range(60)]
+    for chunk in chunks:
+        pair.transport.write(chunk)
     pair.transport.writeSequence([b"a", b"b", b""])
-    data = b"".join(pieces) + b"ab"
-    assert read(pair.plain, len(data), pump) == data
+    data = b"".join(chunks) + b"ab"
+    assert read_bytes(pair.client_socket, len(data), pump) == data
 
 
-def test_what_is_written_before_closing_arrives(pair: Pair, pump: Pump) -> None:
+def test_close_flushes_pending_data(pair: SocketPair, pump: Pump) -> None:
     data = bytes(3_000_000)
     pair.transport.write(data)
     pair.transport.write(b"end")
     pair.transport.loseConnection()
-    assert read(pair.plain, len(data) + 3, pump) == data + b"end"
-    assert read(pair.plain, 1, pump) == b""
+    assert read_bytes(pair.client_socket, len(data) + 3, pump) == data + b"end"
+    assert read_bytes(pair.client_socket, 1, pump) == b""
 
 
-def test_what_is_written_before_a_half_close_arrives_and_the_other_half_stays_open(pair: Pair, pump: Pump) -> None:
+def test_half_close_flushes_and_keeps_reading(pair: SocketPair, pump: Pump) -> None:
     data = bytes(3_000_000)
     pair.transport.write(data)
     pair.transport.loseWriteConnection()
-    assert read(pair.plain, len(data) + 1, pump) == data
-    pair.plain.sendall(b"still here")
-    pump(lambda: pair.ours.data == b"still here")
+    assert read_bytes(pair.client_socket, len(data) + 1, pump) == data
+    pair.client_socket.sendall(b"still here")
+    pump(lambda: pair.protocol.data == b"still here")
     pair.transport.write(b"too late")
-    assert not has_bytes(pair.plain)
+    assert not has_bytes(pair.client_socket)
 
 
-def test_nothing_is_sent_after_an_abort(pair: Pair, pump: Pump) -> None:
+def test_write_after_abort_is_dropped(pair: SocketPair, pump: Pump) -> None:
     pair.transport.abortConnection()
     pair.transport.write(b"too late")
-    pump(lambda: pair.ours.is_lost)
-    pair.plain.settimeout(5)
+    pump(lambda: pair.protocol.is_lost)
+    pair.client_socket.settimeout(5)
     with pytest.raises(ConnectionResetError):
-        assert pair.plain.recv(100) == b"something other than a reset"
+        assert pair.client_socket.recv(100) == b"something other than a reset"
 
 
-def test_writing_to_a_reset_connection_does_not_raise_and_the_loss_is_told_later(pair: Pair, pump: Pump) -> None:
-    pair.plain.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    pair.plain.close()
+def test_write_to_reset_connection_reports_loss_asynchronously(pair: SocketPair, pump: Pump) -> None:
+    pair.client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    pair.client_socket.close()
     for _ in range(3):
         pair.transport.write(b"x" * 100)
-        assert not pair.ours.is_lost
-    pump(lambda: pair.ours.is_lost)
+        assert not pair.protocol.is_lost
+    pump(lambda: pair.protocol.is_lost)
     pair.transport.write(b"y")
 
 
-def test_a_reset_ends_the_connection_while_nothing_is_written(pair: Pair, pump: Pump) -> None:
-    pair.plain.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    pair.plain.close()
-    pump(lambda: pair.ours.is_lost)
+def test_reset_is_detected_while_idle(pair: SocketPair, pump: Pump) -> None:
+    pair.client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    pair.client_socket.close()
+    pump(lambda: pair.protocol.is_lost)
 
 
-# What a node reads is one event of the reactor (`paxos_twisted.server.batch_poller`).
+# Batch poller
 
 
 @pytest.fixture
-def several(reactor: EPollReactor, pump: Pump) -> Iterator[tuple[list[Recorder], list[socket.socket]]]:
-    """Three connections of one port, from both sides."""
-    ours: list[Recorder] = []
-    factory = Factory.forProtocol(lambda: ours.append(Recorder()) or ours[-1])  # type: ignore[func-returns-value]
+def three_connections(
+    reactor: EPollReactor, pump: Pump
+) -> Iterator[tuple[list[RecordingProtocol], list[socket.socket]]]:
+    """Provide the server protocols and client sockets of three connections to one port."""
+    protocols: list[RecordingProtocol] = []
+    factory = Factory.forProtocol(lambda: protocols.append(RecordingProtocol()) or protocols[-1])  # type: ignore[func-returns-value]
     factory.noisy = False
-    port = Sockets(reactor, accepted=gathered(reactor, Turn(reactor))).listen(Address(HOST, 0), factory)
-    plain: list[socket.socket] = []
+    port = SocketFactory(reactor, server_reactor=make_batching_reactor(reactor, TurnScheduler(reactor))).listen(
+        Address(HOST, 0), factory
+    )
+    client_sockets: list[socket.socket] = []
     for count in (1, 2, 3):
-        plain.append(socket.create_connection((HOST, port.getHost().port)))
-        pump(lambda count=count: len(ours) == count and ours[-1].connected)
-    yield ours, plain
+        client_sockets.append(socket.create_connection((HOST, port.getHost().port)))
+        pump(lambda count=count: len(protocols) == count and protocols[-1].connected)
+    yield protocols, client_sockets
     port.stopListening()
-    for one in plain:
-        one.close()
-    pump(lambda: all(one.is_lost for one in ours))
+    for sock in client_sockets:
+        sock.close()
+    pump(lambda: all(protocol.is_lost for protocol in protocols))
 
 
-def test_a_protocol_that_raises_loses_its_connection_alone(
-    several: tuple[list[Recorder], list[socket.socket]], pump: Pump
+def test_protocol_exception_closes_only_its_connection(
+    three_connections: tuple[list[RecordingProtocol], list[socket.socket]], pump: Pump
 ) -> None:
-    ours, plain = several
-    ours[0].dataReceived = lambda data: 1 / 0  # type: ignore
-    for one in plain:
-        one.sendall(b"x")
-    pump(lambda: ours[0].is_lost and ours[1].data and ours[2].data)
-    assert not (ours[1].is_lost or ours[2].is_lost)
+    protocols, client_sockets = three_connections
+    protocols[0].dataReceived = lambda data: 1 / 0  # type: ignore
+    for sock in client_sockets:
+        sock.sendall(b"x")
+    pump(lambda: protocols[0].is_lost and protocols[1].data and protocols[2].data)
+    assert not (protocols[1].is_lost or protocols[2].is_lost)
 
 
-def test_who_is_closed_by_what_another_one_has_said_is_not_read(
-    several: tuple[list[Recorder], list[socket.socket]], pump: Pump
+def test_connection_closed_earlier_in_batch_is_not_read(
+    three_connections: tuple[list[RecordingProtocol], list[socket.socket]], pump: Pump
 ) -> None:
-    ours, plain = several
-    heard: list[int] = []
+    protocols, client_sockets = three_connections
+    readers: list[int] = []
 
     def close_the_others(number: int) -> None:
-        heard.append(number)
-        for other in ours:
-            if other is not ours[number]:
+        readers.append(number)
+        for other in protocols:
+            if other is not protocols[number]:
                 other.transport.abortConnection()  # type: ignore[union-attr]
 
-    for number, one in enumerate(ours):
-        one.dataReceived = lambda data, number=number: close_the_others(number)  # type: ignore
-    for sock in plain:
+    for number, protocol in enumerate(protocols):
+        protocol.dataReceived = lambda data, number=number: close_the_others(number)  # type: ignore
+    for sock in client_sockets:
         sock.sendall(b"x")
-    pump(lambda: heard)
-    pump(lambda: sum(one.is_lost for one in ours) == 2)
-    assert len(heard) == 1
+    pump(lambda: readers)
+    pump(lambda: sum(protocol.is_lost for protocol in protocols) == 2)
+    assert len(readers) == 1
 
 
-def test_nothing_stays_with_the_reactor_when_a_port_and_its_connections_are_closed(
-    reactor: EPollReactor, pump: Pump
-) -> None:
+def test_empty_poller_unregisters_from_reactor(reactor: EPollReactor, pump: Pump) -> None:
     before = reactor.getReaders()
-    pair = Pair(reactor, pump)
+    pair = SocketPair(reactor, pump)
     assert len(reactor.getReaders()) == len(before) + 1
     pair.close()
-    pump(lambda: pair.ours.is_lost)
+    pump(lambda: pair.protocol.is_lost)
     assert reactor.getReaders() == before
 
 
-def test_calls_of_a_thread_come_in_their_order_and_end_the_turn(reactor: EPollReactor, pump: Pump) -> None:
-    turn = Turn(reactor)
-    notes: list[object] = []
-    turn.flush = lambda: notes.append("flush")
-    calls = Calls(gathered(reactor, turn))
+def test_cross_thread_calls_run_in_order_before_flush(reactor: EPollReactor, pump: Pump) -> None:
+    turn = TurnScheduler(reactor)
+    events: list[object] = []
+    turn.flush = lambda: events.append("flush")
+    calls = CrossThreadCallQueue(make_batching_reactor(reactor, turn))
 
-    def ask() -> None:
-        calls.soon(lambda: 1 / 0)  # is logged
+    def submit_calls() -> None:
+        calls.call_soon(lambda: 1 / 0)  # Logged without affecting later calls.
         for number in range(3):
-            calls.soon(notes.append, number)
-        calls.soon(turn.soon)
+            calls.call_soon(events.append, number)
+        calls.call_soon(turn.schedule_flush)
 
-    thread = Thread(target=ask)
+    thread = Thread(target=submit_calls)
     thread.start()
     thread.join()
-    pump(lambda: notes)
-    assert notes == [0, 1, 2, "flush"]
+    pump(lambda: events)
+    assert events == [0, 1, 2, "flush"]
     calls.close()
 
 
-def test_who_asks_for_another_turn_has_it_after_another_look_at_what_came(reactor: EPollReactor, pump: Pump) -> None:
-    """The driver does, to gather the requests of clients that were answered together."""
-    turn = Turn(reactor)
-    notes: list[object] = []
-    calls = Calls(gathered(reactor, turn))
+def test_follow_up_turn_polls_before_flushing(reactor: EPollReactor, pump: Pump) -> None:
+    """Check the ordering that the driver relies on to batch requests from clients it has just replied to."""
+    turn = TurnScheduler(reactor)
+    events: list[object] = []
+    calls = CrossThreadCallQueue(make_batching_reactor(reactor, turn))
 
     def flush() -> None:
-        notes.append("flush")
-        if notes.count("flush") == 1:
-            calls.soon(notes.append, "a late request")
-            turn.soon()
+        events.append("flush")
+        if events.count("flush") == 1:
+            calls.call_soon(events.append, "a late request")
+            turn.schedule_flush()
 
     turn.flush = flush
-    calls.soon(turn.soon)
-    pump(lambda: notes.count("flush") == 2)
-    assert notes == ["flush", "a late request", "flush"]
+    calls.call_soon(turn.schedule_flush)
+    pump(lambda: events.count("flush") == 2)
+    assert events == ["flush", "a late request", "flush"]
     calls.close()
 
 
-def test_events_without_end_leave_the_reactor_its_turn(reactor: EPollReactor, pump: Pump) -> None:
-    turn = Turn(reactor)
-    calls = Calls(gathered(reactor, turn))
-    told: list[int] = []
+def test_continuous_events_do_not_starve_timers(reactor: EPollReactor, pump: Pump) -> None:
+    turn = TurnScheduler(reactor)
+    calls = CrossThreadCallQueue(make_batching_reactor(reactor, turn))
+    timer_calls: list[int] = []
     timers: list[object] = []
 
-    def again() -> None:
-        calls.soon(turn.soon)
-        if turn.turns > 1 and not timers:  # they are under way
-            timers.append(reactor.callLater(0.01, lambda: told.append(turn.turns)))
+    def reschedule() -> None:
+        calls.call_soon(turn.schedule_flush)
+        if turn.turn_count > 1 and not timers:  # Wait until the event stream is running.
+            timers.append(reactor.callLater(0.01, lambda: timer_calls.append(turn.turn_count)))
 
-    turn.after = again
-    calls.soon(turn.soon)
-    pump(lambda: told)
+    turn.after_flush = reschedule
+    calls.call_soon(turn.schedule_flush)
+    pump(lambda: timer_calls)
     calls.close()
 
 
-def test_a_flood_of_connections_is_taken_a_few_a_turn(reactor: EPollReactor, pump: Pump) -> None:
-    made: list[Recorder] = []
+def test_accepts_per_turn_are_bounded(reactor: EPollReactor, pump: Pump) -> None:
+    protocols: list[RecordingProtocol] = []
 
-    class Listening(Factory):
+    class RecordingFactory(Factory):
         noisy = False
 
-        def buildProtocol(self, _: object) -> Recorder:
-            made.append(Recorder())
-            return made[-1]
+        def buildProtocol(self, _: object) -> RecordingProtocol:
+            protocols.append(RecordingProtocol())
+            return protocols[-1]
 
-    port = Sockets(reactor).listen(Address(HOST, 0), Listening())
-    plain = [socket.create_connection((HOST, port.getHost().port)) for _ in range(200)]
+    port = SocketFactory(reactor).listen(Address(HOST, 0), RecordingFactory())
+    client_sockets = [socket.create_connection((HOST, port.getHost().port)) for _ in range(200)]
     counts = [0]
 
-    def are_all_here() -> bool:
-        counts.append(len(made))
-        return len(made) == len(plain)
+    def all_accepted() -> bool:
+        counts.append(len(protocols))
+        return len(protocols) == len(client_sockets)
 
-    pump(are_all_here)
-    assert max(after - before for before, after in pairwise(counts)) <= 2 * ACCEPTS_AT_ONCE, "a pump may be two turns"
-    for one in plain:
-        one.close()
+    pump(all_accepted)
+    assert max(after - before for before, after in pairwise(counts)) <= 2 * ACCEPTS_PER_TURN_MAX, (
+        "one pump can run two turns"
+    )
+    for sock in client_sockets:
+        sock.close()
     port.stopListening()
-    pump(lambda: all(one.is_lost for one in made))
+    pump(lambda: all(protocol.is_lost for protocol in protocols))
 
 
-class Producer:
-    """A push producer that notes."""
+class RecordingProducer:
+    """A push producer that records its callbacks."""
 
     def __init__(self) -> None:
-        self.notes: list[str] = []
+        self.events: list[str] = []
 
     def pauseProducing(self) -> None:
-        self.notes.append("pause")
+        self.events.append("pause")
 
     def resumeProducing(self) -> None:
-        self.notes.append("resume")
+        self.events.append("resume")
 
     def stopProducing(self) -> None:
-        self.notes.append("stop")
+        self.events.append("stop")
 
 
-def test_a_push_producer_is_paused_while_the_other_side_does_not_read(pair: Pair, pump: Pump) -> None:
-    producer = Producer()
+def test_push_producer_is_paused_by_backpressure(pair: SocketPair, pump: Pump) -> None:
+    producer = RecordingProducer()
     pair.transport.registerProducer(producer, True)
     size = 0
-    while "pause" not in producer.notes or size < 10_000_000:
+    while "pause" not in producer.events or size < 10_000_000:
         pair.transport.write(bytes(100_000))
         size += 100_000
-    assert set(producer.notes) == {"pause"}
-    assert len(read(pair.plain, size, pump)) == size
-    pump(lambda: producer.notes[-1] == "resume")
+    assert set(producer.events) == {"pause"}
+    assert len(read_bytes(pair.client_socket, size, pump)) == size
+    pump(lambda: producer.events[-1] == "resume")
     pair.transport.unregisterProducer()
 
 
-def test_a_pull_producer_is_asked_until_it_ends(pair: Pair, pump: Pump) -> None:
-    class Pull(Producer):
+def test_pull_producer_is_resumed_until_done(pair: SocketPair, pump: Pump) -> None:
+    class PullProducer(RecordingProducer):
         def resumeProducing(self) -> None:
-            self.notes.append("resume")
-            if len(self.notes) > 5:
+            self.events.append("resume")
+            if len(self.events) > 5:
                 pair.transport.unregisterProducer()
             else:
-                pair.transport.write(b"piece")
+                pair.transport.write(b"chunk")
 
-    producer = Pull()
+    producer = PullProducer()
     pair.transport.registerProducer(producer, False)
-    assert read(pair.plain, 25, pump) == b"piece" * 5
-    pump(lambda: len(producer.notes) == 6)
+    assert read_bytes(pair.client_socket, 25, pump) == b"chunk" * 5
+    pump(lambda: len(producer.events) == 6)
 
 
-def test_a_refused_connection_is_told(reactor: EPollReactor, pump: Pump) -> None:
-    (port,) = free_ports(1)
+def test_refused_connection_is_reported(reactor: EPollReactor, pump: Pump) -> None:
+    (port,) = allocate_ports(1)
     failures: list[Any] = []
 
-    class Dial(ClientFactory[Protocol]):
+    class FailureFactory(ClientFactory[Protocol]):
         noisy = False
 
         def clientConnectionFailed(self, connector: object, reason: Any) -> None:
             failures.append(reason.value.osError)
 
-    Sockets(reactor).connect(Address(HOST, port), Dial())
+    SocketFactory(reactor).connect(Address(HOST, port), FailureFactory())
     pump(lambda: failures)
     assert failures == [errno.ECONNREFUSED]
 
 
-# The shell
+# Network layer
 
 
-class Node:
-    """The network shell of a node on real sockets, with a driver that records."""
+class SocketNode:
+    """A node's network layer on real sockets, with a fake driver."""
 
-    def __init__(self, reactor: EPollReactor, node: NodeId = ME) -> None:
+    def __init__(self, reactor: EPollReactor, node: NodeId = NODE_1) -> None:
         self.reactor = reactor
-        self.turn = Turn(reactor)
-        self.sockets = Sockets(reactor, accepted=gathered(reactor, self.turn))
-        self.connections = Connections(reactor, self.turn, {})
+        self.turn = TurnScheduler(reactor)
+        self.sockets = SocketFactory(reactor, server_reactor=make_batching_reactor(reactor, self.turn))
+        self.connections = ConnectionRegistry(reactor, self.turn, {})
         self.node = node
         self.received: list[tuple[NodeId, Any]] = []
-        self.told: list[tuple[NodeId, LinkState]] = []
-        self.requests = FakeRequests()
+        self.link_events: list[tuple[NodeId, LinkState]] = []
+        self.requests = FakeRequestSink()
         self.requests.leader = node
         self.port: ListeningPort | None = None
-        self.number = 0
+        self.port_number = 0
         self.clients = ClientPort(
-            local=local_node(node=node), application=Bank(), addresses={}, connections=self.connections,
-            requests=self.requests, applied=lambda: -1, metrics=FakeMetrics(),
+            local_node=local_node(node=node), application=Bank(), addresses={}, connections=self.connections,
+            request_sink=self.requests, applied_slot=lambda: -1, metrics=FakeMetrics(),
         )  # fmt: skip
-        self.turn.before = self.turn.after = self.clients.take_in
+        self.turn.before_flush = self.turn.after_flush = self.clients.admit_pending
 
     def start(self, peer: NodeId, port: int) -> None:
-        """Listen, and dial one peer."""
-        self.links = PeerLinks(
-            local=local_node(node=self.node), addresses={peer: Address(HOST, port)},
-            message_type=MESSAGES, sockets=self.sockets, connections=self.connections,
+        """Start listening, and dial one peer."""
+        self.links = PeerManager(
+            local_node=local_node(node=self.node), addresses={peer: Address(HOST, port)},
+            message_type=PEER_MESSAGE_TYPE, sockets=self.sockets, connections=self.connections,
             receive=lambda src, message: self.received.append((src, message)),
-            on_link=lambda node, state: self.told.append((node, state)),
+            on_link=lambda node, state: self.link_events.append((node, state)),
             rng=random.Random(1),
         )  # fmt: skip
         self.listen()
@@ -422,11 +428,11 @@ class Node:
 
     def listen(self) -> None:
         listener = Listener(self.connections, self.links, self.clients)
-        self.port = self.sockets.listen(Address(HOST, self.number), listener)
-        self.number = self.port.getHost().port
+        self.port = self.sockets.listen(Address(HOST, self.port_number), listener)
+        self.port_number = self.port.getHost().port
 
     def crash(self) -> None:
-        """All sockets close, as those of a killed process."""
+        """Close all sockets abruptly, as if the process had been killed."""
         assert self.port is not None
         self.port.stopListening()
         for link in self.links.links.values():
@@ -437,87 +443,94 @@ class Node:
         assert self.port is not None
         self.port.stopListening()
         self.links.stop()
-        gone: list[object] = []
-        self.connections.finish_all().addCallback(gone.append)
-        pump(lambda: gone)
+        closed: list[object] = []
+        self.connections.finish_all().addCallback(closed.append)
+        pump(lambda: closed)
 
 
 @pytest.fixture
-def two_nodes(reactor: EPollReactor, pump: Pump) -> Iterator[tuple[Node, Node]]:
-    one, two = Node(reactor, ME), Node(reactor, TWO)
-    one.number, two.number = free_ports(2)
-    one.start(TWO, two.number)
-    two.start(ME, one.number)
-    pump(lambda: one.told and two.told and TWO in one.links.streams and ME in two.links.streams)
-    yield one, two
-    one.stop(pump)
-    two.stop(pump)
+def two_nodes(reactor: EPollReactor, pump: Pump) -> Iterator[tuple[SocketNode, SocketNode]]:
+    first, second = SocketNode(reactor, NODE_1), SocketNode(reactor, NODE_2)
+    first.port_number, second.port_number = allocate_ports(2)
+    first.start(NODE_2, second.port_number)
+    second.start(NODE_1, first.port_number)
+    pump(
+        lambda: (
+            first.link_events
+            and second.link_events
+            and NODE_2 in first.links.streams
+            and NODE_1 in second.links.streams
+        )
+    )
+    yield first, second
+    first.stop(pump)
+    second.stop(pump)
     pump(lambda: not reactor.getDelayedCalls())
 
 
-def test_two_nodes_find_each_other_and_talk(two_nodes: tuple[Node, Node], pump: Pump) -> None:
-    one, two = two_nodes
-    assert one.told == [(TWO, LinkState.UP)]
-    assert two.told == [(ME, LinkState.UP)]
+def test_two_nodes_exchange_messages(two_nodes: tuple[SocketNode, SocketNode], pump: Pump) -> None:
+    first, second = two_nodes
+    assert first.link_events == [(NODE_2, LinkState.UP)]
+    assert second.link_events == [(NODE_1, LinkState.UP)]
     for stamp in range(1000):
-        one.links.send((TWO,), heartbeat(ME, stamp))
-    two.links.send((ME,), accept(TWO))
-    pump(lambda: len(two.received) == 1000 and one.received)
-    assert two.received == [(ME, heartbeat(ME, stamp)) for stamp in range(1000)]
-    assert one.received == [(TWO, accept(TWO))]
-    link = one.links.links[TWO]
+        first.links.send((NODE_2,), heartbeat(NODE_1, stamp))
+    second.links.send((NODE_1,), accept(NODE_2))
+    pump(lambda: len(second.received) == 1000 and first.received)
+    assert second.received == [(NODE_1, heartbeat(NODE_1, stamp)) for stamp in range(1000)]
+    assert first.received == [(NODE_2, accept(NODE_2))]
+    link = first.links.links[NODE_2]
     assert isinstance(link._connection.transport, DirectClient)  # type: ignore[union-attr]
-    assert link.bytes_sent == two.links.bytes_received(ME)
+    assert link.bytes_sent == second.links.bytes_received(NODE_1)
     assert link.rtt_ms() is not None
 
 
-def test_large_messages_pass_with_back_pressure(two_nodes: tuple[Node, Node], pump: Pump) -> None:
-    one, two = two_nodes
+def test_large_messages_are_delivered_under_backpressure(two_nodes: tuple[SocketNode, SocketNode], pump: Pump) -> None:
+    first, second = two_nodes
     for number in range(20):
-        one.links.send((TWO,), accept(ME, bytes([number]) * 2_000_000))
-    pump(lambda: len(two.received) == 20)
-    assert [message.values[0] for _, message in two.received] == list(range(20))
-    assert one.links.dropped() == {"injected": 0, "overflow": 0, "unconnected": 0}
+        first.links.send((NODE_2,), accept(NODE_1, bytes([number]) * 2_000_000))
+    pump(lambda: len(second.received) == 20)
+    assert [message.values[0] for _, message in second.received] == list(range(20))
+    assert first.links.drop_counts() == {"injected": 0, "overflow": 0, "unconnected": 0}
 
 
-def test_a_crash_shows_as_lost_and_refused_and_a_restart_as_up(two_nodes: tuple[Node, Node], pump: Pump) -> None:
-    one, two = two_nodes
-    two.crash()
-    pump(lambda: len(one.told) == 3)
-    assert [state for _, state in one.told] == [LinkState.UP, LinkState.LOST, LinkState.REFUSED]
-    pump(lambda: not two.connections.alive)
-    two.start(ME, one.number)
-    pump(lambda: one.told[-1] == (TWO, LinkState.UP) and two.told[-1] == (ME, LinkState.UP))
+def test_crash_and_restart_report_lost_refused_up(two_nodes: tuple[SocketNode, SocketNode], pump: Pump) -> None:
+    first, second = two_nodes
+    second.crash()
+    pump(lambda: len(first.link_events) == 3)
+    assert [state for _, state in first.link_events] == [LinkState.UP, LinkState.LOST, LinkState.REFUSED]
+    pump(lambda: not second.connections.active)
+    second.start(NODE_1, first.port_number)
+    pump(lambda: first.link_events[-1] == (NODE_2, LinkState.UP) and second.link_events[-1] == (NODE_1, LinkState.UP))
     assert REDIAL_MAX_S <= 1.0
-    one.links.send((TWO,), heartbeat(ME))
-    pump(lambda: two.received)
+    first.links.send((NODE_2,), heartbeat(NODE_1))
+    pump(lambda: second.received)
 
 
-def test_a_socket_has_the_options_that_a_link_needs(two_nodes: tuple[Node, Node]) -> None:
-    one, _ = two_nodes
-    for connection in one.connections.alive:
+def test_peer_sockets_have_required_options(two_nodes: tuple[SocketNode, SocketNode]) -> None:
+    first, _ = two_nodes
+    for connection in first.connections.active:
         sock = connection.transport.getHandle()  # type: ignore[union-attr]
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 3000
 
 
-_message = msgspec.msgpack.Decoder(ClientWelcome | Answer | ProtocolError)
+_reply_decoder = msgspec.msgpack.Decoder(ClientWelcome | OpReply | ProtocolError)
 
 
-class Client:
-    """A blocking client."""
+class RawClient:
+    """A minimal client on a plain socket."""
 
-    def __init__(self, node: Node, pump: Pump, client: int = 7) -> None:
+    def __init__(self, node: SocketNode, pump: Pump, client: int = 7) -> None:
         self.pump = pump
         self.reader = FrameReader(1 << 24)
-        self.sock = socket.create_connection((HOST, node.number))
-        self.sock.sendall(frame(encode(client_hello(client=client))))
+        self.sock = socket.create_connection((HOST, node.port_number))
+        self.sock.sendall(encode_frame(encode(client_hello(client=client))))
         self.frames: list[Any] = []
         assert isinstance(self.receive(1)[0], ClientWelcome)
 
     def receive(self, count: int) -> list[Any]:
-        """Wait for so many further frames."""
+        """Wait for the next `count` frames."""
         self.sock.setblocking(False)
 
         def is_done() -> bool:
@@ -525,67 +538,69 @@ class Client:
                 data = self.sock.recv(1 << 20)
             except BlockingIOError:
                 return False
-            self.frames.extend(map(_message.decode, self.reader.feed(data)))
+            self.frames.extend(map(_reply_decoder.decode, self.reader.feed(data)))
             return len(self.frames) >= count
 
         if len(self.frames) < count:
             self.pump(is_done)
-        taken, self.frames = self.frames[:count], self.frames[count:]
-        return taken
+        frames, self.frames = self.frames[:count], self.frames[count:]
+        return frames
 
 
-def test_requests_and_replies_cross_real_sockets(two_nodes: tuple[Node, Node], pump: Pump) -> None:
-    one, _ = two_nodes
-    one.requests.on_each = lambda command: one.clients.reply(
-        command.client, Answer(command.client, command.seq, BankResult(3, command.seq))
+def test_requests_and_replies_cross_real_sockets(two_nodes: tuple[SocketNode, SocketNode], pump: Pump) -> None:
+    first, _ = two_nodes
+    first.requests.on_command = lambda command: first.clients.reply(
+        command.client, OpReply(command.client, command.seq, BankResult(3, command.seq))
     )
-    client = Client(one, pump)
-    client.sock.sendall(b"".join(frame(request(seq)) for seq in range(1, 2001)))
+    client = RawClient(first, pump)
+    client.sock.sendall(b"".join(encode_frame(deposit_request(seq)) for seq in range(1, 2001)))
     assert [reply.seq for reply in client.receive(2000)] == list(range(1, 2001))
     client.sock.close()
 
 
-def test_last_words_reach_a_client_that_goes_on_sending(two_nodes: tuple[Node, Node], pump: Pump) -> None:
-    one, _ = two_nodes
-    client = Client(one, pump)
-    client.sock.sendall(frame(b"\xc0"))
-    pump(lambda: one.connections.rejected)
+def test_final_error_reaches_client_that_keeps_sending(two_nodes: tuple[SocketNode, SocketNode], pump: Pump) -> None:
+    first, _ = two_nodes
+    client = RawClient(first, pump)
+    client.sock.sendall(encode_frame(b"\xc0"))
+    pump(lambda: first.connections.rejection_counts)
     client.sock.setblocking(True)
-    client.sock.sendall(frame(request(1)) * 1000)  # a close with this unread would be a reset
+    client.sock.sendall(encode_frame(deposit_request(1)) * 1000)  # Closing with this data unread would send a reset.
     (reply,) = client.receive(1)
     assert isinstance(reply, ProtocolError)
     client.sock.close()
 
 
-def test_a_client_that_never_reads_is_cut_off_and_others_are_served(two_nodes: tuple[Node, Node], pump: Pump) -> None:
-    one, _ = two_nodes
-    deaf, bystander = Client(one, pump), Client(one, pump, client=8)
-    deaf.sock.sendall(frame(request(1)))
-    bystander.sock.sendall(frame(request(1, client=8)))
-    pump(lambda: len(one.requests.taken) == 2)
-    big = Answer(ClientId(7), 1, BankResult(3, 1, "x" * 500_000))
+def test_slow_reader_is_disconnected_while_others_are_served(
+    two_nodes: tuple[SocketNode, SocketNode], pump: Pump
+) -> None:
+    first, _ = two_nodes
+    slow_reader, bystander = RawClient(first, pump), RawClient(first, pump, client=8)
+    slow_reader.sock.sendall(encode_frame(deposit_request(1)))
+    bystander.sock.sendall(encode_frame(deposit_request(1, client=8)))
+    pump(lambda: len(first.requests.submitted) == 2)
+    large_reply = OpReply(ClientId(7), 1, BankResult(3, 1, "x" * 500_000))
 
-    def is_cut_off() -> bool:
+    def is_disconnected() -> bool:
         for _ in range(CLIENT_BUFFER_BYTES_MAX // 500_000):
-            one.clients.reply(7, big)
-        return bool(one.connections.rejected)
+            first.clients.reply(7, large_reply)
+        return bool(first.connections.rejection_counts)
 
-    pump(is_cut_off)
-    assert one.connections.rejected == {("client", "slow"): 1}
-    one.clients.reply(8, Answer(ClientId(8), 1, BankResult(3, 1)))
+    pump(is_disconnected)
+    assert first.connections.rejection_counts == {("client", "slow"): 1}
+    first.clients.reply(8, OpReply(ClientId(8), 1, BankResult(3, 1)))
     (reply,) = bystander.receive(1)
     assert reply.client == 8
-    deaf.sock.close()
+    slow_reader.sock.close()
     bystander.sock.close()
 
 
-def test_a_congested_node_leaves_requests_in_the_sockets(two_nodes: tuple[Node, Node], pump: Pump) -> None:
-    one, _ = two_nodes
-    client = Client(one, pump)
-    one.requests.is_congested = True
+def test_congestion_leaves_requests_in_socket_buffers(two_nodes: tuple[SocketNode, SocketNode], pump: Pump) -> None:
+    first, _ = two_nodes
+    client = RawClient(first, pump)
+    first.requests.is_congested = True
     client.sock.setblocking(True)
     count = 50_000
-    data = b"".join(frame(request(seq)) for seq in range(1, count + 1))
+    data = b"".join(encode_frame(deposit_request(seq)) for seq in range(1, count + 1))
     client.sock.setblocking(False)
 
     def is_full() -> bool:
@@ -598,53 +613,53 @@ def test_a_congested_node_leaves_requests_in_the_sockets(two_nodes: tuple[Node, 
 
     pump(is_full)
     for _ in range(20):
-        one.reactor.iterate(0)
-    assert one.requests.taken == []
-    one.requests.is_congested = False
-    one.turn.soon()
-    pump(lambda: is_full() and len(one.requests.taken) == count)
-    assert [command.seq for _, command in one.requests.taken] == list(range(1, count + 1))
+        first.reactor.iterate(0)
+    assert first.requests.submitted == []
+    first.requests.is_congested = False
+    first.turn.schedule_flush()
+    pump(lambda: is_full() and len(first.requests.submitted) == count)
+    assert [command.seq for _, command in first.requests.submitted] == list(range(1, count + 1))
     client.sock.close()
 
 
-def test_frames_pass_between_two_connections_whatever_their_size(reactor: EPollReactor, pump: Pump) -> None:
-    turn = Turn(reactor)
-    connections = Connections(reactor, turn, {})
-    sockets = Sockets(reactor)
+def test_mixed_size_frames_are_delivered(reactor: EPollReactor, pump: Pump) -> None:
+    turn = TurnScheduler(reactor)
+    connections = ConnectionRegistry(reactor, turn, {})
+    sockets = SocketFactory(reactor)
 
-    class Keep:
+    class RecordingHandler:
         def __init__(self) -> None:
             self.frames: list[bytes] = []
             self.is_lost = False
 
-        def on_made(self) -> None: ...
+        def on_connection_made(self) -> None: ...
 
         def on_frames(self, frames: Iterator[bytes]) -> None:
             self.frames.extend(frames)
 
-        def on_bad_stream(self, text: str) -> None:
-            raise AssertionError(text)
+        def on_framing_error(self, detail: str) -> None:
+            raise AssertionError(detail)
 
         def on_blocked(self, is_blocked: bool) -> None: ...
 
-        def on_lost(self) -> None:
+        def on_connection_lost(self) -> None:
             self.is_lost = True
 
-    ours, theirs = Keep(), Keep()
-    listening = Factory.forProtocol(lambda: FrameConnection(connections, theirs, 1 << 24))
-    dialling = ClientFactory.forProtocol(lambda: FrameConnection(connections, ours, 1 << 24))
-    listening.noisy = dialling.noisy = False
-    port = sockets.listen(Address(HOST, 0), listening)
-    sockets.connect(Address(HOST, port.getHost().port), dialling)
-    pump(lambda: len(connections.alive) == 2)
+    client_handler, server_handler = RecordingHandler(), RecordingHandler()
+    server_factory = Factory.forProtocol(lambda: FrameConnection(connections, server_handler, 1 << 24))
+    client_factory = ClientFactory.forProtocol(lambda: FrameConnection(connections, client_handler, 1 << 24))
+    server_factory.noisy = client_factory.noisy = False
+    port = sockets.listen(Address(HOST, 0), server_factory)
+    sockets.connect(Address(HOST, port.getHost().port), client_factory)
+    pump(lambda: len(connections.active) == 2)
     rng = random.Random(2)
     payloads = [rng.randbytes(rng.choice([1, 22, 3_000, 400_000])) for _ in range(100)]
-    sender = next(connection for connection in connections.alive if connection.role is ours)
+    sender = next(connection for connection in connections.active if connection.handler is client_handler)
     for index, payload in enumerate(payloads):
         sender.send(payload)
         if index % 7 == 0:
             reactor.iterate(0)
     sender.finish(b"last")
-    pump(lambda: theirs.is_lost and ours.is_lost)
-    assert theirs.frames == [*payloads, b"last"]
+    pump(lambda: server_handler.is_lost and client_handler.is_lost)
+    assert server_handler.frames == [*payloads, b"last"]
     port.stopListening()

@@ -1,81 +1,81 @@
-// Buttons that break and mend nodes: all of them for the cluster of this machine, some on a node's own page.
+// Fault injection controls: the full set for a local cluster, and message faults for `paxosctl ui`.
 import "./actions.css";
 import { signal } from "@preact/signals";
-import { Live, SILENT_MS, type Ask, type Told } from "./live";
-import type { Part } from "./parts";
+import { LiveRecorder, POLL_TIMEOUT_MS, type Poll, type RecordingUpdate } from "./live";
+import type { View } from "./views";
 import { connect } from "./server";
-import { film, live, t, watch } from "./state";
+import { recording, live, t, showLive } from "./state";
 
-const GONE = "The server of this page does not answer. Start it with paxoscluster page, and open the address that it prints.";
-const AGAIN_MS = 1000;
+const SERVER_UNREACHABLE = "Cannot reach the web UI server. Start it with paxoscluster ui, and open the address that it prints.";
+const RECONNECT_MS = 1000;
 
-const troubles = signal<Record<string, string>>({}); // by node
-const said = signal("");
-let give: (order: string, node: number) => void;
+const faults = signal<Record<string, string>>({}); // The active fault of each node.
+const errorMessage = signal("");
+let perform: (action: string, node: number) => void;
 
-/** Show the cluster. Returns what ends that. */
+/** Start the live view of the cluster, and return a function that stops it. */
 export function openCluster(): () => void {
-  const waiting = new Map<number, (told: Told | null) => void>(); // by number: a late answer is none to the next question
-  let server: ReturnType<typeof connect>, again = 0, asked = 0;
-  const ask: Ask = (place, after) => new Promise((done, fail) => {
-    const number = ++asked;
-    waiting.set(number, (told) => (told ? done(told) : fail(new Error("nobody listens there"))));
-    setTimeout(() => { waiting.delete(number); fail(new DOMException("", "TimeoutError")); }, SILENT_MS);
-    server.tell({ ask: Number(place), after, number });
+  const pendingPolls = new Map<number, (message: RecordingUpdate | null) => void>(); // Keyed by request ID, so that a late reply cannot satisfy a later poll.
+  let server: ReturnType<typeof connect>, reconnectTimer = 0, lastRequestId = 0;
+  const poll: Poll = (node, after) => new Promise((resolve, reject) => {
+    const id = ++lastRequestId;
+    pendingPolls.set(id, (message) => (message ? resolve(message) : reject(new Error("node is unreachable"))));
+    setTimeout(() => { pendingPolls.delete(id); reject(new DOMException("", "TimeoutError")); }, POLL_TIMEOUT_MS);
+    server.send({ poll: Number(node), after, id });
   });
-  const leave = () => { live.value?.close(); live.value = film.value = null; };
-  const begin = () => {
-    let why = GONE;
-    server = connect("cluster", (told) => {
-      if (!told) { leave(); said.value = why; again = setTimeout(begin, AGAIN_MS); return; }
-      if (told.film) { said.value = ""; watch(new Live(told.film, ask)); }
-      if (told.troubles) troubles.value = told.troubles;
-      if (told.number) waiting.get(told.number)?.(told.told);
-      if (told.error) said.value = why = told.error;
+  const closeRecording = () => { live.value?.close(); live.value = recording.value = null; };
+  const openConnection = () => {
+    let reason = SERVER_UNREACHABLE;
+    server = connect("cluster", (message) => {
+      if (!message) { closeRecording(); errorMessage.value = reason; reconnectTimer = setTimeout(openConnection, RECONNECT_MS); return; }
+      if (message.recording) { errorMessage.value = ""; showLive(new LiveRecorder(message.recording, poll)); }
+      if (message.faults) faults.value = message.faults;
+      if (message.id) pendingPolls.get(message.id)?.(message.update);
+      if (message.error) errorMessage.value = reason = message.error;
     });
   };
-  give = (order, node) => { said.value = ""; server.tell({ order, node }); };
-  begin();
-  return () => { clearTimeout(again); server.close(); leave(); };
+  perform = (action, node) => { errorMessage.value = ""; server.send({ action, node }); };
+  openConnection();
+  return () => { clearTimeout(reconnectTimer); server.close(); closeRecording(); };
 }
 
-type Order = readonly [order: string, words: string];
-const FEW: Order[] = [["cut", "Cut off"], ["slow", "Slow"]], ALL: Order[] = [["kill", "Kill"], ["freeze", "Freeze"], ...FEW];
-const STATES: Record<string, string> = { kill: "is dead", freeze: "is frozen", cut: "is cut off from the others", slow: "sends everything 100 ms late", busy: "one moment …" };
+type Action = readonly [action: string, label: string];
+const NETWORK_ACTIONS: Action[] = [["partition", "Partition"], ["slow", "Slow"]], ALL_ACTIONS: Action[] = [["kill", "Kill"], ["pause", "Pause"], ...NETWORK_ACTIONS];
+const FAULT_DESCRIPTIONS: Record<string, string> = { kill: "is down", pause: "is paused", partition: "is partitioned", slow: "sends with a 100 ms delay", busy: "in progress …" };
 
-function Rows(props: { troubles: Record<string, string>; can: (node: number) => Order[]; give: (order: string, node: number) => void }) {
+function ActionRows(props: { faults: Record<string, string>; actionsFor: (node: number) => Action[]; perform: (action: string, node: number) => void }) {
   return (
-    <section class="orders" aria-label="Break nodes, and mend them">
-      {film.value!.file.nodes.map((node) => {
-        const trouble = props.troubles[node], button = ([order, text]: Order) => ( // it goes when it is pressed, so its row keeps the focus
-          <button aria-label={`${text} node ${node}`} onClick={(event) => { event.currentTarget.parentElement!.focus(); props.give(order, node); }}>{text}</button>);
-        return <p role="group" aria-label={`Node ${node}`} tabIndex={-1}><b class={`n${node}`}>{node}</b>{trouble ? <><span class={trouble}>{STATES[trouble]}</span>{trouble !== "busy" && button(["mend", "Mend"])}</> : props.can(node).map(button)}</p>;
+    <section class="actions" aria-label="Fault injection">
+      {recording.value!.data.nodes.map((node) => {
+        const fault = props.faults[node], button = ([action, text]: Action) => ( // The button disappears when pressed, so move the focus to its row.
+          <button aria-label={`${text} node ${node}`} onClick={(event) => { event.currentTarget.parentElement!.focus(); props.perform(action, node); }}>{text}</button>);
+        return <p role="group" aria-label={`Node ${node}`} tabIndex={-1}><b class={`n${node}`}>{node}</b>{fault ? <><span class={fault}>{FAULT_DESCRIPTIONS[fault]}</span>{fault !== "busy" && button(["heal", fault === "kill" ? "Restart" : fault === "pause" ? "Resume" : "Heal"])}</> : props.actionsFor(node).map(button)}</p>;
       })}
-      <p class="fault" role="alert">{said.value}</p>
+      <p class="fault" role="alert">{errorMessage.value}</p>
     </section>
   );
 }
 
-export const Orders = () => <Rows troubles={troubles.value} can={() => ALL} give={give} />;
+export const ClusterActions = () => <ActionRows faults={faults.value} actionsFor={() => ALL_ACTIONS} perform={perform} />;
 
-/** Give a node an order. Returns what is wrong; "": it is done. */
-async function press(url: string, node: number, order: string): Promise<string> {
+/** Send an action to a node, and return an error message, or "" on success. */
+async function postAction(url: string, node: number, action: string): Promise<string> {
   try {
-    const answer = await fetch(`${url}/${order}`, { method: "POST" });
-    return answer.ok ? "" : await answer.text();
+    const response = await fetch(`${url}/${action}`, { method: "POST" });
+    return response.ok ? "" : await response.text();
   } catch {
-    return `Node ${node} does not answer.`;
+    return `Node ${node} is unreachable.`;
   }
 }
 
-/** On the page of `paxosctl live`: what a node can do to its messages, and a leader to itself. */
-export function OwnOrders() {
-  const { file } = film.value!, lead = film.value!.leader(t.value);
-  return <Rows troubles={live.value!.troubles.value} can={(node) => (node === lead && !file.leaderless ? [...FEW, ["resign", "Let another one lead"]] : FEW)}
-    give={async (order, node) => { said.value = ""; said.value = await press(file.live![node]!, node, order); }} />;
+/** The actions that a node can perform on itself: message faults and leadership transfer. */
+export function NodeActions() {
+  const { data } = recording.value!, leader = recording.value!.leader(t.value);
+  return <ActionRows faults={live.value!.faults.value} actionsFor={(node) => (node === leader && !data.leaderless ? [...NETWORK_ACTIONS, ["resign", "Transfer leadership"]] : NETWORK_ACTIONS)}
+    perform={async (action, node) => { errorMessage.value = ""; errorMessage.value = await postAction(data.live![node]!, node, action); }} />;
 }
 
-/** What stands here as long as there is no film. */
-export const Waiting = () => <p class="loading">{said.value || "Asking the nodes …"}</p>;
+/** The placeholder shown until the first data arrives. */
+export const LoadingNotice = () => <p class="loading">{errorMessage.value || "Connecting to the nodes …"}</p>;
 
-export const cluster: Part = { title: "Cluster", open: openCluster, Start: Waiting, Side: Orders };
+export const cluster: View = { title: "Cluster", open: openCluster, Landing: LoadingNotice, Sidebar: ClusterActions };

@@ -1,45 +1,45 @@
-// What the pictures mean, for whoever sees them for the first time.
+// The help panel, which explains the diagrams.
 import { signal } from "@preact/signals";
-import type { FilmFile } from "./recording";
+import type { RecordingData } from "./recording";
 
-export const isHelp = signal(false);
+export const isHelpOpen = signal(false);
 
 export function toggleHelp(): void {
-  isHelp.value = !isHelp.value;
-  requestAnimationFrame(() => document.querySelector(".help")?.scrollIntoView({ block: "nearest" })); // on a telephone it stands below
+  isHelpOpen.value = !isHelpOpen.value;
+  requestAnimationFrame(() => document.querySelector(".help")?.scrollIntoView({ block: "nearest" })); // On narrow screens the panel is below the fold.
 }
 
-const CLIENTS = ["Small squares", "These are clients. A full one has its answer, and a hollow one waits. Red ones wait longer than usual."] as const;
-const LINES = ["Lines between the nodes", "Messages. Time runs to the right. Click on a message to see what led to it and what came of it. A message that is lost is red."] as const;
-const KEYS = ["Keys", "Space stops the film, and lets it go on; with shift, backwards. The arrow keys move by a millisecond, with shift to the next event; on the time line they take larger steps. From a chosen message, up and down lead to its cause and its effect, and Escape leads back."] as const;
+const CLIENTS = ["Small squares", "Clients. A filled square is idle, a hollow one is waiting for a reply, and a red one has waited longer than usual."] as const;
+const LINES = ["Lines between the nodes", "Messages, with time running to the right. Click a message to see its causes and effects. Dropped messages are red."] as const;
+const KEYS = ["Keys", "Space plays and pauses; Shift+Space plays backward. Left and Right step by one millisecond (more on the timeline), or by one event with Shift. With a message selected, Up and Down move to its cause and effect, and Escape clears the selection."] as const;
 
-const LED = [
-  ["Circles", "Each circle is a node: a computer with a copy of all data. The full one leads. The others follow it."], CLIENTS, LINES,
-  ["Prepare and Promise", "Phase 1. A node that wants to lead asks the others what they have voted for. They tell it, and promise to ignore older leaders."],
-  ["Accept and Learn", "Phase 2. The leader asks the others to vote for a command. They write it on their disks, and say so."],
-  ["Rows of boxes", "The log: all commands in their order. Each has a place, called a slot. It is decided when a majority of the nodes has voted for it."],
-  ["Rounds", "Each time a node wants to lead, it takes a higher number, its round. The highest round counts."], KEYS,
+const MULTI_PAXOS_HELP = [
+  ["Circles", "Each circle is a replica that acts as proposer, acceptor and learner. The filled circle is the leader; the others are followers."], CLIENTS, LINES,
+  ["Prepare and Promise", "Phase 1. A proposer sends Prepare for a new round. Each acceptor promises to reject lower rounds and reports its earlier votes."],
+  ["Accept and Learn", "Phase 2. The leader proposes a command in an Accept. Each acceptor persists its vote and replies with a Learn."],
+  ["Rows of boxes", "The replicated log, with one command per slot. A slot is decided once a quorum (a majority) has voted for the same value in one round."],
+  ["Rounds", "Each attempt to become leader uses a new, higher round number, also called a ballot. A higher round preempts lower ones."], KEYS,
 ] as const;
-const PRIMARY = [
-  ["Circles", "Each circle is a node: a computer with a copy of all data. The full one is the primary. The others are its backups."], CLIENTS, LINES,
-  ["Update and Ack", "The primary sends each command to its backups. They write it on their disks, and say so. Then the client gets its answer."],
-  ["Rows of boxes", "The log: all commands in their order. Each has a place, called a slot."],
-  ["Rounds", "Each primary has a higher number than the one before. The highest one counts."], KEYS,
+const PRIMARY_BACKUP_HELP = [
+  ["Circles", "Each circle is a replica. The filled circle is the primary; the others are backups."], CLIENTS, LINES,
+  ["Update and Ack", "The primary sends each command to its backups, and replies to the client once they have all persisted and acknowledged it."],
+  ["Rows of boxes", "The replicated log, with one command per slot."],
+  ["Rounds", "Here a round is a view number. Each new primary starts a higher view, which supersedes the earlier ones."], KEYS,
 ] as const;
-const EQUALS = [
-  ["Circles", "Each circle is a node: a computer with a copy of all data. Full ones serve clients. Nobody leads."], CLIENTS, LINES,
-  ["PreAccept, Accept, Commit", "A node that a client has asked tells the others, and hears what its command has to wait for. If they do not agree, it asks again, with an Accept. Then it tells them what is decided."],
-  ["Rows of boxes", "How many commands each node has applied."], KEYS,
+const EPAXOS_HELP = [
+  ["Circles", "Each circle is a replica. There is no distinguished leader: every filled circle serves clients."], CLIENTS, LINES,
+  ["PreAccept, Accept, Commit", "The replica that receives a command becomes its command leader and collects its dependencies with PreAccept. If a fast quorum agrees, it commits on the fast path. Otherwise it takes the slow path, with an extra Accept round trip."],
+  ["Rows of boxes", "The number of commands that each replica has applied."], KEYS,
 ] as const;
-const JUDGED = [["Circles", "Each circle is a program that is judged, or a service that it uses."], CLIENTS, LINES, ["Bars below", "The calls that prove what is wrong, with their answers."], KEYS] as const;
+const MAELSTROM_HELP = [["Circles", "Each circle is an instance of the program under test, or a service that it uses."], CLIENTS, LINES, ["Bars below", "The requests and replies that demonstrate the violation."], KEYS] as const;
 
-export function Help({ file }: { file: FilmFile }) {
-  const known = file.claim ? JUDGED : file.leaderless ? EQUALS : file.engine === "primary-backup" ? PRIMARY : LED;
+export function Help({ data }: { data: RecordingData }) {
+  const entries = data.verdict ? MAELSTROM_HELP : data.leaderless ? EPAXOS_HELP : data.engine === "primary-backup" ? PRIMARY_BACKUP_HELP : MULTI_PAXOS_HELP;
   return (
-    <section class="help" aria-label="What you see here">
+    <section class="help" aria-label="How to read the diagrams">
       <button class="close" onClick={toggleHelp}>Close</button>
-      <h2>What you see here</h2>
-      <dl>{known.map(([what, text]) => <><dt>{what}</dt><dd>{text}</dd></>)}</dl>
+      <h2>How to read the diagrams</h2>
+      <dl>{entries.map(([term, text]) => <><dt>{term}</dt><dd>{text}</dd></>)}</dl>
     </section>
   );
 }

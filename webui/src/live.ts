@@ -1,396 +1,396 @@
-// A film that goes on. Each node tells what it has noted; here that becomes one film. So the page needs no node in
-// particular: it goes on when the one dies from which it came.
+// Live recordings. The browser polls every node's flight recorder and merges the results, so the view keeps working
+// when the node that served the page fails.
 import { signal } from "@preact/signals";
-import { Film, isOut, STAYS_MS, type Call, type Event, type FilmFile, type Kind, type Message } from "./recording";
+import { Recording, isUnavailable, CLIENT_IDLE_MS, type Call, type Event, type RecordingData, type MessageKind, type Message } from "./recording";
 
-/** See `paxos_twisted.server.flight_recorder.Reel`. */
-interface Reel {
-  node: number; start: number; end: number; kinds: Kind[];
-  messages: [t: number, to: number[] | number, kind: number, ...numbers: (number | string)[]][];
+/** See `paxos_twisted.observability.recording_segment.RecordingSegment`. */
+interface RecordingSegment {
+  node: number; start: number; end: number; kinds: MessageKind[];
+  messages: [t: number, to: number[] | number, kind: number, ...fields: (number | string)[]][];
   roles: [t: number, role: string, leader: number, rnd: number][];
   decided: [t: number, adu: number][];
   events: Event[];
   calls: [t: number, client: string, seq: number, slot: number | null][];
-  waiting: string[]; answers: number; clients: number;
+  waiting: string[]; replies: number; clients: number;
   gaps?: [from: number, to: number][];
 }
 
-export interface Told { now: number; told: number; trouble: string; story: Event[]; reels: Reel[] }
+export interface RecordingUpdate { now: number; complete_until: number; fault: string; event_history: Event[]; segments: RecordingSegment[] }
 
-/** Asks at a place for what is new. Null: that was no answer. Fails when nobody listens there, or it takes too long. */
-export type Ask = (place: string, after: number) => Promise<Told | null>;
+/** Fetch a node's new data. Resolves to null on an error response; rejects if unreachable or on timeout. */
+export type Poll = (url: string, after: number) => Promise<RecordingUpdate | null>;
 
-const fetched: Ask = async (url, after) => {
-  const answer = await fetch(`${url}/reels?after=${after}`, { signal: AbortSignal.timeout(SILENT_MS) });
-  return answer.ok ? answer.json() : null;
+const httpPoll: Poll = async (url, after) => {
+  const response = await fetch(`${url}/segments?after=${after}`, { signal: AbortSignal.timeout(POLL_TIMEOUT_MS) });
+  return response.ok ? response.json() : null;
 };
 
-/** A call without an answer: when its client was last heard, and where it asked first. */
-interface OpenCall extends Call { seen: number; node: number }
-const CAME = -1; // seq of a client that has only connected
+/** A pending request, with the time its client was last seen and the first node that received it. */
+interface PendingCall extends Call { seen: number; node: number }
+const CONNECT_SEQ = -1; // The seq that marks a new connection.
 
-/** A node, as it is heard here. */
+/** The polling state of one node. */
 interface Source {
   node: number; url: string;
-  after: number; // µs since 1970, by its clock: the end of its last reel
-  told: number; // the same in the film
-  since: number; // the start of its first reel, in the film. Of the time before, only others can tell
-  hasStory: boolean; // its events have begun: they may be older than its reels
-  asked: number | null; // when it was asked, if it has not answered yet
-  isGone: boolean; isSilent: boolean; // nobody listens there; somebody does, and does not answer
-  offset: number | null; doubt: number; // its clock less ours, and how wrong that may be
-  answers: number; clients: number; waiting: Set<string>;
-  adu: number; // at the end of its last reel
+  after: number; // The end of its last segment, in Unix µs on its own clock.
+  completeUntil: number; // The recording time up to which its data is complete.
+  since: number; // The recording time of its first segment. Earlier state is inferred from its peers.
+  hasEvents: boolean; // Whether any of its events, which may predate its segments, have been merged.
+  polledAt: number | null; // The start time of the poll in flight, if any.
+  isDown: boolean; isUnresponsive: boolean; // Whether it refuses connections, or accepts them without replying.
+  offset: number | null; uncertainty: number; // Its clock minus the local clock, and the error bound.
+  replies: number; clients: number; waiting: Set<string>;
+  adu: number; // As of the end of its last segment.
 }
 
-const ASK_MS = 100, ASK_DEAD_MS = 400;
-export const SILENT_MS = 5000; // then a question is asked again
-const PATIENCE_MS = 700; // then the film goes on without a node that does not answer
-const DELAY_MS = 300; // "now" is so long ago: then all nodes have told of it
-const KEPT_MS = 180_000, MESSAGES_KEPT = 60_000;
-const LOST_MS = 500; // a message that has not come by then
-const LATE_MS = 50; // one that was sent so shortly before a gap may have come in it
-const QUIET_MS = 250; // when nothing has come from a node for so long, what it has sent meanwhile will not come
-const USUAL_MS = 0.2; // on its way, where only one end is known
-const PLACES = 12;
+const POLL_INTERVAL_MS = 100, DOWN_POLL_INTERVAL_MS = 400;
+export const POLL_TIMEOUT_MS = 5000;
+const MERGE_TIMEOUT_MS = 700; // Merging proceeds without a node whose poll takes longer.
+const DELAY_MS = 300; // The live view lags by this much, so that all nodes have reported.
+const RETENTION_MS = 180_000, MESSAGES_MAX = 60_000;
+const LOSS_TIMEOUT_MS = 500; // A message that has not arrived by then is considered lost.
+const GAP_MARGIN_MS = 50; // A message sent this shortly before a sampling gap may have arrived within it.
+const LINK_IDLE_MS = 250; // After this long without traffic on a link, older unmatched messages are presumed lost.
+const DEFAULT_LATENCY_MS = 0.2; // Assumed when only one end reported a message.
+const VISIBLE_CLIENTS_MAX = 12;
 
-const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
+const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
-export class Live {
-  readonly film: Film;
-  /** What was ordered for the messages of nodes, by node. */
-  readonly troubles = signal<Record<string, string>>({});
+export class LiveRecorder {
+  readonly recording: Recording;
+  /** The injected message fault of each node. */
+  readonly faults = signal<Record<string, string>>({});
   private readonly sources: Source[];
-  private readonly began = performance.now();
-  private rows: { t: number; order: number; act: (t: number) => void }[] = [];
-  private merged = -Infinity; // everything until then is in the film
-  private readonly sent = new Map<string, Message[]>(); // messages whose arrival is not known, oldest first
-  private readonly came = new Map<string, Message[]>(); // those that have come, but nobody has told that he sent them
-  private open: [message: Message, key: string][] = []; // those that were sent, in one line
-  private readonly heard = new Map<string, Message>(); // "node kind slot" -> the newest message
-  private readonly arrived = new Map<string, number>(); // "src dst" -> when the newest message came
-  private readonly askers = new Map<string, { place: number; calls: Map<number, OpenCall> }>(); // and what they wait for, by seq
-  private readonly places: { client: string; used: number }[] = []; // of clients on the screen
-  private readonly troubled = new Map<number, string>(); // nodes, and what is wrong with them
-  private readonly lost = new Map<number, number>(); // when others last lost the connection to a node
-  private rnd = -1; // the highest in which somebody has led
-  private tidied = 0;
+  private readonly startedAt = performance.now();
+  private rows: { t: number; order: number; apply: (t: number) => void }[] = [];
+  private mergedUntil = -Infinity; // All data up to this time is in the recording.
+  private readonly unmatchedSends = new Map<string, Message[]>(); // Sent messages without a matching arrival, oldest first.
+  private readonly unmatchedArrivals = new Map<string, Message[]>(); // Arrivals without a matching send.
+  private inFlight: [message: Message, key: string][] = []; // All sent messages, in order, until they arrive or expire.
+  private readonly lastReceived = new Map<string, Message>(); // The latest message received, keyed by "node kind slot".
+  private readonly lastArrival = new Map<string, number>(); // The latest arrival time, keyed by "src dst".
+  private readonly trackedClients = new Map<string, { position: number; calls: Map<number, PendingCall> }>(); // Each client's pending requests, by seq.
+  private readonly positions: { client: string; used: number }[] = []; // The client at each display position.
+  private readonly faultStatus = new Map<number, string>(); // The status of each faulty node.
+  private readonly lost = new Map<number, number>(); // The last time that a peer lost its connection to each node.
+  private rnd = -1; // The highest round known to have had a leader.
+  private lastPrunedAt = 0;
   private isClosed = false;
 
-  /** `ask`: null for a film that is complete. */
-  constructor(file: FilmFile, ask: Ask | null = fetched) {
-    this.film = new Film(file);
-    this.sources = Object.entries(file.live!).map(([node, url]) => ({
-      node: Number(node), url, after: 0, told: -Infinity, since: Infinity, hasStory: false, asked: null, isGone: false, isSilent: false, offset: null, doubt: 0, answers: -1, adu: -1, clients: 0, waiting: new Set(),
+  /** Start polling the nodes, unless `poll` is null. */
+  constructor(data: RecordingData, poll: Poll | null = httpPoll) {
+    this.recording = new Recording(data);
+    this.sources = Object.entries(data.live!).map(([node, url]) => ({
+      node: Number(node), url, after: 0, completeUntil: -Infinity, since: Infinity, hasEvents: false, polledAt: null, isDown: false, isUnresponsive: false, offset: null, uncertainty: 0, replies: -1, adu: -1, clients: 0, waiting: new Set(),
     }));
-    if (ask) for (const source of this.sources) void this.listen(source, ask);
+    if (poll) for (const source of this.sources) void this.pollLoop(source, poll);
   }
 
-  /** Nobody looks any more. */
+  /** Stop polling. */
   close(): void { this.isClosed = true; }
 
-  /** The film of what all nodes have told at one moment. */
-  static recorded(file: FilmFile): Film {
-    const live = new Live(file, null), { film } = live, all = Object.values(file.told!);
-    film.date = Math.min(...all.map(([ahead, told]) => ((told.reels[0]?.start ?? Infinity) - ahead) / 1000));
+  /** Build a complete recording from exported flight recorder data. */
+  static fromCapture(data: RecordingData): Recording {
+    const live = new LiveRecorder(data, null), { recording } = live, all = Object.values(data.updates!);
+    recording.date = Math.min(...all.map(([clockOffset, update]) => ((update.segments[0]?.start ?? Infinity) - clockOffset) / 1000));
     for (const source of live.sources) {
-      const [ahead, told] = file.told![source.node] ?? [0, null];
-      source.offset = film.date + ahead / 1000;
-      source.isGone = !told || !!file.gone?.includes(source.node);
-      source.since = (told?.reels[0]?.start ?? Infinity) / 1000 - source.offset;
+      const [clockOffset, update] = data.updates![source.node] ?? [0, null];
+      source.offset = recording.date + clockOffset / 1000;
+      source.isDown = !update || !!data.down?.includes(source.node);
+      source.since = (update?.segments[0]?.start ?? Infinity) / 1000 - source.offset;
     }
-    for (const source of live.sources) if (file.told![source.node]) live.hear(source, file.told![source.node]![1]);
-    live.merge(Math.max(...live.sources.map((source) => source.told)));
-    film.learnPatience();
-    return film;
+    for (const source of live.sources) if (data.updates![source.node]) live.onUpdate(source, data.updates![source.node]![1]);
+    live.merge(Math.max(...live.sources.map((source) => source.completeUntil)));
+    recording.updateSlowThreshold();
+    return recording;
   }
 
-  private get time(): number { return performance.now() - this.began; }
+  private get time(): number { return performance.now() - this.startedAt; }
 
   private source(node: number): Source { return this.sources.find((source) => source.node === node)!; }
 
-  /** Whether the reels of a node begin later: it was started anew, has forgotten that time, or does not answer. */
-  private isUntold(node: number, t: number): boolean { return this.film.file.nodes.includes(node) && t < this.source(node).since; }
+  /** Return whether t precedes the node's own data, because it restarted, discarded that data or never replied. */
+  private isUnreported(node: number, t: number): boolean { return this.recording.data.nodes.includes(node) && t < this.source(node).since; }
 
-  /** The newest moment that can be shown. */
-  now(): number { return Math.min(this.merged, this.time - DELAY_MS); }
+  /** Return the latest time that can be displayed. */
+  now(): number { return Math.min(this.mergedUntil, this.time - DELAY_MS); }
 
-  /** Connected clients: of many only some are shown. */
-  clients(): number { return this.sources.reduce((sum, source) => sum + (source.isGone ? 0 : source.clients), 0); }
+  /** Return the number of connected clients, of which only a sample is displayed. */
+  clients(): number { return this.sources.reduce((sum, source) => sum + (source.isDown ? 0 : source.clients), 0); }
 
-  private async listen(source: Source, ask: Ask): Promise<void> {
-    source.isGone = !source.url; // then others tell what they know of it
+  private async pollLoop(source: Source, poll: Poll): Promise<void> {
+    source.isDown = !source.url; // Without a URL, the node's state is inferred from its peers.
     while (source.url && !this.isClosed) {
-      const asked = (source.asked = this.time);
-      let told: Told | null = null;
+      const polledAt = (source.polledAt = this.time);
+      let update: RecordingUpdate | null = null;
       try {
-        told = await ask(source.url, source.after);
-        source.isGone = false;
-        source.isSilent = !told;
+        update = await poll(source.url, source.after);
+        source.isDown = false;
+        source.isUnresponsive = !update;
       } catch (error) {
-        source.isSilent = (error as Error).name === "TimeoutError";
-        source.isGone = !source.isSilent;
+        source.isUnresponsive = (error as Error).name === "TimeoutError";
+        source.isDown = !source.isUnresponsive;
       }
-      if (told) {
-        this.compareClocks(source, told.now / 1000, asked, this.time);
-        this.hear(source, told);
+      if (update) {
+        this.estimateOffset(source, update.now / 1000, polledAt, this.time);
+        this.onUpdate(source, update);
       }
-      source.asked = null;
+      source.polledAt = null;
       this.merge();
-      await sleep(source.isGone ? ASK_DEAD_MS : ASK_MS);
-      while (document.hidden) await sleep(ASK_MS); // nobody looks
+      await sleep(source.isDown ? DOWN_POLL_INTERVAL_MS : POLL_INTERVAL_MS);
+      while (document.hidden) await sleep(POLL_INTERVAL_MS); // Suspend polling in background tabs.
     }
   }
 
-  private hear(source: Source, told: Told): void {
-    if (told.trouble !== this.troubles.peek()[source.node]) this.troubles.value = { ...this.troubles.peek(), [source.node]: told.trouble };
-    const here = (date: number) => date / 1000 - source.offset!, before = told.reels[0]?.start ?? Infinity;
-    if (source.since === Infinity) source.since = here(before);
-    for (const event of told.story) if (event.t < before) this.rows.push({ t: here(event.t), order: 4, act: (t) => this.notice(source, { ...event, t }) });
-    for (const reel of told.reels) this.take(source, reel);
-    source.told = here(told.told);
+  private onUpdate(source: Source, update: RecordingUpdate): void {
+    if (update.fault !== this.faults.peek()[source.node]) this.faults.value = { ...this.faults.peek(), [source.node]: update.fault };
+    const toLocalTime = (date: number) => date / 1000 - source.offset!, before = update.segments[0]?.start ?? Infinity;
+    if (source.since === Infinity) source.since = toLocalTime(before);
+    for (const event of update.event_history) if (event.t < before) this.rows.push({ t: toLocalTime(event.t), order: 4, apply: (t) => this.onEvent(source, { ...event, t }) });
+    for (const segment of update.segments) this.addSegment(source, segment);
+    source.completeUntil = toLocalTime(update.complete_until);
   }
 
-  /** A question that took 2 ms tells within 1 ms what time it is there. Two clocks that may be the same are the same. */
-  private compareClocks(source: Source, there: number, asked: number, came: number): void {
-    const offset = there - (asked + came) / 2, doubt = (came - asked) / 2;
-    const isNew = source.offset === null || Math.abs(offset - source.offset) > doubt + source.doubt + 20; // it was set
+  /** Estimate a node's clock offset to within half the round-trip time. Indistinguishable clocks share one offset. */
+  private estimateOffset(source: Source, remoteTime: number, polledAt: number, arrivedAt: number): void {
+    const offset = remoteTime - (polledAt + arrivedAt) / 2, uncertainty = (arrivedAt - polledAt) / 2;
+    const isNew = source.offset === null || Math.abs(offset - source.offset) > uncertainty + source.uncertainty + 20; // The clock was stepped.
     if (!isNew) return;
-    const same = this.sources.find((other) => other !== source && other.offset !== null && Math.abs(other.offset - offset) <= doubt + other.doubt);
-    source.offset = same?.offset ?? offset;
-    this.film.date ||= offset;
-    source.doubt = doubt;
+    const matching = this.sources.find((other) => other !== source && other.offset !== null && Math.abs(other.offset - offset) <= uncertainty + other.uncertainty);
+    source.offset = matching?.offset ?? offset;
+    this.recording.date ||= offset;
+    source.uncertainty = uncertainty;
   }
 
-  private take(source: Source, reel: Reel): void {
-    const start = reel.start / 1000 - source.offset!, { film } = this, { node } = source;
-    const add = (t: number, order: number, act: (t: number) => void) => this.rows.push({ t: start + t / 1000, order, act });
-    for (const [t, role, leader, rnd] of reel.roles) add(t, 0, (t) => {
-      film.change(node, { t, role, leader, rnd });
-      if (leader > 0 && !film.file.leaderless) this.lead(t, leader, rnd);
+  private addSegment(source: Source, segment: RecordingSegment): void {
+    const start = segment.start / 1000 - source.offset!, { recording } = this, { node } = source;
+    const add = (t: number, order: number, apply: (t: number) => void) => this.rows.push({ t: start + t / 1000, order, apply });
+    for (const [t, role, leader, rnd] of segment.roles) add(t, 0, (t) => {
+      recording.setState(node, { t, role, leader, rnd });
+      if (leader > 0 && !recording.data.leaderless) this.inferLeader(t, leader, rnd);
     });
-    for (const [t, adu] of reel.decided) add(t, 0, (t) => film.reach(node, t, adu));
-    for (const [t, others, which, ...numbers] of reel.messages) {
-      const kind = reel.kinds[which]!, isSent = typeof others !== "number";
-      for (const other of isSent ? others : [others]) if (film.file.nodes.includes(other)) { // who is new stands on the page when it is loaded anew
-        const message: Message = { t: 0, came: Infinity, src: isSent ? node : other, dst: isSent ? other : node, kind, slot: -1, count: 0, rnd: -1, a: -1, isLost: false, cause: null, effects: [] };
-        kind[5]!.forEach((name, i) => { (message[name] as number | string) = numbers[i]!; });
-        const key = [message.src, message.dst, kind[0], ...numbers].join(" ");
+    for (const [t, adu] of segment.decided) add(t, 0, (t) => recording.setAdu(node, t, adu));
+    for (const [t, others, kindIndex, ...fields] of segment.messages) {
+      const kind = segment.kinds[kindIndex]!, isSent = typeof others !== "number";
+      for (const other of isSent ? others : [others]) if (recording.data.nodes.includes(other)) { // New members appear only after a page reload.
+        const message: Message = { t: 0, arrivedAt: Infinity, src: isSent ? node : other, dst: isSent ? other : node, kind, slot: -1, count: 0, rnd: -1, a: -1, isLost: false, cause: null, effects: [] };
+        kind[5]!.forEach((name, i) => { (message[name] as number | string) = fields[i]!; });
+        const key = [message.src, message.dst, kind[0], ...fields].join(" ");
         if (isSent) add(t, 1, (t) => this.send(t, message, key)); else add(t, 2, (t) => this.arrive(t, message, key));
       }
     }
-    for (const [t, client, seq, slot] of reel.calls) add(t, 3, (t) => this.call(t, node, client, seq, slot));
-    for (const event of reel.events) add(event.t, 4, (t) => this.notice(source, { ...event, t }));
-    for (const [from, to] of reel.gaps ?? []) film.skip(node, start + from / 1000, start + to / 1000);
-    const adu = reel.decided.at(-1)![1], { told } = film.file, leader = reel.roles[0]![2];
-    const isUntold = told && this.isUntold(leader, start) && !film.file.leaderless; // a dead leader knew and has answered what was decided
-    if (isUntold) for (const [t, adu] of reel.decided) add(t, 0, (t) => { if (this.isUntold(leader, t) && adu > film.adu(leader, t)) film.reach(leader, t, adu); });
-    const count = reel.answers - source.answers || (isUntold ? Math.max(0, adu - source.adu) / this.sources.filter((one) => one.since <= start).length : 0);
-    if (source.answers >= 0 && count) add(reel.end - reel.start, 5, (t) => film.answers.push({ t, since: start, count: count > 0 ? count : reel.answers }));
-    source.answers = reel.answers; source.adu = adu; source.clients = reel.clients; source.waiting = new Set(reel.waiting);
-    source.after = reel.end;
+    for (const [t, client, seq, slot] of segment.calls) add(t, 3, (t) => this.call(t, node, client, seq, slot));
+    for (const event of segment.events) add(event.t, 4, (t) => this.onEvent(source, { ...event, t }));
+    for (const [from, to] of segment.gaps ?? []) recording.addGap(node, start + from / 1000, start + to / 1000);
+    const adu = segment.decided.at(-1)![1], { updates } = recording.data, leader = segment.roles[0]![2];
+    const isUnreported = updates && this.isUnreported(leader, start) && !recording.data.leaderless; // Infer a failed leader's decisions and replies from its followers.
+    if (isUnreported) for (const [t, adu] of segment.decided) add(t, 0, (t) => { if (this.isUnreported(leader, t) && adu > recording.adu(leader, t)) recording.setAdu(leader, t, adu); });
+    const count = segment.replies - source.replies || (isUnreported ? Math.max(0, adu - source.adu) / this.sources.filter((entry) => entry.since <= start).length : 0);
+    if (source.replies >= 0 && count) add(segment.end - segment.start, 5, (t) => recording.replies.push({ t, since: start, count: count > 0 ? count : segment.replies }));
+    source.replies = segment.replies; source.adu = adu; source.clients = segment.clients; source.waiting = new Set(segment.waiting);
+    source.after = segment.end;
   }
 
-  /** Somebody knows a leader. That is the past of nodes that cannot tell it themselves. */
-  private lead(t: number, leader: number, rnd: number): void {
+  /** Use a peer's report of the leader to infer the roles of nodes that have no data of their own. */
+  private inferLeader(t: number, leader: number, rnd: number): void {
     if (rnd < this.rnd) return;
-    for (const node of this.film.file.nodes) if (this.isUntold(node, t)) {
-      const { role } = this.film.state(node, t);
-      if (node === leader ? rnd > this.rnd || !isOut(role) : role === "leader") this.film.change(node, { t, role: node === leader ? "leader" : "follower", leader, rnd });
+    for (const node of this.recording.data.nodes) if (this.isUnreported(node, t)) {
+      const { role } = this.recording.state(node, t);
+      if (node === leader ? rnd > this.rnd || !isUnavailable(role) : role === "leader") this.recording.setState(node, { t, role: node === leader ? "leader" : "follower", leader, rnd });
     }
     this.rnd = rnd;
   }
 
-  /** Somebody hears a node, so it runs. */
-  private revive(t: number, node: number): void {
-    const { film } = this, { role } = film.state(node, t);
-    if (this.isUntold(node, t) && (role === "unknown" || isOut(role))) film.change(node, { t, role: film.file.leaderless ? "leader" : "follower", leader: 0, rnd: -1 });
+  /** Mark a node without data of its own as running, because a peer is in contact with it. */
+  private inferRunning(t: number, node: number): void {
+    const { recording } = this, { role } = recording.state(node, t);
+    if (this.isUnreported(node, t) && (role === "unknown" || isUnavailable(role))) recording.setState(node, { t, role: recording.data.leaderless ? "leader" : "follower", leader: 0, rnd: -1 });
   }
 
-  /** Put into the film what all nodes have told of. What comes later than that is put in where it belongs. */
+  /** Merge the data up to the time that all responsive nodes have reported. Late data is inserted in time order. */
   private merge(end?: number): void {
-    const { time, film } = this, isFirst = this.merged === -Infinity;
-    const spoken = this.sources.filter((source) => !source.isGone && !source.isSilent && time - (source.asked ?? time) < (isFirst ? 10 : 1) * PATIENCE_MS);
-    const until = end ?? Math.min(time, ...spoken.map((source) => source.told));
-    if (until <= this.merged) return;
+    const { time, recording } = this, isFirst = this.mergedUntil === -Infinity;
+    const responsive = this.sources.filter((source) => !source.isDown && !source.isUnresponsive && time - (source.polledAt ?? time) < (isFirst ? 10 : 1) * MERGE_TIMEOUT_MS);
+    const until = end ?? Math.min(time, ...responsive.map((source) => source.completeUntil));
+    if (until <= this.mergedUntil) return;
     const ready = this.rows.filter((row) => row.t <= until).sort((a, b) => a.t - b.t || a.order - b.order);
-    if (isFirst) film.file.start = ready.find((row) => row.order < 4)?.t ?? until; // the nodes have told of before
+    if (isFirst) recording.data.start = ready.find((row) => row.order < 4)?.t ?? until; // Ignore events that predate the segments.
     this.rows = this.rows.filter((row) => row.t > until);
-    for (const row of ready) row.act(row.t);
-    this.merged = film.file.end = until;
-    for (const { node, isGone, told } of this.sources) {
-      if (!isGone || !film.file.nodes.includes(node) || film.state(node, until).role === "down") continue;
-      if (film.state(node, until).role === "unknown") film.change(node, { t: film.file.start, role: "down", leader: 0, rnd: -1 }); // nobody has ever heard it
-      const lost = this.lost.get(node) ?? -Infinity; // others have noticed it, and maybe do not know yet what it means
-      const isCertain = (lost > -Infinity && lost >= told) || this.sources.every((source) => source.isGone);
-      if (isCertain) this.tell({ t: Math.max(lost, told, film.file.start), node, kind: "fault", text: `Node ${node} is dead.` });
+    for (const row of ready) row.apply(row.t);
+    this.mergedUntil = recording.data.end = until;
+    for (const { node, isDown, completeUntil } of this.sources) {
+      if (!isDown || !recording.data.nodes.includes(node) || recording.state(node, until).role === "down") continue;
+      if (recording.state(node, until).role === "unknown") recording.setState(node, { t: recording.data.start, role: "down", leader: 0, rnd: -1 }); // No peer has reported contact with it.
+      const lost = this.lost.get(node) ?? -Infinity; // Peers may have lost the connection without yet reporting a crash.
+      const isCertain = (lost > -Infinity && lost >= completeUntil) || this.sources.every((source) => source.isDown);
+      if (isCertain) this.recordEvent({ t: Math.max(lost, completeUntil, recording.data.start), node, kind: "fault", status: "down", text: `Node ${node} is down.` });
     }
-    this.giveUp(until);
-    if (time - this.tidied > 5000) this.tidy(until);
+    this.expireMessages(until);
+    if (time - this.lastPrunedAt > 5000) this.prune(until);
   }
 
   private send(t: number, message: Message, key: string): void {
-    const known = this.came.get(key);
-    if (known) { // it had come before we were told that it was sent
-      if (known.shift() && !known.length) this.came.delete(key);
+    const existing = this.unmatchedArrivals.get(key);
+    if (existing) { // The arrival was reported first.
+      if (existing.shift() && !existing.length) this.unmatchedArrivals.delete(key);
       return;
     }
     this.add(t, message);
-    const same = this.sent.get(key);
-    if (same) same.push(message); else this.sent.set(key, [message]);
-    this.open.push([message, key]);
+    const matching = this.unmatchedSends.get(key);
+    if (matching) matching.push(message); else this.unmatchedSends.set(key, [message]);
+    this.inFlight.push([message, key]);
   }
 
   private arrive(t: number, message: Message, key: string): void {
-    const same = this.sent.get(key), { src, dst } = message, link = `${src} ${dst}`;
-    if (t - (this.arrived.get(link) ?? -Infinity) > QUIET_MS) same?.splice(0, same.length - 1); // of heartbeats without a stamp, this is the newest
-    this.arrived.set(link, t);
-    if (!this.troubled.has(src)) this.revive(t, src);
-    if (same) {
-      message = same.shift()!;
-      if (!same.length) this.sent.delete(key);
+    const matching = this.unmatchedSends.get(key), { src, dst } = message, link = `${src} ${dst}`;
+    if (t - (this.lastArrival.get(link) ?? -Infinity) > LINK_IDLE_MS) matching?.splice(0, matching.length - 1); // Match an unstamped heartbeat to the latest send.
+    this.lastArrival.set(link, t);
+    if (!this.faultStatus.has(src)) this.inferRunning(t, src);
+    if (matching) {
+      message = matching.shift()!;
+      if (!matching.length) this.unmatchedSends.delete(key);
     } else {
-      this.add(t - USUAL_MS, message);
-      const { since } = this.source(src); // what it has sent before, it will never tell
-      if (since <= t || since === Infinity) (this.came.get(key) ?? this.came.set(key, []).get(key)!).push(message);
+      this.add(t - DEFAULT_LATENCY_MS, message);
+      const { since } = this.source(src); // The sender will never report sends before this time.
+      if (since <= t || since === Infinity) (this.unmatchedArrivals.get(key) ?? this.unmatchedArrivals.set(key, []).get(key)!).push(message);
     }
     this.end(message, t, false);
-    for (const place of [`${message.dst} ${message.kind[0]}`, `${message.dst} ${message.kind[0]} ${message.slot}`]) { this.heard.delete(place); this.heard.set(place, message); }
+    for (const causeKey of [`${message.dst} ${message.kind[0]}`, `${message.dst} ${message.kind[0]} ${message.slot}`]) { this.lastReceived.delete(causeKey); this.lastReceived.set(causeKey, message); }
   }
 
   private add(t: number, message: Message): void {
-    const { film } = this, { src, slot, count, rnd, kind: [, , , follows, isVote] } = message;
+    const { recording } = this, { src, slot, count, rnd, kind: [, , , causes, isVote] } = message;
     message.t = t;
-    for (const before of follows ?? []) message.cause ??= this.heard.get(`${src} ${before} ${slot}`) ?? this.heard.get(`${src} ${before}`) ?? null;
-    film.send(message);
-    if (isVote && film.votesFor(src, slot, t).next().value?.rnd !== rnd) film.vote(src, t, slot, count, rnd);
+    for (const before of causes ?? []) message.cause ??= this.lastReceived.get(`${src} ${before} ${slot}`) ?? this.lastReceived.get(`${src} ${before}`) ?? null;
+    recording.send(message);
+    if (isVote && recording.votesFor(src, slot, t).next().value?.rnd !== rnd) recording.vote(src, t, slot, count, rnd);
   }
 
   private end(message: Message, t: number, isLost: boolean): void {
-    message.came = Math.max(t, message.t + 0.05);
+    message.arrivedAt = Math.max(t, message.t + 0.05);
     message.isLost = isLost;
-    this.film.longest = Math.min(Math.max(this.film.longest, message.came - message.t), LOST_MS);
+    this.recording.maxLatencyMs = Math.min(Math.max(this.recording.maxLatencyMs, message.arrivedAt - message.t), LOSS_TIMEOUT_MS);
   }
 
-  /** Messages that should have come. What a node heard just before it died, nobody knows: they may have. */
-  private giveUp(until: number): void {
-    const { film } = this;
-    let done = 0;
-    for (const [message, key] of this.open) {
-      if (message.came === Infinity) {
+  /** Mark overdue messages as lost, unless the receiver's data for that time is missing. */
+  private expireMessages(until: number): void {
+    const { recording } = this;
+    let settled = 0;
+    for (const [message, key] of this.inFlight) {
+      if (message.arrivedAt === Infinity) {
         const receiver = this.source(message.dst);
-        if (message.t > until - LOST_MS || (!receiver.isGone && message.t > receiver.told)) break;
-        const { role } = film.state(message.dst, message.t), hasDied = film.state(message.dst, until).role === "down" && role !== "down";
-        const isUntold = this.isUntold(message.dst, message.t) && !isOut(role) && film.hears(message.src, message.dst, message.t);
-        const isUnknown = hasDied || isUntold || film.gaps.some((gap) => gap.node === message.dst && gap.t < message.t + LATE_MS && message.t < gap.to);
-        this.end(message, message.t + USUAL_MS, !isUnknown);
-        const waiting = this.sent.get(key)?.filter((other) => other !== message);
-        if (waiting?.length) this.sent.set(key, waiting); else this.sent.delete(key);
+        if (message.t > until - LOSS_TIMEOUT_MS || (!receiver.isDown && message.t > receiver.completeUntil)) break;
+        const { role } = recording.state(message.dst, message.t), hasDied = recording.state(message.dst, until).role === "down" && role !== "down";
+        const isUnreported = this.isUnreported(message.dst, message.t) && !isUnavailable(role) && recording.canReceive(message.src, message.dst, message.t);
+        const isUnknown = hasDied || isUnreported || recording.gaps.some((gap) => gap.node === message.dst && gap.t < message.t + GAP_MARGIN_MS && message.t < gap.to);
+        this.end(message, message.t + DEFAULT_LATENCY_MS, !isUnknown);
+        const waiting = this.unmatchedSends.get(key)?.filter((other) => other !== message);
+        if (waiting?.length) this.unmatchedSends.set(key, waiting); else this.unmatchedSends.delete(key);
       }
-      done++;
+      settled++;
     }
-    this.open.splice(0, done);
+    this.inFlight.splice(0, settled);
   }
 
   private call(t: number, node: number, client: string, seq: number, slot: number | null): void {
-    const known = this.askers.get(client), calls = known?.calls;
-    const call = calls?.get(seq) ?? calls?.get(CAME);
+    const existing = this.trackedClients.get(client), calls = existing?.calls;
+    const call = calls?.get(seq) ?? calls?.get(CONNECT_SEQ);
     if (slot !== null) {
       if (call) { call.to = t; call.slot = slot; calls!.delete(call.seq); }
-      for (const old of calls?.values() ?? []) if (old.seq < seq) { old.to = old.node ? t : old.t; calls!.delete(old.seq); } // given up, or answered at the same time, or by a dead node
-    } else if (call) { // it goes from node to node with one question
+      for (const old of calls?.values() ?? []) if (old.seq < seq) { old.to = old.node ? t : old.t; calls!.delete(old.seq); } // Abandoned, or completed without a recorded reply.
+    } else if (call) { // The client is retrying on another node.
       call.seen = t;
       call.node ||= node;
-      if (call.seq !== seq && seq !== CAME) { calls!.delete(call.seq); call.seq = seq; calls!.set(seq, call); }
-    } else if (seq === CAME) { // it wants something, unless it is new here: then it may only be getting ready
-      if (calls && !calls.size) this.ask({ t, client: known.place, seq, to: null, slot: -1, seen: t, node }, calls);
-      for (const open of calls?.values() ?? []) open.seen = t;
+      if (call.seq !== seq && seq !== CONNECT_SEQ) { calls!.delete(call.seq); call.seq = seq; calls!.set(seq, call); }
+    } else if (seq === CONNECT_SEQ) { // A known client that reconnects is assumed to have a request pending.
+      if (calls && !calls.size) this.addCall({ t, client: existing.position, seq, to: null, slot: -1, seen: t, node }, calls);
+      for (const inFlight of calls?.values() ?? []) inFlight.seen = t;
     } else {
-      const place = this.place(client, t);
-      if (place < 0) return;
-      const mine = calls ?? new Map<number, OpenCall>();
-      this.askers.set(client, { place, calls: mine });
-      this.ask({ t, client: place, seq, to: null, slot: -1, seen: t, node }, mine);
+      const position = this.position(client, t);
+      if (position < 0) return;
+      const pending = calls ?? new Map<number, PendingCall>();
+      this.trackedClients.set(client, { position, calls: pending });
+      this.addCall({ t, client: position, seq, to: null, slot: -1, seen: t, node }, pending);
     }
   }
 
-  private ask(call: OpenCall, calls: Map<number, OpenCall>): void { calls.set(call.seq, call); this.film.call(call); }
+  private addCall(call: PendingCall, calls: Map<number, PendingCall>): void { calls.set(call.seq, call); this.recording.call(call); }
 
-  /** What a node answered just before it died, nobody has told. Whoever asked there waits since then, at least. */
-  private orphan(node: number, t: number): void {
-    const { told } = this.source(node);
-    for (const { calls } of this.askers.values()) for (const call of [...calls.values()]) if (call.node === node && call.t < t) {
-      call.to = Math.max(call.t, Math.min(told, t));
-      this.ask({ ...call, t, to: null, node: 0 }, calls);
+  /** Restart the pending requests of a crashed node at the crash time, because its last replies went unreported. */
+  private splitPendingCalls(node: number, t: number): void {
+    const { completeUntil } = this.source(node);
+    for (const { calls } of this.trackedClients.values()) for (const call of [...calls.values()]) if (call.node === node && call.t < t) {
+      call.to = Math.max(call.t, Math.min(completeUntil, t));
+      this.addCall({ ...call, t, to: null, node: 0 }, calls);
     }
   }
 
-  private place(client: string, t: number): number {
-    let place = this.places.findIndex((one) => one.client === client);
-    if (place < 0) place = this.places.findIndex((one) => one.used < t - STAYS_MS && !this.askers.get(one.client)?.calls.size);
-    if (place < 0 && this.places.length < PLACES) place = this.places.length;
-    if (place >= 0) {
-      if (this.places[place] && this.places[place].client !== client) this.askers.delete(this.places[place].client);
-      this.places[place] = { client, used: t };
+  private position(client: string, t: number): number {
+    let position = this.positions.findIndex((entry) => entry.client === client);
+    if (position < 0) position = this.positions.findIndex((entry) => entry.used < t - CLIENT_IDLE_MS && !this.trackedClients.get(entry.client)?.calls.size);
+    if (position < 0 && this.positions.length < VISIBLE_CLIENTS_MAX) position = this.positions.length;
+    if (position >= 0) {
+      if (this.positions[position] && this.positions[position].client !== client) this.trackedClients.delete(this.positions[position].client);
+      this.positions[position] = { client, used: t };
     }
-    this.film.file.clients = this.places.length;
-    return place;
+    this.recording.data.clients = this.positions.length;
+    return position;
   }
 
-  /** A node has noticed something. That it does not hear another one may be the fault of either. */
-  private notice(teller: Source, event: Event): void {
-    const { t, node, kind, text } = event, { film } = this, isSilence = text.endsWith("silent.");
-    if (!film.file.nodes.includes(node)) return;
-    teller.hasStory = true;
-    if (isSilence || kind === "return") film.link(teller.node, node, t, !isSilence);
-    if (text.endsWith("started.")) for (const peer of film.file.nodes) film.link(node, peer, t, true);
-    if (!isSilence) this.tell(event);
-    if (kind === "fault") this.blame(t);
+  /** Process a node's event. An unresponsive peer can mean a fault at either end of the link. */
+  private onEvent(reporter: Source, event: Event): void {
+    const { t, node, kind, status } = event, { recording } = this, isUnresponsive = status === "unresponsive";
+    if (!recording.data.nodes.includes(node)) return;
+    reporter.hasEvents = true;
+    if (isUnresponsive || kind === "recovery") recording.link(reporter.node, node, t, !isUnresponsive);
+    if (status === "started") for (const peer of recording.data.nodes) recording.link(node, peer, t, true);
+    if (!isUnresponsive) this.recordEvent(event);
+    if (kind === "fault") this.attributeFaults(t);
   }
 
-  /** A node is silent if nobody hears it who can tell. */
-  private blame(t: number): void {
-    const { film } = this;
-    const tellers = this.sources.filter((one) => (one.hasStory || one.since <= t) && t <= one.told && film.file.nodes.includes(one.node)).map((one) => one.node);
-    for (const node of film.file.nodes) {
-      const others = film.peers(node, t).filter((peer) => tellers.includes(peer));
-      if (film.isCut(node, t)) this.tell({ t, node, kind: "fault", text: `Node ${node} is cut off.` });
-      else if (others.length && others.every((peer) => !film.hears(peer, node, t))) {
-        if (!this.troubled.has(node)) this.tell({ t, node, kind: "fault", text: `Node ${node} is silent.` });
-        if (!tellers.includes(node)) film.change(node, { t, role: "frozen", leader: 0, rnd: -1 });
+  /** Mark nodes as partitioned, or as unresponsive if no reporting peer receives from them. */
+  private attributeFaults(t: number): void {
+    const { recording } = this;
+    const reporters = this.sources.filter((entry) => (entry.hasEvents || entry.since <= t) && t <= entry.completeUntil && recording.data.nodes.includes(entry.node)).map((entry) => entry.node);
+    for (const node of recording.data.nodes) {
+      const others = recording.peers(node, t).filter((peer) => reporters.includes(peer));
+      if (recording.isPartitioned(node, t)) this.recordEvent({ t, node, kind: "fault", status: "partitioned", text: `Node ${node} is partitioned.` });
+      else if (others.length && others.every((peer) => !recording.canReceive(peer, node, t))) {
+        if (!this.faultStatus.has(node)) this.recordEvent({ t, node, kind: "fault", status: "unresponsive", text: `Node ${node} is unresponsive.` });
+        if (!reporters.includes(node)) recording.setState(node, { t, role: "paused", leader: 0, rnd: -1 });
       }
     }
   }
 
-  /** Several nodes notice the same: it is told once. */
-  private tell(event: Event): void {
-    const { node, kind, text } = event, { film } = this;
+  /** Add an event to the recording, merging duplicate reports from several nodes. */
+  private recordEvent(event: Event): void {
+    const { node, kind, text, status = "" } = event, { recording } = this;
     if (kind === "lost") return void this.lost.set(node, event.t);
     if (kind === "fault") {
-      if (this.troubled.get(node) === text) return;
-      this.troubled.set(node, text);
-      const before = film.file.events.findLast((one) => one.node === node && (one.kind === "fault" || one.kind === "return"));
-      if (text.endsWith("cut off.") && before?.text.endsWith("silent.")) return void (before.text = text); // now we know why
-      if (text.endsWith("dead.")) { this.orphan(node, event.t); film.change(node, { t: event.t, role: "down", leader: 0, rnd: -1 }); }
-    } else if (kind === "return") {
+      if (this.faultStatus.get(node) === status) return;
+      this.faultStatus.set(node, status);
+      const before = recording.data.events.findLast((entry) => entry.node === node && (entry.kind === "fault" || entry.kind === "recovery"));
+      if (status === "partitioned" && before?.status === "unresponsive") return void Object.assign(before, { status, text }); // The cause is now known.
+      if (status === "down") { this.splitPendingCalls(node, event.t); recording.setState(node, { t: event.t, role: "down", leader: 0, rnd: -1 }); }
+    } else if (kind === "recovery") {
       this.lost.delete(node);
-      this.revive(event.t, node);
-      if (!this.troubled.delete(node) && !text.endsWith("started.")) return;
+      this.inferRunning(event.t, node);
+      if (!this.faultStatus.delete(node) && status !== "started") return;
     }
-    if (!film.file.events.slice(-4).some((one) => one.text === text)) film.happen(event); // a candidate may ask again and again
+    if (!recording.data.events.slice(-4).some((entry) => entry.text === text)) recording.addEvent(event); // Suppress repeats, such as a candidate's retries.
   }
 
-  private tidy(until: number): void {
-    const { film } = this;
-    this.tidied = this.time;
-    for (const [client, { place, calls }] of this.askers) { // whoever waits nowhere has given up
-      const waits = this.sources.some((source) => source.waiting.has(client));
-      for (const call of calls.values()) if (!waits && call.seen < until - STAYS_MS) { call.to = call.seen; calls.delete(call.seq); }
-      if (!calls.size && this.places[place]!.used < until - 10 * STAYS_MS) this.askers.delete(client);
+  private prune(until: number): void {
+    const { recording } = this;
+    this.lastPrunedAt = this.time;
+    for (const [client, { position, calls }] of this.trackedClients) { // A client that no node reports as waiting has given up.
+      const isWaiting = this.sources.some((source) => source.waiting.has(client));
+      for (const call of calls.values()) if (!isWaiting && call.seen < until - CLIENT_IDLE_MS) { call.to = call.seen; calls.delete(call.seq); }
+      if (!calls.size && this.positions[position]!.used < until - 10 * CLIENT_IDLE_MS) this.trackedClients.delete(client);
     }
-    for (const seen of [this.heard, this.came]) while (seen.size > 5000) seen.delete(seen.keys().next().value!);
-    film.learnPatience();
-    const many = film.messages.length - MESSAGES_KEPT, oldest = until - KEPT_MS;
-    film.cut(oldest, Math.max(oldest, many > 0 ? film.messages[many + MESSAGES_KEPT / 10]!.t : -Infinity));
+    for (const seen of [this.lastReceived, this.unmatchedArrivals]) while (seen.size > 5000) seen.delete(seen.keys().next().value!);
+    recording.updateSlowThreshold();
+    const excess = recording.messages.length - MESSAGES_MAX, oldest = until - RETENTION_MS;
+    recording.prune(oldest, Math.max(oldest, excess > 0 ? recording.messages[excess + MESSAGES_MAX / 10]!.t : -Infinity));
   }
 }

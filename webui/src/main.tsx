@@ -3,233 +3,233 @@ import { computed, effect, signal, untracked } from "@preact/signals";
 import { render, type JSX } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 import { dark } from "./colors";
-import { CLIENT, Film, quoted, says, type Call, type Event, type FilmFile, type Message } from "./recording";
-import { ENGINES, Gallery, type Entry } from "./gallery";
-import { Help, isHelp, toggleHelp } from "./help";
-import { drawLanes, moment } from "./lanes";
-import { Live } from "./live";
-import { drawLog, drawProof, drawSlot } from "./log";
-import { OwnOrders } from "./actions";
-import { PARTS } from "./parts";
-import { link, place } from "./server";
-import { doing, drawStage } from "./stage";
-import { backwards, calm, chosen, film, follow, follows, go, hidden, linked, live, playing, query, speed, t, watch } from "./state";
+import { FIRST_CLIENT_ID, Recording, curlQuotes, describeMessage, type Call, type Event, type RecordingData, type Message } from "./recording";
+import { ENGINES, Gallery, type GalleryEntry } from "./gallery";
+import { Help, isHelpOpen, toggleHelp } from "./help";
+import { drawSequenceDiagram, formatClockTime } from "./sequence";
+import { LiveRecorder } from "./live";
+import { drawLog, drawEvidence, drawSlot } from "./log";
+import { NodeActions } from "./actions";
+import { VIEWS } from "./views";
+import { link, route } from "./server";
+import { describeRole, drawTopology } from "./topology";
+import { backwards, reducedMotion, selected, recording, followLive, isFollowingLive, seek, hiddenFamilies, causallyRelated, live, playing, query, speed, t, showLive } from "./state";
 import { drawTimeline } from "./timeline";
 
-const shade = signal(0);
-dark.addEventListener("change", () => shade.value++);
+const themeVersion = signal(0);
+dark.addEventListener("change", () => themeVersion.value++);
 
-let entries: Entry[] | null = null; // if this is the gallery
-let parts: string[] = []; // of the server, if this is its page
+let entries: GalleryEntry[] | null = null; // Set if this page is the gallery.
+let views: string[] = []; // Set if this page is served by `paxoscluster ui`.
 
 function open(): void {
-  const begun = performance.now();
-  let file = JSON.parse(document.getElementById("film")!.textContent!) as FilmFile & { parts?: string[]; gallery?: Entry[] };
-  if (file.gallery) {
-    entries = file.gallery;
+  const startedAt = performance.now();
+  let data = JSON.parse(document.getElementById("recording")!.textContent!) as RecordingData & { views?: string[]; gallery?: GalleryEntry[] };
+  if (data.gallery) {
+    entries = data.gallery;
     addEventListener("hashchange", () => location.reload());
-    const named = entries.find((entry) => entry.name === place.value[0])?.film;
-    if (!named) return;
-    file = named;
+    const entryData = entries.find((entry) => entry.name === route.value[0])?.recording;
+    if (!entryData) return;
+    data = entryData;
   }
-  if (file.parts) { parts = file.parts; return visit(); }
-  if (file.live && !file.told) return watch(new Live(file));
-  const one = file.told ? Live.recorded(file) : new Film(file);
-  const faults = one.file.events.filter((event) => event.kind === "fault" && event.t >= one.file.start), fault = file.told ? faults.at(-1) : faults[0];
-  if (one.file.rule) { speed.value = 2; playing.value = true; } // one has to read along
-  t.value = query.has("t") ? Math.min(one.file.end, one.file.start + Number(query.get("t"))) : one.file.proof?.length ? one.file.end : fault && !one.file.rule ? fault.t - 12 : one.file.start;
-  film.value = one;
-  requestAnimationFrame(() => { (window as any).opened = performance.now() - begun; });
+  if (data.views) { views = data.views; return routeViews(); }
+  if (data.live && !data.updates) return showLive(new LiveRecorder(data));
+  const loaded = data.updates ? LiveRecorder.fromCapture(data) : new Recording(data);
+  const faults = loaded.data.events.filter((event) => event.kind === "fault" && event.t >= loaded.data.start), fault = data.updates ? faults.at(-1) : faults[0];
+  if (loaded.data.rule) { speed.value = 2; playing.value = true; } // Play slowly enough to read each step.
+  t.value = query.has("t") ? Math.min(loaded.data.end, loaded.data.start + Number(query.get("t"))) : loaded.data.evidence?.length ? loaded.data.end : fault && !loaded.data.rule ? fault.t - 12 : loaded.data.start;
+  recording.value = loaded;
+  requestAnimationFrame(() => { (window as any).opened = performance.now() - startedAt; });
 }
 
-/** The page of `paxoscluster page`: whatever part of it the address names. */
-function visit(): void {
+/** Open the view that the URL names, and switch views when it changes. */
+function routeViews(): void {
   effect(() => {
-    const [, name, ...rest] = place.value, part = PARTS[name ?? parts[0]!]!;
+    const [, name, ...rest] = route.value, view = VIEWS[name ?? views[0]!]!;
     return untracked(() => {
-      film.value = live.value = chosen.value = null;
-      playing.value = follows.value = false;
-      return part.open(rest);
+      recording.value = live.value = selected.value = null;
+      playing.value = isFollowingLive.value = false;
+      return view.open(rest);
     });
   });
 }
 
 type Draw = (ctx: CanvasRenderingContext2D, w: number, h: number) => void;
 
-/** A canvas that draws itself again whenever a signal that it has read changes. */
-function Picture(props: { name: string; label: string; draw: Draw; more?: JSX.IntrinsicElements["canvas"]; onPoint?: (x: number, y: number, w: number, drag: boolean) => void }) {
+/** A canvas that redraws whenever a signal read by its draw function changes. */
+function Canvas(props: { name: string; label: string; draw: Draw; attributes?: JSX.IntrinsicElements["canvas"]; onPoint?: (x: number, y: number, w: number, drag: boolean) => void }) {
   const ref = useRef<HTMLCanvasElement>(null);
   useEffect(() => {
     const canvas = ref.current!, ctx = canvas.getContext("2d")!, size = signal([0, 0]);
-    const watch = new ResizeObserver(([entry]) => { size.value = [entry!.contentRect.width, entry!.contentRect.height]; });
-    watch.observe(canvas);
+    const observer = new ResizeObserver(([entry]) => { size.value = [entry!.contentRect.width, entry!.contentRect.height]; });
+    observer.observe(canvas);
     const stop = effect(() => {
       const [w, h] = size.value as [number, number], ratio = devicePixelRatio;
-      shade.value;
-      if (!w || !film.value) return; // the film goes a moment before its pictures do
+      themeVersion.value;
+      if (!w || !recording.value) return; // The recording is cleared just before the canvases unmount.
       if (canvas.width !== Math.round(w * ratio)) canvas.width = Math.round(w * ratio);
       if (canvas.height !== Math.round(h * ratio)) canvas.height = Math.round(h * ratio);
       ctx.setTransform(ratio, 0, 0, ratio, 0, 0);
       props.draw(ctx, w, h);
     });
-    return () => { stop(); watch.disconnect(); };
+    return () => { stop(); observer.disconnect(); };
   }, []);
   const point = (event: PointerEvent, drag: boolean) => {
     if (drag && !event.buttons) return;
     const box = ref.current!.getBoundingClientRect();
     props.onPoint?.(event.clientX - box.left, event.clientY - box.top, box.width, drag);
   };
-  return <canvas ref={ref} class={props.name} role="img" aria-label={props.label} {...props.more} onPointerDown={(e) => { ref.current!.setPointerCapture(e.pointerId); point(e, false); }} onPointerMove={(e) => point(e, true)} />;
+  return <canvas ref={ref} class={props.name} role="img" aria-label={props.label} {...props.attributes} onPointerDown={(e) => { ref.current!.setPointerCapture(e.pointerId); point(e, false); }} onPointerMove={(e) => point(e, true)} />;
 }
 
-/** When it was: a fault by the clock, and what follows by the time since then. */
-const since = (f: Film, { t: time, kind }: Event) => {
-  if (f.file.from !== undefined) return `${Math.round(time - f.file.start)} ms`;
-  if (kind === "fault") return f.file.live ? moment(f, time, 1000) : `${Math.round(time - f.file.start)} ms`;
+/** Format an event's time: absolute for a fault, and relative to the last fault otherwise. */
+const formatEventTime = (rec: Recording, { t: time, kind }: Event) => {
+  if (rec.data.from !== undefined) return `${Math.round(time - rec.data.start)} ms`;
+  if (kind === "fault") return rec.data.live ? formatClockTime(rec, time, 1000) : `${Math.round(time - rec.data.start)} ms`;
   const isFault = (event: Event) => event.kind === "fault";
-  const fault = f.file.events.findLast((event) => isFault(event) && event.t <= time + 40) ?? (f.file.live ? undefined : f.file.events.find(isFault));
-  const ms = Math.round(time - (fault ? fault.t : f.file.start));
-  if (f.file.live && (!fault || ms > 10_000)) return moment(f, time, 1000);
+  const fault = rec.data.events.findLast((event) => isFault(event) && event.t <= time + 40) ?? (rec.data.live ? undefined : rec.data.events.find(isFault));
+  const ms = Math.round(time - (fault ? fault.t : rec.data.start));
+  if (rec.data.live && (!fault || ms > 10_000)) return formatClockTime(rec, time, 1000);
   return `${ms < 0 ? "−" : "+"}${Math.abs(ms) < 1000 ? `${Math.abs(ms)} ms` : `${Math.abs(ms / 1000).toFixed(1)} s`}`;
 };
 
-const listed = (nodes: number[]) => new Intl.ListFormat("en-GB").format(nodes.map(String));
-const named = (nodes: number[]) => `Node${nodes.length > 1 ? "s" : ""} ${listed(nodes)} ${nodes.length > 1 ? "are" : "is"}`;
+const formatList = (nodes: number[]) => new Intl.ListFormat("en-GB").format(nodes.map(String));
+const formatSubject = (nodes: number[]) => `Node${nodes.length > 1 ? "s" : ""} ${formatList(nodes)} ${nodes.length > 1 ? "are" : "is"}`;
 
-function serving(f: Film, now: number): string {
-  const nodes = f.file.nodes.filter((node) => f.state(node, now).role === "leader");
-  return nodes.length === f.file.nodes.length ? "Every node serves." : `Node${nodes.length > 1 ? "s" : ""} ${listed(nodes)} serve${nodes.length > 1 ? "" : "s"}.`;
+function describeServingNodes(rec: Recording, now: number): string {
+  const nodes = rec.data.nodes.filter((node) => rec.state(node, now).role === "leader");
+  return nodes.length === rec.data.nodes.length ? "Every node serves." : `Node${nodes.length > 1 ? "s" : ""} ${formatList(nodes)} serve${nodes.length > 1 ? "" : "s"}.`;
 }
 
-/** What clients notice, when nobody waits. */
-function served(f: Film, now: number): string {
-  if (f.file.kept && f.file.calls.some((call) => call.t <= now && (call.to ?? Infinity) > now)) return "A client waits."; // until the player moves
-  if (!f.file.live) return f.file.calls.length ? "Every client is served." : "";
-  if (f.file.told) return Array.from({ length: f.file.clients }, (_, client) => f.isHere(client, now)).some(Boolean) ? "Every client is served." : "";
-  const answers = f.answers.reduce((sum, told) => sum + (told.t > now - 1000 && told.t <= now ? told.count : 0), 0);
-  return answers ? `${answers.toLocaleString("en")} answer${answers > 1 ? "s" : ""} a second.` : f.answers.some((told) => told.count && Math.abs(told.t - now) < 10_000) ? "" : "No client asks for anything."; // a slow page hears of answers late
+/** Describe client activity when no request is slow. */
+function describeClientActivity(rec: Recording, now: number): string {
+  if (rec.data.held && rec.data.calls.some((call) => call.t <= now && (call.to ?? Infinity) > now)) return "A client is waiting."; // The request stays pending until the player acts.
+  if (!rec.data.live) return rec.data.calls.length ? "Every client is served." : "";
+  if (rec.data.updates) return Array.from({ length: rec.data.clients }, (_, client) => rec.isClientActive(client, now)).some(Boolean) ? "Every client is served." : "";
+  const replies = rec.replies.reduce((sum, sample) => sum + (sample.t > now - 1000 && sample.t <= now ? sample.count : 0), 0);
+  return replies ? `${replies.toLocaleString("en")} ${replies > 1 ? "replies" : "reply"} per second.` : rec.replies.some((sample) => sample.count && Math.abs(sample.t - now) < 10_000) ? "" : "No client traffic."; // Reply counts can arrive late in a slow browser.
 }
 
-const COUNTS = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"]; // a digit would be taken for a node
+const COUNTS = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"]; // Spelled out, because a digit would read as a node ID.
 
-/** What is wrong with the nodes, and between them. */
-function health(f: Film, now: number): string {
-  const { nodes } = f.file, are = (role: string) => nodes.filter((node) => f.state(node, now).role === role);
-  const isUnheard = (node: number) => f.peers(node, now).length > 0 && f.peers(node, now).every((peer) => !f.hears(peer, node, now));
-  const cut = nodes.filter((node) => f.isCut(node, now)), silent = nodes.filter((node) => are("frozen").includes(node) || (isUnheard(node) && !cut.includes(node)));
-  const said = ([[are("down"), "down"], [silent, "silent"], [cut, "cut off"], [are("shut out"), "shut out"]] as const).filter(([some]) => some.length).map(([some, how]) => `${named(some)} ${how}.`);
-  if (said.length) return said.join(" ");
-  const some = (those: number[]) => `node${those.length > 1 ? "s" : ""} ${listed(those)}`;
+/** Summarize the current node and link faults. */
+function describeHealth(rec: Recording, now: number): string {
+  const { nodes } = rec.data, withRole = (role: string) => nodes.filter((node) => rec.state(node, now).role === role);
+  const isUnreachable = (node: number) => rec.peers(node, now).length > 0 && rec.peers(node, now).every((peer) => !rec.canReceive(peer, node, now));
+  const partitioned = nodes.filter((node) => rec.isPartitioned(node, now)), unresponsive = nodes.filter((node) => withRole("paused").includes(node) || (isUnreachable(node) && !partitioned.includes(node)));
+  const problems = ([[withRole("down"), "down"], [unresponsive, "unresponsive"], [partitioned, "partitioned"], [withRole("fenced"), "fenced"]] as const).filter(([ids]) => ids.length).map(([ids, status]) => `${formatSubject(ids)} ${status}.`);
+  if (problems.length) return problems.join(" ");
+  const formatNodes = (ids: number[]) => `node${ids.length > 1 ? "s" : ""} ${formatList(ids)}`;
   for (const node of nodes) {
-    const missed = f.peers(node, now).filter((peer) => !f.hears(node, peer, now));
-    if (missed.length) return `Node ${node} does not hear ${some(missed)}.`;
+    const missed = rec.peers(node, now).filter((peer) => !rec.canReceive(node, peer, now));
+    if (missed.length) return `Node ${node} receives nothing from ${formatNodes(missed)}.`;
   }
-  return are("unknown").length ? `Nothing is known of ${some(are("unknown"))}.` : "All nodes are up.";
+  return withRole("unknown").length ? `There is no data for ${formatNodes(withRole("unknown"))}.` : "All nodes are up.";
 }
 
 function Headline() {
-  const f = film.value!, now = t.value, lead = f.leader(now);
-  const waits = Array.from({ length: f.file.clients }, (_, client) => f.waits(client, now)).filter((ms) => ms > f.patience);
-  if (f.file.rule) return <header><h1><span>Why this rule is needed: </span>{f.file.rule}</h1><p class="clock"><small>step&nbsp;</small>{f.file.events.filter((event) => event.t <= now).length}<small>&nbsp;of {f.file.events.length}</small></p></header>;
-  const isBroken = f.file.events.some((event) => event.kind === "broken" && event.t <= now);
-  if (f.file.claim || isBroken) return <header><h1>{f.file.claim || <b class="fault">The cluster has broken its word.</b>}</h1><p class="clock">{Math.round(now - f.file.start)}<small> ms</small></p></header>;
+  const rec = recording.value!, now = t.value, leader = rec.leader(now);
+  const slowWaits = Array.from({ length: rec.data.clients }, (_, client) => rec.waitTime(client, now)).filter((ms) => ms > rec.slowThresholdMs);
+  if (rec.data.rule) return <header><h1><span>Why this rule is needed: </span>{rec.data.rule}</h1><p class="clock"><small>step&nbsp;</small>{rec.data.events.filter((event) => event.t <= now).length}<small>&nbsp;of {rec.data.events.length}</small></p></header>;
+  const isViolated = rec.data.events.some((event) => event.kind === "violation" && event.t <= now);
+  if (rec.data.verdict || isViolated) return <header><h1>{rec.data.verdict || <b class="fault">A safety invariant is violated.</b>}</h1><p class="clock">{Math.round(now - rec.data.start)}<small> ms</small></p></header>;
   return (
     <header>
-      <h1>{f.file.leaderless && lead ? serving(f, now) : lead ? <>Node <b class={`n${lead}`}>{lead}</b> leads.</> : <b class="fault">Nobody leads.</b>}{" "}
-        <span>{health(f, now)}{" "}
-          {waits.length ? `${waits.length === 1 ? "One client waits" : `${COUNTS[waits.length - 2] ?? waits.length} clients wait`}, ${Math.round(Math.max(...waits))} ms so far.` : lead ? served(f, now) : ""}</span></h1>
-      <p class="clock">{f.file.live ? moment(f, now, 1000) : <>{Math.round(now - f.file.start)}<small> ms</small></>}</p>
+      <h1>{rec.data.leaderless && leader ? describeServingNodes(rec, now) : leader ? <>Node <b class={`n${leader}`}>{leader}</b> leads.</> : <b class="fault">There is no leader.</b>}{" "}
+        <span>{describeHealth(rec, now)}{" "}
+          {slowWaits.length ? `${slowWaits.length === 1 ? "One client waits" : `${COUNTS[slowWaits.length - 2] ?? slowWaits.length} clients wait`}, ${Math.round(Math.max(...slowWaits))} ms so far.` : leader ? describeClientActivity(rec, now) : ""}</span></h1>
+      <p class="clock">{rec.data.live ? formatClockTime(rec, now, 1000) : <>{Math.round(now - rec.data.start)}<small> ms</small></>}</p>
     </header>
   );
 }
 
-/** What was said last, in words: elections and phase 1 always, everyday messages only when time stands still. */
+/** A caption for the latest message. Phase 2 messages are shown only when playback is paused or very slow. */
 function Subtitle() {
-  const f = film.value!, now = t.value, still = !playing.value || speed.value <= 5;
-  let best: Message | null = null;
-  for (const message of f.between(now - 1, now)) {
+  const rec = recording.value!, now = t.value, isSlow = !playing.value || speed.value <= 5;
+  let latest: Message | null = null;
+  for (const message of rec.between(now - 1, now)) {
     const family = message.kind[1];
-    if (message.isLost || family === "heartbeat" || hidden.value.has(family) || (family === "phase 2" && !still)) continue;
-    if (!best || message.t >= best.t) best = message;
+    if (message.isLost || family === "heartbeat" || hiddenFamilies.value.has(family) || (family === "phase 2" && !isSlow)) continue;
+    if (!latest || message.t >= latest.t) latest = message;
   }
-  if (!best) return <p class="subtitle">&nbsp;</p>;
-  return <p class="subtitle"><button onClick={() => choose(best)}><b class={`n${best.src}`}>{f.file.names?.[best.src] ?? `Node ${best.src}`}</b> to {f.name(best.dst)}: “{says(best)}”</button></p>;
+  if (!latest) return <p class="subtitle">&nbsp;</p>;
+  return <p class="subtitle"><button onClick={() => selectMessage(latest)}><b class={`n${latest.src}`}>{rec.data.names?.[latest.src] ?? `Node ${latest.src}`}</b> to {rec.name(latest.dst)}: {latest.kind[0]} ({describeMessage(latest)})</button></p>;
 }
 
-function choose(message: Message | null | undefined): void {
+function selectMessage(message: Message | null | undefined): void {
   if (!message) return;
-  isHelp.value = false; chosen.value = message; go(message.came);
+  isHelpOpen.value = false; selected.value = message; seek(message.arrivedAt);
 }
 
-/** For the keyboard: as a click on the bar of the call that was answered last. */
-function chooseCall(): void {
-  const f = film.value!, now = t.value;
-  const calls = Array.from({ length: f.file.clients }, (_, client) => [...f.under(client, f.file.start, now)]).flat().filter((call) => call.to !== null && call.to <= now && call.slot >= 0);
-  const call = calls.sort((a, b) => b.to! - a.to!).find((one) => f.carrier(one));
-  choose(call && f.carrier(call));
+/** Select the most recently completed request. This is the keyboard equivalent of clicking its bar. */
+function selectLastCall(): void {
+  const rec = recording.value!, now = t.value;
+  const calls = Array.from({ length: rec.data.clients }, (_, client) => [...rec.callsBetween(client, rec.data.start, now)]).flat().filter((call) => call.to !== null && call.to <= now && call.slot >= 0);
+  const call = calls.sort((a, b) => b.to! - a.to!).find((other) => rec.findProposal(other));
+  selectMessage(call && rec.findProposal(call));
 }
 
 const FAMILIES = ["election", "phase 1", "phase 2", "heartbeat"];
-const KINDS_SHOWN = 8; // of messages of programs that are judged
-const shown = (family: string) => !!film.value!.file.live || film.value!.file.kinds.some((kind) => kind[1] === family);
+const KIND_FILTERS_MAX = 8; // The maximum number of message type filters in a Maelstrom run.
+const hasFamily = (family: string) => !!recording.value!.data.live || recording.value!.data.kinds.some((kind) => kind[1] === family);
 
-/** What the pictures show, for those who do not see them. */
-function InWords() {
-  const f = film.value!, now = t.value;
-  return <ul class="unseen">{f.file.nodes.map((node) => <li>{f.name(node)} {doing(f, node, now)}.</li>)}</ul>;
+/** A text alternative to the topology view, for screen readers. */
+function TextSummary() {
+  const rec = recording.value!, now = t.value;
+  return <ul class="visually-hidden">{rec.data.nodes.map((node) => <li>{rec.name(node)} {describeRole(rec, node, now)}.</li>)}</ul>;
 }
 
-const spoken = signal(""); // the newest event, for screen readers: one in two seconds is enough. A game speaks for itself
-setInterval(() => { if (film.value?.file.from === undefined) spoken.value = film.value?.file.events.findLast((event) => event.t <= t.value)?.text ?? ""; }, 2000);
+const announcement = signal(""); // The latest event for screen readers, updated every two seconds. Games announce their own.
+setInterval(() => { if (recording.value?.data.from === undefined) announcement.value = recording.value?.data.events.findLast((event) => event.t <= t.value)?.text ?? ""; }, 2000);
 
 function Filters() {
-  const flip = (family: string) => { const next = new Set(hidden.value); next.delete(family) || next.add(family); hidden.value = next; };
-  const { claim, kinds } = film.value!.file, families = claim ? kinds.slice(0, KINDS_SHOWN).map(([kind]) => kind) : FAMILIES.filter(shown);
-  return <div class="filters" role="group" aria-label="Messages that are shown"><span>Show</span>{families.map((family) => <button aria-pressed={!hidden.value.has(family)} onClick={() => flip(family)}>{claim ? family : family[0]!.toUpperCase() + family.slice(1) + (family === "heartbeat" ? "s" : "")}</button>)}</div>;
+  const toggle = (family: string) => { const next = new Set(hiddenFamilies.value); next.delete(family) || next.add(family); hiddenFamilies.value = next; };
+  const { verdict, kinds } = recording.value!.data, families = verdict ? kinds.slice(0, KIND_FILTERS_MAX).map(([kind]) => kind) : FAMILIES.filter(hasFamily);
+  return <div class="filters" role="group" aria-label="Message filters"><span>Show</span>{families.map((family) => <button aria-pressed={!hiddenFamilies.value.has(family)} onClick={() => toggle(family)}>{verdict ? family : family[0]!.toUpperCase() + family.slice(1) + (family === "heartbeat" ? "s" : "")}</button>)}</div>;
 }
 
-/** Where the story is: it changes with each event, not with each frame. */
-const reached = computed(() => {
-  const events = film.value?.file.events ?? [], at = events.findLastIndex((event) => event.t <= t.value);
-  return `${at} of ${events.length} ${events[at]?.t}`;
+/** A key that changes once per event, so that the event list is not rendered on every frame. */
+const currentEventKey = computed(() => {
+  const events = recording.value?.data.events ?? [], index = events.findLastIndex((event) => event.t <= t.value);
+  return `${index} of ${events.length} ${events[index]?.t}`;
 });
 
-function Story() {
-  reached.value;
-  const f = film.value!, now = t.peek(), events = f.file.events.filter((event) => f.file.live || event.t >= (f.file.from ?? f.file.start));
+function EventList() {
+  currentEventKey.value;
+  const rec = recording.value!, now = t.peek(), events = rec.data.events.filter((event) => rec.data.live || event.t >= (rec.data.from ?? rec.data.start));
   const current = events.findLastIndex((event) => event.t <= now);
   const list = useRef<HTMLOListElement>(null);
   useEffect(() => {
-    const side = list.current?.closest("aside"); // on a telephone the whole page scrolls, and that is up to whoever reads it
-    if (f.file.from === undefined && side && side.scrollHeight > side.clientHeight) list.current!.children[current]?.scrollIntoView({ block: "nearest" });
+    const side = list.current?.closest("aside"); // On narrow screens the whole page scrolls, so do not autoscroll there.
+    if (rec.data.from === undefined && side && side.scrollHeight > side.clientHeight) list.current!.children[current]?.scrollIntoView({ block: "nearest" });
   }, [current]);
-  if (!events.length) return f.file.from === undefined ? <p class="quiet">Here stands what happens to the nodes. Nothing has happened yet.</p> : null;
+  if (!events.length) return rec.data.from === undefined ? <p class="muted">No events yet.</p> : null;
   return (
-    <>{f.file.from !== undefined && <h3>What has just happened</h3>}
-    <ol class="story" ref={list}>
+    <>{rec.data.from !== undefined && <h3>Recent events</h3>}
+    <ol class="events" ref={list}>
       {events.map((event, i) => (
         <li key={i} class={`${event.kind} ${i === current ? "current" : i > current ? "later" : ""}`}>
-          <button onClick={() => { go(within(event.t)); chosen.value = null; }}><time>{f.file.rule ? i + 1 : since(f, event)}</time><span>{quoted(event.text)}</span></button>
+          <button onClick={() => { seek(clampTime(event.t)); selected.value = null; }}><time>{rec.data.rule ? i + 1 : formatEventTime(rec, event)}</time><span>{curlQuotes(event.text)}</span></button>
         </li>
       ))}
     </ol></>
   );
 }
 
-function Chosen() {
-  const message = chosen.value!, all = [...linked.value!].sort((a, b) => a.t - b.t), first = all[0]!.t;
+function MessageDetails() {
+  const message = selected.value!, all = [...causallyRelated.value!].sort((a, b) => a.t - b.t), first = all[0]!.t;
   return (
     <div class="message">
-      <button class="close" onClick={() => (chosen.value = null)}>Back to the story</button>
+      <button class="close" onClick={() => (selected.value = null)}>Back to events</button>
       <h2>{message.kind[0]}</h2>
-      <blockquote>{says(message)}</blockquote>
-      <h3>What led to it, and what came of it</h3>
+      <blockquote>{describeMessage(message)}</blockquote>
+      <h3>Causes and effects</h3>
       <ol>
-        {all.slice(0, 24).map((one) => (
-          <li class={one === message ? "current" : ""}>
-            <button onClick={() => choose(one)}>
-              <time>{Math.round(10 * (one.t - first)) / 10} ms</time>
-              <span><b class={one.src >= CLIENT ? "" : `n${one.src}`}>{film.value!.name(one.src)}</b> to {film.value!.name(one.dst)}<br />{says(one)}</span>
+        {all.slice(0, 24).map((other) => (
+          <li class={other === message ? "current" : ""}>
+            <button onClick={() => selectMessage(other)}>
+              <time>{Math.round(10 * (other.t - first)) / 10} ms</time>
+              <span><b class={other.src >= FIRST_CLIENT_ID ? "" : `n${other.src}`}>{recording.value!.name(other.src)}</b> to {recording.value!.name(other.dst)}<br />{describeMessage(other)}</span>
             </button>
           </li>
         ))}
@@ -238,120 +238,120 @@ function Chosen() {
   );
 }
 
-const SPEEDS: [number, string][] = [[5, "Very slow"], [20, "Slow"], [100, "Quick"], [1000, "Real time"]];
+const SPEEDS: [number, string][] = [[5, "Very slow"], [20, "Slow"], [100, "Fast"], [1000, "Real time"]];
 
-/** When the next event is, or the one before. */
-function beside(way: 1 | -1): number {
-  const f = film.value!, times = f.file.events.map((event) => event.t).filter((time) => time >= f.file.start);
-  const next = way > 0 ? times.find((time) => time > t.value) : times.findLast((time) => time < t.value);
-  return next ?? (way > 0 ? f.file.end : f.file.start);
+/** Return the time of the next or previous event. */
+function adjacentEventTime(direction: 1 | -1): number {
+  const rec = recording.value!, times = rec.data.events.map((event) => event.t).filter((time) => time >= rec.data.start);
+  const next = direction > 0 ? times.find((time) => time > t.value) : times.findLast((time) => time < t.value);
+  return next ?? (direction > 0 ? rec.data.end : rec.data.start);
 }
 
-const step = (way: 1 | -1) => go(beside(way));
+const step = (direction: 1 | -1) => seek(adjacentEventTime(direction));
 
-function turn(): void {
-  const { start, end } = film.value!.file;
-  playing.value ? go(t.value) : go(t.value < end || live.value ? t.value : start, true);
+function togglePlayback(): void {
+  const { start, end } = recording.value!.data;
+  playing.value ? seek(t.value) : seek(t.value < end || live.value ? t.value : start, true);
 }
 
-function rewind(): void {
-  go(t.value, !backwards.value);
+function toggleReverse(): void {
+  seek(t.value, !backwards.value);
   backwards.value = playing.value;
 }
 
 function Controls() {
   return (
     <div class="controls">
-      <button aria-label="Event before" onClick={() => step(-1)}><svg viewBox="0 0 16 16"><path d="M4 3v10M13 3 6.5 8l6.5 5z" /></svg></button>
-      <button aria-label="Play backwards" aria-pressed={backwards.value} onClick={rewind}><svg viewBox="0 0 16 16"><path d="M11.5 3 4 8l7.5 5z" /></svg></button>
-      <button class="play" aria-label={playing.value ? "Pause" : "Play"} onClick={turn}>
+      <button aria-label="Previous event" onClick={() => step(-1)}><svg viewBox="0 0 16 16"><path d="M4 3v10M13 3 6.5 8l6.5 5z" /></svg></button>
+      <button aria-label="Play backwards" aria-pressed={backwards.value} onClick={toggleReverse}><svg viewBox="0 0 16 16"><path d="M11.5 3 4 8l7.5 5z" /></svg></button>
+      <button class="play" aria-label={playing.value ? "Pause" : "Play"} onClick={togglePlayback}>
         <svg viewBox="0 0 16 16">{playing.value ? <path d="M5 3v10M11 3v10" /> : <path d="M5 2.5 13 8l-8 5.5z" />}</svg>
       </button>
       <button aria-label="Next event" onClick={() => step(1)}><svg viewBox="0 0 16 16"><path d="M12 3v10M3 3l6.5 5L3 13z" /></svg></button>
       <div class="speeds" role="group" aria-label="Speed">
-        {SPEEDS.map(([ms, name]) => <button aria-pressed={!follows.value && speed.value === ms} onClick={() => { follows.value = false; speed.value = ms; }}>{name}</button>)}
-        {live.value && <button aria-pressed={follows.value} onClick={follow}>Live</button>}
+        {SPEEDS.map(([ms, name]) => <button aria-pressed={!isFollowingLive.value && speed.value === ms} onClick={() => { isFollowingLive.value = false; speed.value = ms; }}>{name}</button>)}
+        {live.value && <button aria-pressed={isFollowingLive.value} onClick={followLive}>Live</button>}
       </div>
     </div>
   );
 }
 
-const Parts = () => <>{parts.map((name) => <a href={link(name)} aria-current={name === (place.value[1] ?? parts[0]) ? "page" : undefined}>{PARTS[name]!.title}</a>)}</>;
+const ViewLinks = () => <>{views.map((name) => <a href={link(name)} aria-current={name === (route.value[1] ?? views[0]) ? "page" : undefined}>{VIEWS[name]!.title}</a>)}</>;
 
-const percent = computed(() => { const now = t.value, file = film.value?.file; return (file && Math.round((100 * (now - file.start)) / (file.end - file.start))) || 0; });
+const percent = computed(() => { const now = t.value, data = recording.value?.data; return (data && Math.round((100 * (now - data.start)) / (data.end - data.start))) || 0; });
 
-let dots: ReturnType<typeof drawStage> = [], arrows: ReturnType<typeof drawLanes> = []; // what can be pointed at
+let dots: ReturnType<typeof drawTopology> = [], arrows: ReturnType<typeof drawSequenceDiagram> = []; // Click targets from the last draw.
 
 function Page() {
-  const f = film.value;
-  const part = parts.length ? PARTS[place.value[1] ?? parts[0]!]! : null;
-  if (entries && !f) return <Gallery entries={entries} />;
-  if (!f && part) return <main class="start"><nav><strong>Paxos-Twisted</strong><Parts /></nav><part.Start /></main>;
-  if (!f) return <p class="loading">{live.value ? "Asking the nodes …" : "Opening the film …"}</p>;
-  const pick = (what: Message | Call | undefined) => { isHelp.value = false; chosen.value = (what && "client" in what ? f.carrier(what) : what) ?? null; if (what) go(t.value); };
+  const rec = recording.value;
+  const view = views.length ? VIEWS[route.value[1] ?? views[0]!]! : null;
+  if (entries && !rec) return <Gallery entries={entries} />;
+  if (!rec && view) return <main class="start"><nav><strong>Paxos-Twisted</strong><ViewLinks /></nav><view.Landing /></main>;
+  if (!rec) return <p class="loading">{live.value ? "Connecting to the nodes …" : "Loading the replay …"}</p>;
+  const pick = (target: Message | Call | undefined) => { isHelpOpen.value = false; selected.value = (target && "client" in target ? rec.findProposal(target) : target) ?? null; if (target) seek(t.value); };
   return (
-    <main class={f.file.rule ? `rule ${f.file.proposals ? "" : "bare"}` : ""} style={{ "--nodes": f.file.nodes.length }}>
-      <nav><strong>Paxos-Twisted</strong><Parts />{entries && <a href="#">All rules</a>}<button class="key" aria-expanded={isHelp.value} onClick={toggleHelp}>Help</button><span>{f.file.claim ? f.file.title : <>{f.file.rule ? "The shipped engine with one rule switched off" : f.file.title} · {f.file.nodes.length} nodes, {ENGINES[f.file.engine] ?? f.file.engine}, {f.file.application} · {live.value ? "live" : f.file.live ? "recorded" : "simulated"}</>}</span></nav>
+    <main class={rec.data.rule ? `rule ${rec.data.proposals ? "" : "bare"}` : ""} style={{ "--nodes": rec.data.nodes.length }}>
+      <nav><strong>Paxos-Twisted</strong><ViewLinks />{entries && <a href="#">All rules</a>}<button class="key" aria-expanded={isHelpOpen.value} onClick={toggleHelp}>Help</button><span>{rec.data.verdict ? rec.data.title : <>{rec.data.rule ? "Production engine with one rule disabled" : rec.data.title} · {rec.data.nodes.length} nodes, {ENGINES[rec.data.engine] ?? rec.data.engine}, {rec.data.application} · {live.value ? "live" : rec.data.live ? "recorded" : "simulated"}</>}</span></nav>
       <Headline />
-      <section class="now"><Picture name="stage" label="The cluster now" draw={(ctx, w, h) => { dots = drawStage(ctx, film.value!, t.value, w, h, linked.value, hidden.value, speed.value * (f.file.live ? 0.2 : 0.05)); }}
-        onPoint={(x, y, _, drag) => !drag && pick(dots.map((dot) => [Math.hypot(dot.x - x, dot.y - y), dot.message] as const).filter(([far]) => far < 16).sort((a, b) => a[0] - b[0])[0]?.[1])} /><InWords /><Subtitle /></section>
-      {part?.Middle ? <section class="middle"><part.Middle /></section> : <section class="lanes"><Filters />{!f.file.rule && !f.file.claim && <button class="call" onClick={chooseCall}>Show the call before</button>}<Picture name="time" label="Messages between the nodes, time to the right" draw={(ctx, w, h) => { arrows = drawLanes(ctx, film.value!, t.value, f.file.rule ? f.file.end * 1.06 : (w < 500 ? 36 : 64) * Math.max(1, speed.value / 20), w, h, linked.value, hidden.value); }}
-        onPoint={(x, y, _, drag) => !drag && pick(arrows.map((a) => [far(a, x, y), a.what] as const).filter(([d]) => d < 8).sort((a, b) => a[0] - b[0])[0]?.[1])} /></section>}
-      <section class="logs"><Picture name="log" label={f.file.claim ? "The calls that show it" : "The log of each node"} draw={(ctx, w, h) => (f.file.claim ? drawProof : f.file.proposals ? drawSlot : drawLog)(ctx, film.value!, t.value, w, h)} />
-        {f.file.claim ? null : f.file.leaderless ? <p class="legend"><i class="decided" />applied. Each node has its own order, where that makes no difference.</p> : <p class="legend" hidden={!!f.file.proposals}><i class="empty" />empty <i class="voted" />voted for <i class="decided" />decided. A slot has the colour of the leader that asked for the votes.</p>}</section>
-      <aside>{isHelp.value ? <Help file={f.file} /> : chosen.value ? <Chosen /> : <>{part ? <part.Side /> : f.file.buttons && <OwnOrders />}<Story /></>}</aside>
-      <p class="unseen" role="status">{spoken}</p>
+      <section class="now"><Canvas name="topology" label="Cluster topology" draw={(ctx, w, h) => { dots = drawTopology(ctx, recording.value!, t.value, w, h, causallyRelated.value, hiddenFamilies.value, speed.value * (rec.data.live ? 0.2 : 0.05)); }}
+        onPoint={(x, y, _, drag) => !drag && pick(dots.map((dot) => [Math.hypot(dot.x - x, dot.y - y), dot.message] as const).filter(([distance]) => distance < 16).sort((a, b) => a[0] - b[0])[0]?.[1])} /><TextSummary /><Subtitle /></section>
+      {view?.CenterPanel ? <section class="middle"><view.CenterPanel /></section> : <section class="lanes"><Filters />{!rec.data.rule && !rec.data.verdict && <button class="call" onClick={selectLastCall}>Show the previous request</button>}<Canvas name="time" label="Message sequence diagram" draw={(ctx, w, h) => { arrows = drawSequenceDiagram(ctx, recording.value!, t.value, rec.data.rule ? rec.data.end * 1.06 : (w < 500 ? 36 : 64) * Math.max(1, speed.value / 20), w, h, causallyRelated.value, hiddenFamilies.value); }}
+        onPoint={(x, y, _, drag) => !drag && pick(arrows.map((a) => [distance(a, x, y), a.target] as const).filter(([d]) => d < 8).sort((a, b) => a[0] - b[0])[0]?.[1])} /></section>}
+      <section class="logs"><Canvas name="log" label={rec.data.verdict ? "Requests that support the verdict" : "The log of each node"} draw={(ctx, w, h) => (rec.data.verdict ? drawEvidence : rec.data.proposals ? drawSlot : drawLog)(ctx, recording.value!, t.value, w, h)} />
+        {rec.data.verdict ? null : rec.data.leaderless ? <p class="legend"><i class="decided" />applied. Replicas may order non-interfering commands differently.</p> : <p class="legend" hidden={!!rec.data.proposals}><i class="empty" />empty <i class="voted" />accepted <i class="decided" />decided. A slot has the color of its proposer.</p>}</section>
+      <aside>{isHelpOpen.value ? <Help data={rec.data} /> : selected.value ? <MessageDetails /> : <>{view ? <view.Sidebar /> : rec.data.buttons && <NodeActions />}<EventList /></>}</aside>
+      <p class="visually-hidden" role="status">{announcement}</p>
       <footer><Controls />
-        <Picture name="line" label="The whole film: answers to clients, leaders and faults" more={{ role: "slider", tabIndex: 0, "aria-valuenow": percent }} draw={(ctx, w, h) => drawTimeline(ctx, film.value!, t.value, w, h)}
-          onPoint={(x, _, w) => { const { start, end } = film.value!.file; go(start + Math.min(1, Math.max(0, (x - 8) / (w - 16))) * (end - start)); }} /></footer>
+        <Canvas name="line" label="Timeline of replies, leaders and faults" attributes={{ role: "slider", tabIndex: 0, "aria-valuenow": percent }} draw={(ctx, w, h) => drawTimeline(ctx, recording.value!, t.value, w, h)}
+          onPoint={(x, _, w) => { const { start, end } = recording.value!.data; seek(start + Math.min(1, Math.max(0, (x - 8) / (w - 16))) * (end - start)); }} /></footer>
     </main>
   );
 }
 
-function far(a: { x0: number; y0: number; x1: number; y1: number }, x: number, y: number): number {
+function distance(a: { x0: number; y0: number; x1: number; y1: number }, x: number, y: number): number {
   const dx = a.x1 - a.x0, dy = a.y1 - a.y0, s = Math.max(0, Math.min(1, ((x - a.x0) * dx + (y - a.y0) * dy) / (dx * dx + dy * dy || 1)));
   return Math.hypot(a.x0 + s * dx - x, a.y0 + s * dy - y);
 }
 
-const within = (time: number) => Math.max(film.value!.file.start, Math.min(film.value!.file.end, time));
+const clampTime = (time: number) => Math.max(recording.value!.data.start, Math.min(recording.value!.data.end, time));
 
-const CALM_MS = 2000;
-let before = 0, moved = 0;
+const REDUCED_MOTION_STEP_MS = 2000;
+let lastFrameAt = 0, lastStepAt = 0;
 function tick(now: number): void {
-  const one = live.value;
-  if (one && one.now() > -Infinity) {
-    film.value ??= one.film;
-    if (follows.value && (!calm.matches || now - moved > 500)) { // twice a second, then
-      t.value = one.now(); moved = now; }
+  const recorder = live.value;
+  if (recorder && recorder.now() > -Infinity) {
+    recording.value ??= recorder.recording;
+    if (isFollowingLive.value && (!reducedMotion.matches || now - lastStepAt > 500)) { // With reduced motion, update only twice per second.
+      t.value = recorder.now(); lastStepAt = now; }
   }
-  const f = film.value;
-  if (f && playing.value && !follows.value && calm.matches && f.file.from === undefined) { // from event to event, then
-    if (now - moved > CALM_MS) {
-      t.value = beside(backwards.value ? -1 : 1); moved = now;
-      if (t.value === (backwards.value ? f.file.start : f.file.end)) go(t.value);
+  const rec = recording.value;
+  if (rec && playing.value && !isFollowingLive.value && reducedMotion.matches && rec.data.from === undefined) { // With reduced motion, step from event to event.
+    if (now - lastStepAt > REDUCED_MOTION_STEP_MS) {
+      t.value = adjacentEventTime(backwards.value ? -1 : 1); lastStepAt = now;
+      if (t.value === (backwards.value ? rec.data.start : rec.data.end)) seek(t.value);
     }
-  } else if (f && playing.value && !follows.value) {
-    t.value = within(t.value + ((now - before) / 1000) * (backwards.value ? -speed.value : speed.value));
-    if (t.value === (backwards.value ? f.file.start : f.file.end)) go(t.value);
+  } else if (rec && playing.value && !isFollowingLive.value) {
+    t.value = clampTime(t.value + ((now - lastFrameAt) / 1000) * (backwards.value ? -speed.value : speed.value));
+    if (t.value === (backwards.value ? rec.data.start : rec.data.end)) seek(t.value);
   }
-  before = now;
+  lastFrameAt = now;
   requestAnimationFrame(tick);
 }
 addEventListener("keydown", (event) => {
-  if (!film.value || (event.target as Element).matches("input, select")) return;
-  if (event.key === " " && (event.target as Element).matches("button:focus-visible")) return; // it means that button
-  const isOnLine = (event.target as Element).matches(".line"), { start, end } = film.value.file;
-  const stride = isOnLine ? (end - start) / 100 : 1;
-  if (isOnLine && (event.key === "Home" || event.key === "End")) { event.preventDefault(); go(event.key === "Home" ? start : end); }
-  if (event.key === "End" && live.value) follow();
-  if (event.key === " ") { event.preventDefault(); event.shiftKey ? rewind() : turn(); }
-  if (event.key === "ArrowRight") event.shiftKey ? step(1) : go(within(t.value + stride));
-  if (event.key === "ArrowLeft") event.shiftKey ? step(-1) : go(within(t.value - stride));
-  if (event.key === "ArrowUp" && chosen.value) { event.preventDefault(); choose(chosen.value.cause); } // what led to it
-  if (event.key === "ArrowDown" && chosen.value) { event.preventDefault(); choose(chosen.value.effects[0]); }
-  if (event.key === "Escape") { chosen.value = null; isHelp.value = false; }
+  if (!recording.value || (event.target as Element).matches("input, select")) return;
+  if (event.key === " " && (event.target as Element).matches("button:focus-visible")) return; // Let Space activate the focused button.
+  const isOnTimeline = (event.target as Element).matches(".line"), { start, end } = recording.value.data;
+  const stride = isOnTimeline ? (end - start) / 100 : 1;
+  if (isOnTimeline && (event.key === "Home" || event.key === "End")) { event.preventDefault(); seek(event.key === "Home" ? start : end); }
+  if (event.key === "End" && live.value) followLive();
+  if (event.key === " ") { event.preventDefault(); event.shiftKey ? toggleReverse() : togglePlayback(); }
+  if (event.key === "ArrowRight") event.shiftKey ? step(1) : seek(clampTime(t.value + stride));
+  if (event.key === "ArrowLeft") event.shiftKey ? step(-1) : seek(clampTime(t.value - stride));
+  if (event.key === "ArrowUp" && selected.value) { event.preventDefault(); selectMessage(selected.value.cause); }
+  if (event.key === "ArrowDown" && selected.value) { event.preventDefault(); selectMessage(selected.value.effects[0]); }
+  if (event.key === "Escape") { selected.value = null; isHelpOpen.value = false; }
 });
-(window as any).page = { t, playing, speed, chosen, film, go, follow };
+(window as any).page = { t, playing, speed, selected, recording, seek, followLive };
 open();
 render(<Page />, document.getElementById("page")!);
 requestAnimationFrame(tick);

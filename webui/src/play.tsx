@@ -1,105 +1,105 @@
-// A cluster that one plays with: lessons, and the game in which one is the network. The server plays it, see game.py.
+// The lesson and game views. The simulation runs on the server (see game.py).
 import { signal } from "@preact/signals";
-import { Film, quoted, type FilmFile } from "./recording";
-import type { Part } from "./parts";
-import { connect, link, place } from "./server";
-import { doing } from "./stage";
-import { calm, chosen, film, go, playing, speed, t } from "./state";
+import { Recording, curlQuotes, type RecordingData } from "./recording";
+import type { View } from "./views";
+import { connect, link, route } from "./server";
+import { describeRole } from "./topology";
+import { reducedMotion, selected, recording, seek, playing, speed, t } from "./state";
 
-interface Told {
-  film: FilmFile; title: string; text: string[]; tasks: [ask: string, then: string][]; done: number;
-  harm: string; can: [node: number, orders: string[]][]; more: string[];
+interface LessonState {
+  recording: RecordingData; title: string; text: string[]; tasks: [instruction: string, explanation: string][]; completed: number;
+  violation: string; node_actions: [node: number, actions: string[]][]; cluster_actions: string[];
 }
 
-const WORDS: Record<string, string> = {
-  deliver: "Deliver", lose: "Lose", ask: "Ask", kill: "Kill", start: "Start", freeze: "Freeze", thaw: "Wake up", cut: "Cut off", mend: "Connect", wipe: "New disk",
-  wait: "Let time pass", admit: "Let the new disk in", "ask all": "Ask all nodes at once",
+const ACTION_LABELS: Record<string, string> = {
+  deliver: "Deliver", drop: "Drop", request: "Send request", kill: "Kill", restart: "Restart", pause: "Pause", resume: "Resume", partition: "Partition", heal: "Heal", wipe: "Wipe disk",
+  wait: "Advance time", admit: "Readmit the node", "request all": "Send requests to all nodes",
 };
-const SECONDS = 2.5; // for what has happened since the last order
+const ANIMATION_SECONDS = 2.5; // The maximum duration of the animation after an action.
 
 const choices = signal<[name: string, title: string][]>([]);
-const told = signal<Told | null>(null);
-const seen = signal(0); // tasks that were done before this film: what comes of the last order is read when it has been watched
-const trouble = signal("");
+const lessonState = signal<LessonState | null>(null);
+const previouslyCompleted = signal(0); // Hides a task's explanation until its animation has finished.
+const errorMessage = signal("");
 let server: ReturnType<typeof connect> | null = null;
 
-const order = (words: string) => { trouble.value = ""; chosen.value = null; server!.tell({ order: words }); };
+const perform = (command: string) => { errorMessage.value = ""; selected.value = null; server!.send({ action: command }); };
 
-function open(part: string, name?: string): () => void {
-  told.value = null; trouble.value = ""; choices.value = [];
-  server = connect(part, (news) => {
-    if (!news) trouble.value = "The server has stopped. Start it again with paxoscluster page.";
-    else if (news.error) trouble.value = news.error;
-    else if (news.lessons) { choices.value = news.lessons; if (name) server!.tell({ begin: name }); }
-    else show(news);
+function open(view: string, name?: string): () => void {
+  lessonState.value = null; errorMessage.value = ""; choices.value = [];
+  server = connect(view, (message) => {
+    if (!message) errorMessage.value = "The server has stopped. Start it again with paxoscluster ui.";
+    else if (message.error) errorMessage.value = message.error;
+    else if (message.lessons) { choices.value = message.lessons; if (name) server!.send({ start: name }); }
+    else show(message);
   });
   return () => { server!.close(); server = null; };
 }
 
-/** The film so far. What is new in it is played. */
-function show(news: Told): void {
-  const shown = film.value?.file.end ?? Infinity, isNew = news.film.end <= shown;
-  const before = (news.film.from = isNew ? news.film.end : shown), one = new Film(news.film);
-  seen.value = isNew ? news.done : told.value!.done;
-  told.value = news; film.value = one;
-  if (t.value < before || t.value > one.file.end) t.value = before;
-  if (calm.matches) t.value = one.file.end;
-  speed.value = Math.max(20, (one.file.end - t.value) / SECONDS);
-  go(t.value, t.value < one.file.end);
+/** Display the new state, and animate the part of the recording that was added. */
+function show(message: LessonState): void {
+  const previousEnd = recording.value?.data.end ?? Infinity, isNew = message.recording.end <= previousEnd;
+  const playFrom = (message.recording.from = isNew ? message.recording.end : previousEnd), updated = new Recording(message.recording);
+  previouslyCompleted.value = isNew ? message.completed : lessonState.value!.completed;
+  lessonState.value = message; recording.value = updated;
+  if (t.value < playFrom || t.value > updated.data.end) t.value = playFrom;
+  if (reducedMotion.matches) t.value = updated.data.end;
+  speed.value = Math.max(20, (updated.data.end - t.value) / ANIMATION_SECONDS);
+  seek(t.value, t.value < updated.data.end);
   requestAnimationFrame(() => { if (document.activeElement === document.body) document.querySelector<HTMLElement>(".game li button")?.focus(); });
 }
 
-function Start(props: { part: string; title: string; text: string }) {
+function Landing(props: { view: string; title: string; text: string }) {
   return (
     <section class="choices">
       <h1>{props.title}</h1>
-      <p>{trouble.value ? <span class="fault" role="alert">{trouble.value}</span> : props.text}</p>
-      <ol>{choices.value.map(([name, title]) => <li><a href={link(props.part, name)}>{title}</a></li>)}</ol>
+      <p>{errorMessage.value ? <span class="fault" role="alert">{errorMessage.value}</span> : props.text}</p>
+      <ol>{choices.value.map(([name, title]) => <li><a href={link(props.view, name)}>{title}</a></li>)}</ol>
     </section>
   );
 }
 
-function Tasks(props: { done: number; next: string | null }) {
-  const { done } = props, { tasks } = told.value!;
+function Tasks(props: { completed: number; next: string | null }) {
+  const { completed } = props, { tasks } = lessonState.value!;
   return (
     <>
-      <ol class="tasks" aria-live="polite">{tasks.slice(0, done + 1).map(([ask, then], i) => (
-        <li class={i < done ? "done" : ""}><b>{ask}</b>{i === done - 1 && <span>{then}</span>}{i === done && <button onClick={() => server!.tell({ help: true })}>Show me</button>}</li>
+      <ol class="tasks" aria-live="polite">{tasks.slice(0, completed + 1).map(([instruction, explanation], i) => (
+        <li class={i < completed ? "done" : ""}><b>{instruction}</b>{i === completed - 1 && <span>{explanation}</span>}{i === completed && <button onClick={() => server!.send({ solve: true })}>Show me</button>}</li>
       ))}</ol>
-      {done === tasks.length && <p><b>That was all.</b> {props.next && <a href={props.next}>Go on to the next one</a>}</p>}
+      {completed === tasks.length && <p><b>Lesson complete.</b> {props.next && <a href={props.next}>Next</a>}</p>}
     </>
   );
 }
 
-function Side(props: { part: string }) {
-  const { film: { kept = [] }, title, text, tasks, harm, can, more } = told.value!, f = film.value!, now = t.value, done = playing.value ? seen.value : told.value!.done;
-  const at = choices.value.findIndex(([name]) => name === place.value[2]), next = choices.value[at + 1];
+function Sidebar(props: { view: string }) {
+  const { recording: { held = [] }, title, text, tasks, violation, node_actions, cluster_actions } = lessonState.value!, rec = recording.value!, now = t.value, completed = playing.value ? previouslyCompleted.value : lessonState.value!.completed;
+  const index = choices.value.findIndex(([name]) => name === route.value[2]), next = choices.value[index + 1];
   return (
     <div class="game">
       <h2>{title}</h2>
-      {!done && text.map((one) => <p>{one}</p>)}
-      {harm && !playing.value && <p class="fault" role="alert"><b>{f.file.kept ? "You have won." : "The nodes contradict each other."}</b> {harm}</p>}
-      {trouble.value && <p class="fault" role="alert">{trouble.value}</p>}
-      {!!tasks.length && <Tasks done={done} next={next ? link(props.part, next[0]) : null} />}
-      {!harm && <>
-        {f.file.kept && <h3>{kept.length ? "On their way" : "No message is on its way"}</h3>}
-        <ol>{kept.map(([number, src, dst, kind, says]) => (
-          <li key={number}><span><b class={`n${src}`}>{kind}</b> {src} → {dst}<small>{quoted(says)}</small></span>
-            {["deliver", "lose"].map((one) => <button aria-label={`${WORDS[one]} the ${kind} from node ${src} to node ${dst}`} onClick={() => order(`${one} ${number}`)}>{WORDS[one]}</button>)}</li>))}</ol>
+      {!completed && text.map((paragraph) => <p>{paragraph}</p>)}
+      {violation && !playing.value && <p class="fault" role="alert"><b>{rec.data.held ? "You won." : "An invariant is violated."}</b> {violation}</p>}
+      {errorMessage.value && <p class="fault" role="alert">{errorMessage.value}</p>}
+      {!!tasks.length && <Tasks completed={completed} next={next ? link(props.view, next[0]) : null} />}
+      {!violation && <>
+        {rec.data.held && <h3>{held.length ? "Messages in flight" : "No messages in flight"}</h3>}
+        <ol>{held.map(([id, src, dst, kind, description]) => (
+          <li key={id}><span><b class={`n${src}`}>{kind}</b> {src} → {dst}<small>{curlQuotes(description)}</small></span>
+            {["deliver", "drop"].map((action) => <button aria-label={`${ACTION_LABELS[action]} the ${kind} from node ${src} to node ${dst}`} onClick={() => perform(`${action} ${id}`)}>{ACTION_LABELS[action]}</button>)}</li>))}</ol>
         <h3>Nodes</h3>
-        <ol>{can.map(([node, orders]) => (
-          <li key={`node ${node}`}><span><b class={`n${node}`}>Node {node}</b> {doing(f, node, now)}</span>{orders.map((one) => <button aria-label={`${WORDS[one]}: node ${node}`} onClick={() => order(`${one} ${node}`)}>{WORDS[one]}</button>)}</li>))}</ol>
-        {more.map((one) => <button class="more" onClick={() => order(one)}>{WORDS[one]}</button>)}
+        <ol>{node_actions.map(([node, actions]) => (
+          <li key={`node ${node}`}><span><b class={`n${node}`}>Node {node}</b> {describeRole(rec, node, now)}</span>{actions.map((action) => <button aria-label={`${ACTION_LABELS[action]}: node ${node}`} onClick={() => perform(`${action} ${node}`)}>{ACTION_LABELS[action]}</button>)}</li>))}</ol>
+        {cluster_actions.map((action) => <button class="more" onClick={() => perform(action)}>{ACTION_LABELS[action]}</button>)}
       </>}
-      <p class="unseen" role="status">{playing.value ? "" : f.file.events.findLast((event) => event.t >= f.file.from!)?.text}</p>
-      <button class="more" onClick={() => server!.tell({ begin: place.value[2] })}>Begin again</button>
+      <p class="visually-hidden" role="status">{playing.value ? "" : rec.data.events.findLast((event) => event.t >= rec.data.from!)?.text}</p>
+      <button class="more" onClick={() => server!.send({ start: route.value[2] })}>Reset</button>
     </div>
   );
 }
 
-const part = (name: string, title: string, heading: string, text: string): Part => ({
-  title, open: ([lesson]) => open(name, lesson), Start: () => <Start part={name} title={heading} text={text} />, Side: () => <Side part={name} />,
+const makeView = (name: string, title: string, heading: string, text: string): View => ({
+  title, open: ([lesson]) => open(name, lesson), Landing: () => <Landing view={name} title={heading} text={text} />, Sidebar: () => <Sidebar view={name} />,
 });
 
-export const lessons = part("lessons", "Lessons", "How computers agree", "Each lesson has a small cluster that you can break. It takes some minutes, and you need to know nothing before the first one.");
-export const play = part("play", "Play", "You are the network", "The nodes send messages, and you deliver or lose them. Can you make two nodes decide differently? Choose a rule that is switched off.");
+export const lessons = makeView("lessons", "Lessons", "Consensus, step by step", "Each lesson takes a few minutes and runs on a small simulated cluster. No prior knowledge of Paxos is needed.");
+export const play = makeView("play", "Play", "You are the network", "You decide which messages are delivered and which are dropped. Choose a rule to disable, then try to violate agreement.");

@@ -1,288 +1,288 @@
-// A film: what was recorded, and what was true at any moment. Nothing here knows an engine or the screen.
-// Times are milliseconds. A film from disk is complete; a live one grows, see live.ts.
+// The recording data model and point-in-time queries on it, independent of the engine and of rendering.
+// Times are in milliseconds. A saved recording is immutable; a live one grows (see live.ts).
 
-import type { Told } from "./live";
+import type { RecordingUpdate } from "./live";
 
-export type Kind = [name: string, family: string, says: string, follows?: string[], isVote?: boolean, numbers?: ("slot" | "count" | "rnd" | "a")[]];
+export type MessageKind = [name: string, family: string, template: string, causes?: string[], isVote?: boolean, fields?: ("slot" | "count" | "rnd" | "a")[]];
 
-export interface FilmFile {
+export interface RecordingData {
   title: string; engine: string; application: string;
   start: number; end: number; nodes: number[]; clients: number; quorum: number;
-  kinds: Kind[]; texts: string[]; roles: string[];
-  messages: Record<"sent" | "took" | "src" | "dst" | "kind" | "slot" | "count" | "rnd" | "a" | "cause" | "lost", number[]>;
+  kinds: MessageKind[]; texts: string[]; roles: string[];
+  messages: Record<"sent" | "latency" | "src" | "dst" | "kind" | "slot" | "count" | "rnd" | "a" | "cause" | "lost", number[]>;
   votes: number[][]; states: number[][];
-  events: Event[]; calls: Call[]; links: [t: number, node: number, peer: number, hears: boolean][];
-  /** Only in a film that shows why a rule is needed. */
+  events: Event[]; calls: Call[]; links: [t: number, node: number, peer: number, canReceive: boolean][];
+  /** Counterexamples only: the disabled rule, the failing slot and its proposals. */
   rule?: string; slot?: number; proposals?: [slot: number, rnd: number, value: string][];
-  /** Only in a game: what is new in it begins here. */
+  /** Games only: the time of the player's latest action. */
   from?: number;
-  /** Only where one is the network: messages that wait until somebody delivers them. */
-  kept?: [number: number, src: number, dst: number, kind: string, says: string][];
-  /** Only in a film of programs that are judged: what became of it, and the calls that show it. Nobody knows who leads. */
-  claim?: string; proof?: Asked[];
-  /** What nodes, services and clients are called, where that is not their number. */
+  /** Manual delivery only: the messages that await the player. */
+  held?: [id: number, src: number, dst: number, kind: string, template: string][];
+  /** Maelstrom runs only: the checker's verdict and the requests that support it. Roles are unknown. */
+  verdict?: string; evidence?: EvidenceCall[];
+  /** Display names of nodes, services and clients, by ID. */
   names?: Record<number, string>;
-  /** Only in a live one: where to ask each node for what is new. */
+  /** Real clusters only: the URL at which to poll each node. */
   live?: Record<string, string>;
-  /** Orders are taken there, too. */
+  /** Whether those URLs also accept fault injection actions. */
   buttons?: boolean;
-  /** Of a real cluster, but complete: by node, how many µs its clock is ahead, and what it has told. */
-  told?: Record<string, [ahead: number, told: Told]>;
-  /** Nodes that have told it before they died. */
-  gone?: number[];
-  /** Every node serves clients, and no order of the log is shared. */
+  /** Exported recordings only: each node's clock offset in µs and its flight recorder data. */
+  updates?: Record<string, [clockOffset: number, updates: RecordingUpdate]>;
+  /** Nodes that went down after their data was captured. */
+  down?: number[];
+  /** Whether every node serves clients and there is no total log order. */
   leaderless?: boolean;
 }
 
 export interface State { t: number; role: string; leader: number; rnd: number }
-export interface Event { t: number; node: number; kind: string; text: string }
+export interface Event { t: number; node: number; kind: string; text: string; status?: string }
 export interface Call { t: number; client: number; seq: number; to: number | null; slot: number }
-/** A call whose answer is part of the proof. */
-export interface Asked { t: number; to: number | null; node: number; what: string; answer: string }
-interface Vote { t: number; slot: number; count: number; rnd: number; reach: number /* no vote until then is for a later slot */ }
+/** A request and its reply, shown as evidence for a verdict. */
+export interface EvidenceCall { t: number; to: number | null; node: number; description: string; reply: string }
+interface Vote { t: number; slot: number; count: number; rnd: number; maxSlot: number /* the highest slot of this or any earlier vote */ }
 
 export interface Message {
-  t: number; // when it was sent
-  came: number; // or was lost; Infinity: it is under way
-  src: number; dst: number; kind: Kind; slot: number; count: number; rnd: number; a: number | string;
+  t: number; // Send time.
+  arrivedAt: number; // Time of arrival or loss, or Infinity while in flight.
+  src: number; dst: number; kind: MessageKind; slot: number; count: number; rnd: number; a: number | string;
   isLost: boolean; cause: Message | null; effects: Message[];
-  stream?: string; // messages that look alike in the diagram
+  stream?: string; // Groups messages that look identical in the sequence diagram.
 }
 
-export const CLIENT = 100;
-const STRIDE = 1000; // a round belongs to the node round % STRIDE
-const NOWHERE: State = { t: 0, role: "down", leader: 0, rnd: -1 };
-const UNKNOWN: State = { ...NOWHERE, role: "unknown" }; // a real node of which nobody has told anything
-const LOOKED_AT = 400; // votes, to find one for a slot
-const EVENTS_KEPT = 300; // of a live film
-export const STAYS_MS = 3_000; // a client of a live film that asks for nothing more is still shown for so long
+export const FIRST_CLIENT_ID = 100;
+const ROUND_STRIDE = 1000; // A round belongs to the node with ID round % ROUND_STRIDE.
+const DOWN: State = { t: 0, role: "down", leader: 0, rnd: -1 };
+const UNKNOWN: State = { ...DOWN, role: "unknown" }; // A real node for which there is no data.
+const VOTES_SCANNED_MAX = 400; // Bounds the search for a slot's votes.
+const EVENTS_MAX = 300; // Applies to live recordings.
+export const CLIENT_IDLE_MS = 3_000; // How long an idle client stays visible in a live recording.
 
-const running = (steps: number[]) => { let t = 0; return steps.map((step) => (t += step)); };
+const prefixSums = (deltas: number[]) => { let t = 0; return deltas.map((delta) => (t += delta)); };
 
-/** Index of the last entry that is not after t, or -1. */
-export function last(entries: readonly { t: number }[], t: number): number {
+/** Return the index of the last entry at or before t, or -1. */
+export function lastIndexAt(entries: readonly { t: number }[], t: number): number {
   let low = 0, high = entries.length;
   while (low < high) { const mid = (low + high) >> 1; if (entries[mid]!.t <= t) low = mid + 1; else high = mid; }
   return low - 1;
 }
 
-/** Put an entry where it belongs in time: nearly always at the end. */
-function put<T extends { t: number }>(entries: T[], entry: T): number {
-  const place = !entries.length || entries.at(-1)!.t <= entry.t ? entries.length : last(entries, entry.t) + 1;
-  entries.splice(place, 0, entry);
-  return place;
+/** Insert an entry in time order, which is usually at the end, and return its index. */
+function insertSorted<T extends { t: number }>(entries: T[], entry: T): number {
+  const index = !entries.length || entries.at(-1)!.t <= entry.t ? entries.length : lastIndexAt(entries, entry.t) + 1;
+  entries.splice(index, 0, entry);
+  return index;
 }
 
-export class Film {
+export class Recording {
   readonly messages: Message[] = [];
-  longest = 1; // way of a message
-  /** An answer that takes longer than this is worth a word. */
-  patience = 10;
-  /** Only in a live film: how many answers clients got, and since when, whenever a node told it. */
-  readonly answers: { t: number; since: number; count: number }[] = [];
-  /** Only in a recorded film of a busy cluster: of these times a node has kept no messages. */
+  maxLatencyMs = 1;
+  /** The latency above which a request is highlighted as slow. */
+  slowThresholdMs = 10;
+  /** Real clusters only: the number of replies in each reported interval. */
+  readonly replies: { t: number; since: number; count: number }[] = [];
+  /** Downsampled recordings only: the intervals in which a node's messages were omitted. */
   readonly gaps: { t: number; to: number; node: number }[] = [];
-  /** Only in a live film: the date of its moment 0, in ms since 1970. */
+  /** Real clusters only: the Unix time of t = 0, in milliseconds. */
   date = 0;
-  private readonly leaders = new Map<number, number>(); // round -> who has led in it
+  private readonly leaders = new Map<number, number>(); // The leader of each round.
   private readonly votes = new Map<number, Vote[]>();
   private readonly byClient: Call[][] = [];
-  private readonly states = new Map<number, State[]>(); // whenever a node takes another role
-  private readonly reached = new Map<number, { t: number; adu: number }[]>();
-  private readonly links = new Map<string, { t: number; hears: boolean }[]>(); // "node peer"
+  private readonly states = new Map<number, State[]>(); // The role changes of each node.
+  private readonly progress = new Map<number, { t: number; adu: number }[]>();
+  private readonly links = new Map<string, { t: number; canReceive: boolean }[]>(); // Keyed by "node peer".
 
-  constructor(readonly file: FilmFile) {
-    const m = file.messages;
-    running(m.sent).forEach((t, i) => {
-      const kind = file.kinds[m.kind[i]!]!, a = m.a[i]!, took = m.took[i]!;
+  constructor(readonly data: RecordingData) {
+    const columns = data.messages;
+    prefixSums(columns.sent).forEach((t, i) => {
+      const kind = data.kinds[columns.kind[i]!]!, a = columns.a[i]!, latency = columns.latency[i]!;
       this.send({
-        t, came: took < 0 ? Infinity : t + Math.max(took, 1), src: m.src[i]!, dst: m.dst[i]!, kind, slot: m.slot[i]!, count: m.count[i]!, rnd: m.rnd[i]!,
-        a: kind[2] === "{a}" ? file.texts[a]! : a, isLost: !!m.lost[i], cause: m.cause[i] ? this.messages[i - m.cause[i]!]! : null, effects: [],
+        t, arrivedAt: latency < 0 ? Infinity : t + Math.max(latency, 1), src: columns.src[i]!, dst: columns.dst[i]!, kind, slot: columns.slot[i]!, count: columns.count[i]!, rnd: columns.rnd[i]!,
+        a: kind[2] === "{a}" ? data.texts[a]! : a, isLost: !!columns.lost[i], cause: columns.cause[i] ? this.messages[i - columns.cause[i]!]! : null, effects: [],
       });
-      this.longest = Math.max(this.longest, took);
+      this.maxLatencyMs = Math.max(this.maxLatencyMs, latency);
     });
-    for (const node of file.nodes) { this.votes.set(node, []); this.states.set(node, []); this.reached.set(node, []); }
-    const [steps, nodes, slots, counts, rounds] = file.votes as [number[], number[], number[], number[], number[]];
-    running(steps).forEach((t, i) => this.vote(nodes[i]!, t, slots[i]!, counts[i]!, rounds[i]!));
-    for (const [t, node, role, leader, rnd, adu] of file.states as [number, number, number, number, number, number][])
-      { this.change(node, { t, role: file.roles[role]!, leader, rnd }); this.reach(node, t, adu); }
-    for (const [t, node, peer, hears] of file.links) this.link(node, peer, t, hears);
-    for (const call of file.calls) this.call(call);
-    this.learnPatience();
+    for (const node of data.nodes) { this.votes.set(node, []); this.states.set(node, []); this.progress.set(node, []); }
+    const [deltas, nodes, slots, counts, rounds] = data.votes as [number[], number[], number[], number[], number[]];
+    prefixSums(deltas).forEach((t, i) => this.vote(nodes[i]!, t, slots[i]!, counts[i]!, rounds[i]!));
+    for (const [t, node, role, leader, rnd, adu] of data.states as [number, number, number, number, number, number][])
+      { this.setState(node, { t, role: data.roles[role]!, leader, rnd }); this.setAdu(node, t, adu); }
+    for (const [t, node, peer, canReceive] of data.links) this.link(node, peer, t, canReceive);
+    for (const call of data.calls) this.call(call);
+    this.updateSlowThreshold();
   }
 
-  // ---- growing
+  // Updates
 
   send(message: Message): void {
     message.stream = `${message.src} ${message.dst} ${message.kind[1]}`;
-    put(this.messages, message);
+    insertSorted(this.messages, message);
     message.cause?.effects.push(message);
   }
 
   vote(node: number, t: number, slot: number, count: number, rnd: number): void {
-    const mine = this.votes.get(node)!;
-    for (let i = put(mine, { t, slot, count, rnd, reach: slot + count - 1 }); i < mine.length; i++) mine[i]!.reach = Math.max(mine[i]!.reach, mine[i - 1]?.reach ?? -1);
+    const history = this.votes.get(node)!;
+    for (let i = insertSorted(history, { t, slot, count, rnd, maxSlot: slot + count - 1 }); i < history.length; i++) history[i]!.maxSlot = Math.max(history[i]!.maxSlot, history[i - 1]?.maxSlot ?? -1);
   }
 
-  change(node: number, state: State): void {
-    const mine = this.states.get(node)!, before = mine[last(mine, state.t)];
-    if (before?.role !== state.role || before.leader !== state.leader || before.rnd !== state.rnd) put(mine, state);
+  setState(node: number, state: State): void {
+    const history = this.states.get(node)!, previous = history[lastIndexAt(history, state.t)];
+    if (previous?.role !== state.role || previous.leader !== state.leader || previous.rnd !== state.rnd) insertSorted(history, state);
     if (state.role === "leader") this.leaders.set(state.rnd, node);
   }
 
-  /** All slots up to `adu` are decided, as the node knows. */
-  reach(node: number, t: number, adu: number): void {
-    const reached = this.reached.get(node)!;
-    if (reached[last(reached, t)]?.adu !== adu) put(reached, { t, adu });
+  /** Record that the node knows all slots up to `adu` to be decided. */
+  setAdu(node: number, t: number, adu: number): void {
+    const progress = this.progress.get(node)!;
+    if (progress[lastIndexAt(progress, t)]?.adu !== adu) insertSorted(progress, { t, adu });
   }
 
-  /** A node no longer hears a peer, or hears it again. */
-  link(node: number, peer: number, t: number, hears: boolean): void {
+  /** Record whether a node receives messages from a peer. */
+  link(node: number, peer: number, t: number, canReceive: boolean): void {
     const key = `${node} ${peer}`;
-    put(this.links.get(key) ?? this.links.set(key, []).get(key)!, { t, hears });
+    insertSorted(this.links.get(key) ?? this.links.set(key, []).get(key)!, { t, canReceive });
   }
 
-  call(call: Call): void { put((this.byClient[call.client] ??= []), call); }
-  skip(node: number, t: number, to: number): void { put(this.gaps, { t, to, node }); }
-  happen(event: Event): void { put(this.file.events, event); }
+  call(call: Call): void { insertSorted((this.byClient[call.client] ??= []), call); }
+  addGap(node: number, t: number, to: number): void { insertSorted(this.gaps, { t, to, node }); }
+  addEvent(event: Event): void { insertSorted(this.data.events, event); }
 
-  learnPatience(): void {
-    const waits = this.byClient.flatMap((calls) => calls.slice(-100)).filter((call) => call.to !== null).map((call) => call.to! - call.t).sort((a, b) => a - b);
-    const usual = waits[waits.length >> 1] ?? 10;
-    this.patience = this.file.live ? Math.max(20, 3 * usual) : Math.max(this.file.from === undefined ? 10 : 60, 1.8 * usual); // real machines are less even
+  updateSlowThreshold(): void {
+    const latencies = this.byClient.flatMap((calls) => calls.slice(-100)).filter((call) => call.to !== null).map((call) => call.to! - call.t).sort((a, b) => a - b);
+    const median = latencies[latencies.length >> 1] ?? 10;
+    this.slowThresholdMs = this.data.live ? Math.max(20, 3 * median) : Math.max(this.data.from === undefined ? 10 : 60, 1.8 * median); // Real latencies vary more.
   }
 
-  /** Forget what was before t, and all but roles and answers before `details`. */
-  cut(t: number, details: number): void {
-    const drop = (lists: Iterable<{ t: number }[]>, until: number, kept: 0 | 1) => { for (const list of lists) list.splice(0, last(list, until) + 1 - kept); };
-    drop([this.messages, ...this.byClient], details, 0);
-    drop([...this.votes.values(), ...this.reached.values()], details, 1);
-    drop([this.answers], t, 0);
+  /** Discard everything before t, and messages, requests and votes before `detailsUntil`. */
+  prune(t: number, detailsUntil: number): void {
+    const drop = (lists: Iterable<{ t: number }[]>, until: number, retained: 0 | 1) => { for (const list of lists) list.splice(0, lastIndexAt(list, until) + 1 - retained); };
+    drop([this.messages, ...this.byClient], detailsUntil, 0);
+    drop([...this.votes.values(), ...this.progress.values()], detailsUntil, 1);
+    drop([this.replies], t, 0);
     drop([...this.states.values(), ...this.links.values()], t, 1);
-    this.file.events.splice(0, this.file.events.length - EVENTS_KEPT);
-    for (const message of this.messages) if (message.cause && message.cause.t <= details) message.cause = null;
-    this.file.start = Math.max(this.file.start, t);
+    this.data.events.splice(0, this.data.events.length - EVENTS_MAX);
+    for (const message of this.messages) if (message.cause && message.cause.t <= detailsUntil) message.cause = null;
+    this.data.start = Math.max(this.data.start, t);
   }
 
-  // ---- what was true
+  // Queries
 
   state(node: number, t: number): State {
-    const mine = this.states.get(node)!;
-    return mine[last(mine, t)] ?? (this.file.live ? UNKNOWN : NOWHERE);
+    const history = this.states.get(node)!;
+    return history[lastIndexAt(history, t)] ?? (this.data.live ? UNKNOWN : DOWN);
   }
 
-  /** False if the node has said that it does not. */
-  hears(node: number, peer: number, t: number): boolean {
+  /** Return true unless the link from the peer to the node is known to be down. */
+  canReceive(node: number, peer: number, t: number): boolean {
     const changes = this.links.get(`${node} ${peer}`) ?? [];
-    return changes[last(changes, t)]?.hears ?? true;
+    return changes[lastIndexAt(changes, t)]?.canReceive ?? true;
   }
 
-  /** The other nodes that run; none if this one does not. */
+  /** Return the other available nodes, or none if this node is unavailable. */
   peers(node: number, t: number): number[] {
-    const running = this.file.nodes.filter((one) => !isOut(this.state(one, t).role));
-    return running.includes(node) ? running.filter((one) => one !== node) : [];
+    const running = this.data.nodes.filter((other) => !isUnavailable(this.state(other, t).role));
+    return running.includes(node) ? running.filter((other) => other !== node) : [];
   }
 
-  /** It runs and hears nobody, though others run, and miss it. */
-  isCut(node: number, t: number): boolean {
+  /** Return whether a running node receives from no peer, and at least one peer has lost contact with it. */
+  isPartitioned(node: number, t: number): boolean {
     const peers = this.peers(node, t);
-    return peers.every((peer) => !this.hears(node, peer, t)) && peers.some((peer) => !this.hears(peer, node, t));
+    return peers.every((peer) => !this.canReceive(node, peer, t)) && peers.some((peer) => !this.canReceive(peer, node, t));
   }
 
   adu(node: number, t: number): number {
-    const reached = this.reached.get(node)!;
-    return reached[last(reached, t)]?.adu ?? -1;
+    const progress = this.progress.get(node)!;
+    return progress[lastIndexAt(progress, t)]?.adu ?? -1;
   }
 
-  /** The calls of a client that were under way between two moments, newest first. */
-  *under(client: number, from: number, to: number): Generator<Call> {
+  /** Yield a client's requests that overlap an interval, newest first. */
+  *callsBetween(client: number, from: number, to: number): Generator<Call> {
     const calls = this.byClient[client] ?? [];
-    let finished = 0; // it may have several under way
-    for (let i = last(calls, to); i >= 0 && finished < 64; i--) {
+    let finished = 0; // Requests can be pipelined, so scan past some completed ones.
+    for (let i = lastIndexAt(calls, to); i >= 0 && finished < 64; i--) {
       const call = calls[i]!;
       if (call.to === null || call.to > from) yield call; else finished++;
     }
   }
 
-  /** How long a client has been waiting for an answer; -1: it does not wait. */
-  waits(client: number, t: number): number {
-    let longest = -1;
-    for (const call of this.under(client, t, t)) longest = Math.max(longest, t - call.t);
-    return longest;
+  /** Return the age of the client's oldest pending request, or -1 if it has none. */
+  waitTime(client: number, t: number): number {
+    let oldest = -1;
+    for (const call of this.callsBetween(client, t, t)) oldest = Math.max(oldest, t - call.t);
+    return oldest;
   }
 
-  /** Whether a client is there: it waits, or has asked a moment ago. */
-  isHere(client: number, t: number): boolean {
-    const calls = this.byClient[client] ?? [], call = calls[last(calls, t)];
-    return !this.file.live || (!!call && (call.to ?? Infinity) > t - STAYS_MS);
+  /** Return whether a client has a pending or recent request. */
+  isClientActive(client: number, t: number): boolean {
+    const calls = this.byClient[client] ?? [], call = calls[lastIndexAt(calls, t)];
+    return !this.data.live || (!!call && (call.to ?? Infinity) > t - CLIENT_IDLE_MS);
   }
 
-  /** When a node takes another role next. */
+  /** Return the time of the node's next state change. */
   next(node: number, t: number): number {
-    const mine = this.states.get(node)!;
-    return mine[last(mine, t) + 1]?.t ?? Infinity;
+    const history = this.states.get(node)!;
+    return history[lastIndexAt(history, t) + 1]?.t ?? Infinity;
   }
 
-  /** Who leads, in the highest round. */
+  /** Return the leader with the highest round, if any. */
   leader(t: number): number | undefined {
-    const leading = this.file.nodes.filter((node) => this.state(node, t).role === "leader");
+    const leading = this.data.nodes.filter((node) => this.state(node, t).role === "leader");
     return leading.sort((a, b) => this.state(b, t).rnd - this.state(a, t).rnd)[0];
   }
 
-  /** Messages that are under way at some moment from `from` to `to`. */
+  /** Yield the messages that were in flight during an interval. */
   *between(from: number, to: number): Generator<Message> {
-    for (let i = last(this.messages, from - this.longest - 1) + 1; i < this.messages.length && this.messages[i]!.t <= to; i++) {
+    for (let i = lastIndexAt(this.messages, from - this.maxLatencyMs - 1) + 1; i < this.messages.length && this.messages[i]!.t <= to; i++) {
       const message = this.messages[i]!;
-      if (message.came >= from && message.came < Infinity) yield message;
+      if (message.arrivedAt >= from && message.arrivedAt < Infinity) yield message;
     }
   }
 
-  /** The message that has carried the command of a call. */
-  carrier(call: Call): Message | undefined {
+  /** Return the message that proposed a request's command. */
+  findProposal(call: Call): Message | undefined {
     for (const message of this.between(call.t, call.to ?? call.t))
-      if ((message.kind[4] ?? (message.kind[1] === "phase 2" && !this.file.leaderless)) && message.slot <= call.slot && call.slot < message.slot + message.count) return message;
+      if ((message.kind[4] ?? (message.kind[1] === "phase 2" && !this.data.leaderless)) && message.slot <= call.slot && call.slot < message.slot + message.count) return message;
     return undefined;
   }
 
-  /** The votes of a node for a slot until t, newest first. */
+  /** Yield a node's votes for a slot up to time t, newest first. */
   *votesFor(node: number, slot: number, t: number): Generator<Vote> {
     const votes = this.votes.get(node)!;
-    let i = last(votes, t);
-    for (const end = Math.max(i - LOOKED_AT, -1); i > end && votes[i]!.reach >= slot; i--)
+    let i = lastIndexAt(votes, t);
+    for (const end = Math.max(i - VOTES_SCANNED_MAX, -1); i > end && votes[i]!.maxSlot >= slot; i--)
       if (votes[i]!.slot <= slot && slot < votes[i]!.slot + votes[i]!.count) yield votes[i]!;
   }
 
-  /** The round in which a slot was decided first, as far as one can see; else the newest one in which somebody voted. */
+  /** Return the lowest round with a quorum of votes for a slot, else the highest round with a vote, else -1. */
   decidedIn(slot: number, t: number): number {
     const rounds = new Map<number, Set<number>>();
-    for (const node of this.file.nodes) for (const vote of this.votesFor(node, slot, t)) (rounds.get(vote.rnd) ?? rounds.set(vote.rnd, new Set()).get(vote.rnd)!).add(node);
-    const known = [...rounds.keys()].sort((a, b) => a - b);
-    return known.find((rnd) => rounds.get(rnd)!.size >= this.file.quorum) ?? known.at(-1) ?? -1;
+    for (const node of this.data.nodes) for (const vote of this.votesFor(node, slot, t)) (rounds.get(vote.rnd) ?? rounds.set(vote.rnd, new Set()).get(vote.rnd)!).add(node);
+    const sortedRounds = [...rounds.keys()].sort((a, b) => a - b);
+    return sortedRounds.find((rnd) => rounds.get(rnd)!.size >= this.data.quorum) ?? sortedRounds.at(-1) ?? -1;
   }
 
-  name(end: number): string { return this.file.names?.[end] ?? (end >= CLIENT ? `client ${end - CLIENT + 1}` : `node ${end}`); }
+  name(end: number): string { return this.data.names?.[end] ?? (end >= FIRST_CLIENT_ID ? `client ${end - FIRST_CLIENT_ID + 1}` : `node ${end}`); }
 
-  /** Whose round it is. */
-  owner(rnd: number): number { return rnd < 0 ? 0 : this.leaders.get(rnd) ?? rnd % STRIDE; }
+  /** Return the node to which a round belongs. */
+  proposer(rnd: number): number { return rnd < 0 ? 0 : this.leaders.get(rnd) ?? rnd % ROUND_STRIDE; }
 }
 
-/** Whether a node in this role is of no use to the others. */
-export const isOut = (role: string) => role === "down" || role === "frozen" || role === "shut out";
+/** Return whether a node in this role cannot take part in a quorum. */
+export const isUnavailable = (role: string) => role === "down" || role === "paused" || role === "fenced";
 
-/** All that led to a message, and all that came of it. */
-export function chain(message: Message): Set<Message> {
-  const found = new Set<Message>();
-  for (let one: Message | null = message; one; one = one.cause) found.add(one);
-  const open = [message];
-  while (open.length) for (const one of open.pop()!.effects) if (!found.has(one)) { found.add(one); open.push(one); }
-  return found;
+/** Return a message together with its transitive causes and effects. */
+export function causalChain(message: Message): Set<Message> {
+  const related = new Set<Message>();
+  for (let other: Message | null = message; other; other = other.cause) related.add(other);
+  const stack = [message];
+  while (stack.length) for (const other of stack.pop()!.effects) if (!related.has(other)) { related.add(other); stack.push(other); }
+  return related;
 }
 
-export const quoted = (text: string) => text.replace(/"([^"]*)"/g, "“$1”");
+export const curlQuotes = (text: string) => text.replace(/"([^"]*)"/g, "“$1”");
 
-export function says({ kind, slot, count, rnd, a }: Message): string {
-  const places: Record<string, unknown> = {
-    slot, rnd, a, what: count > 1 ? `${count} commands` : "a command", slots: count > 1 ? `slots ${slot} to ${slot + count - 1}` : `slot ${slot}`,
+export function describeMessage({ kind, slot, count, rnd, a }: Message): string {
+  const fields: Record<string, unknown> = {
+    slot, rnd, a, commands: count > 1 ? `${count} commands` : "a command", slots: count > 1 ? `slots ${slot} to ${slot + count - 1}` : `slot ${slot}`,
   };
-  return kind[2].replace(/\{(\w+)\}/g, (_, name: string) => `${places[name]}`).replace(/"([^"]*)"/g, "‘$1’");
+  return kind[2].replace(/\{(\w+)\}/g, (_, name: string) => `${fields[name]}`).replace(/"([^"]*)"/g, "‘$1’");
 }

@@ -1,19 +1,19 @@
-// The way to `paxoscluster page`. Its address ends with #KEY/PART/PLACE.
+// Routing and WebSocket connections for `paxoscluster ui`. URLs end in #KEY/VIEW/PATH.
 import { signal } from "@preact/signals";
 
-const read = () => location.hash.slice(1).split("/");
-export const place = signal(read()); // the key, the part, and where in that part
-addEventListener("hashchange", () => { place.value = read(); });
+const parseRoute = () => location.hash.slice(1).split("/");
+export const route = signal(parseRoute()); // [access key, view, ...subpath]
+addEventListener("hashchange", () => { route.value = parseRoute(); });
 
-export const link = (...to: string[]) => `#${[place.value[0], ...to].join("/")}`;
+export const link = (...path: string[]) => `#${[route.value[0], ...path].join("/")}`;
 
-/** Connect to a part of the server. `hear` gets what it tells; null: it is gone. */
-export function connect(part: string, hear: (told: any) => void): { tell(message: unknown): void; close(): void } {
-  const socket = new WebSocket(`ws://${location.host}/${part}?key=${place.value[0]}`);
-  socket.onmessage = (event) => hear(JSON.parse(event.data));
-  socket.onclose = () => hear(null);
+/** Connect to a view's endpoint. `onMessage` receives each decoded message, and null on disconnection. */
+export function connect(view: string, onMessage: (message: any) => void): { send(message: unknown): void; close(): void } {
+  const socket = new WebSocket(`ws://${location.host}/${view}?key=${route.value[0]}`);
+  socket.onmessage = (event) => onMessage(JSON.parse(event.data));
+  socket.onclose = () => onMessage(null);
   return {
-    tell: (message) => { if (socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify(message)); },
+    send: (message) => { if (socket.readyState === WebSocket.OPEN) socket.send(JSON.stringify(message)); },
     close: () => { socket.onclose = socket.onmessage = null; socket.close(); },
   };
 }

@@ -16,7 +16,7 @@ all:
         node1: {ansible_host: CHANGE_ME, paxosnode_id: 1}
         node2: {ansible_host: CHANGE_ME, paxosnode_id: 2}
         node3: {ansible_host: CHANGE_ME, paxosnode_id: 3}
-    # Prometheus, Alertmanager, Grafana. If you have no fourth machine, write `node1:` in place of the line of monitor.
+    # Prometheus, Alertmanager, Grafana. Without a fourth host, replace the monitor entry with `node1:`.
     monitoring:
       hosts:
         monitor: {ansible_host: CHANGE_ME}

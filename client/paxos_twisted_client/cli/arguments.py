@@ -1,6 +1,6 @@
 """Separation of options from positional arguments, on the command line and at the prompt.
 
-A word is an option if it starts with one or two dashes and a letter. Negative numbers and everything after `--` are
+A token is an option if it starts with one or two dashes and a letter. Negative numbers and everything after `--` are
 positional arguments.
 """
 
@@ -10,12 +10,12 @@ from typing import Final
 
 import click
 
-from paxos_twisted.apps.cli import FormError
+from paxos_twisted.apps.cli import InputError
 
 _OPTION: Final = re.compile(r"--?[^\W\d]")
 
 
-class UnknownOptionError(FormError):
+class UnknownOptionError(InputError):
     """An option was entered at the prompt, where commands accept none."""
 
 
@@ -36,34 +36,34 @@ class DataCommand(click.Command):
         }
         options: list[str] = []
         positional: list[str] = []
-        words = iter(args)
-        for word in words:
-            if word == "--":
+        tokens = iter(args)
+        for token in tokens:
+            if token == "--":
                 break
-            if word in takes_value:
-                value = next(words, None)
+            if token in takes_value:
+                value = next(tokens, None)
                 if value is None:  # Click reports the missing value.
-                    return super().parse_args(ctx, [*options, word])
-                options += [word, value]
-            elif _OPTION.match(word):
-                options.append(word)
+                    return super().parse_args(ctx, [*options, token])
+                options += [token, value]
+            elif _OPTION.match(token):
+                options.append(token)
             else:
-                positional.append(word)
-        return super().parse_args(ctx, [*options, "--", *positional, *words])
+                positional.append(token)
+        return super().parse_args(ctx, [*options, "--", *positional, *tokens])
 
 
-def parse_prompt_words(words: Sequence[str]) -> list[str]:
-    """Return the words of a prompt command without the `--` separator.
+def parse_prompt_tokens(tokens: Sequence[str]) -> list[str]:
+    """Return the tokens of a prompt command without the `--` separator.
 
     Raises:
         UnknownOptionError: An option precedes the separator.
     """
-    for index, word in enumerate(words):
-        if word == "--":
-            return [*words[:index], *words[index + 1 :]]
-        if _OPTION.match(word):
-            raise UnknownOptionError(f"unknown option {word!r}; to use it as a value, put -- before it")
-    return list(words)
+    for index, token in enumerate(tokens):
+        if token == "--":
+            return [*tokens[:index], *tokens[index + 1 :]]
+        if _OPTION.match(token):
+            raise UnknownOptionError(f"unknown option {token!r}; to use it as a value, put -- before it")
+    return list(tokens)
 
 
 def parse_slash_command(line: str) -> tuple[str, str]:
@@ -76,5 +76,5 @@ def parse_slash_command(line: str) -> tuple[str, str]:
     """
     command, _, argument = line.partition(" ")
     if command.startswith("/"):
-        argument = " ".join(parse_prompt_words(argument.split(" ")))
+        argument = " ".join(parse_prompt_tokens(argument.split(" ")))
     return command, argument

@@ -1,4 +1,4 @@
-"""The bidder's screen: an integer is a bid, anything else asks for the result; the bottom line counts down."""
+"""The interactive auction screen, with live bids and a countdown in the toolbar."""
 
 import json
 import re
@@ -8,220 +8,246 @@ from time import monotonic
 from rich.console import Console
 from rich.text import Text
 
-from paxos_twisted.apps.auction.cli import COMMANDS, AuctionSide, amount, auction_name, duration_ms, status_sentence
-from paxos_twisted.apps.auction.error_messages import auction_refusal
+from paxos_twisted.apps.auction.cli import (
+    SLASH_COMMANDS,
+    AuctionCli,
+    format_status,
+    parse_amount,
+    parse_auction_name,
+    parse_duration_ms,
+)
+from paxos_twisted.apps.auction.error_messages import format_auction_error
 from paxos_twisted.apps.auction.state_machine import AuctionError, AuctionEvent, Auctions, AuctionStatus, Bid
-from paxos_twisted.apps.chat.cli import clock_time
-from paxos_twisted.common.clock import date_ns
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.apps.chat.cli import format_time
+from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import parse_slash_command
-from paxos_twisted_client.cli.connection_notices import Breaks
-from paxos_twisted_client.cli.terminal import Cancelled, Terminal, print_line
-from paxos_twisted_client.pool import Move, Pool
-from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_USAGE, Teller, as_json, exit_code, sentence
+from paxos_twisted_client.cli.connection_notices import ConnectionNotices
+from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
+from paxos_twisted_client.pool import Pool, ReconnectEvent
+from paxos_twisted_client.renewing_session import (
+    EXIT_OK,
+    EXIT_USAGE,
+    RenewingSession,
+    format_outcome,
+    get_exit_code,
+    outcome_to_json,
+)
 from paxos_twisted_client.session import OK, UNKNOWN, Request
-from paxos_twisted_client.subscription import Feed
+from paxos_twisted_client.subscription import Subscription
 
 _INTEGER = re.compile(r"[+-]?\d[\d_']*")
 
 
 class AuctionScreen:
-    """One bidder in one auction. Through a pipe: each line is a bid or a question, and each answer is printed."""
+    """Manual mode for one bidder. An integer places a bid, and other input queries the status."""
 
     def __init__(
-        self, side: AuctionSide, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
+        self, app_cli: AuctionCli, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
     ) -> None:
-        self._side = side
+        self._app_cli = app_cli
         self._pool = pool
-        self._teller = Teller(pool)
+        self._session = RenewingSession(pool)
         self._terminal = terminal
         self._out = out
         self._err = err
         self._is_json = is_json
-        self._breaks = Breaks(self._tell, is_brief=terminal.is_interactive)
-        self._feed: Feed | None = None
-        self._bids: set[int] = set()  # what we have offered in this auction: the answer tells what became of it
-        self._watch: Countdown = Countdown(monotonic)
-        self._code = EXIT_OK
+        self._notices = ConnectionNotices(self._show_notice, coalesce=terminal.is_interactive)
+        self._subscription: Subscription | None = None
+        self._own_bids: set[int] = set()  # Amounts bid here, whose events would duplicate the replies.
+        self._countdown: Countdown = Countdown(monotonic)
+        self._exit_code = EXIT_OK
 
     async def run(self) -> int:
-        """Bid until the end. Returns the exit code: 0 for a person, the worst one of a list of lines."""
+        """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
         terminal = self._terminal
         if terminal.is_interactive:
-            self._tell("An integer is a bid; anything else, or just Enter, asks for the result. /help, /quit.")
-            self._join(self._side.auction)
+            self._show_notice("Enter an integer to bid, or anything else for the status. Type /help or /quit.")
+            self._join(self._app_cli.auction)
         while True:
             try:
-                line = await terminal.command()
-            except Cancelled:
+                line = await terminal.read_command()
+            except PromptCanceledError:
                 continue
             if line is None or line.split()[:1] in (["/quit"], ["/exit"]):
                 break
-            await self._perform(line.strip())
-        if self._feed is not None:
-            self._feed.close()
-        return EXIT_OK if terminal.is_interactive else self._code
+            await self._handle_line(line.strip())
+        if self._subscription is not None:
+            self._subscription.close()
+        return EXIT_OK if terminal.is_interactive else self._exit_code
 
-    def on_move(self, move: Move) -> None:
-        """Tell the person that we change nodes."""
-        self._breaks.on_move(move)
+    def on_reconnect(self, event: ReconnectEvent) -> None:
+        self._notices.on_reconnect(event)
 
-    # Lines
+    # Input
 
-    async def _perform(self, line: str) -> None:
-        side = self._side
+    async def _handle_line(self, line: str) -> None:
+        app_cli = self._app_cli
         try:
-            word, rest = parse_slash_command(line)
-            if word == "/help":
-                for command, meaning in COMMANDS.items():
-                    self._show(Text.assemble("  ", (f"{command:<10}", "bold"), meaning))
-            elif word == "/join":
-                self._join(auction_name(rest))
-            elif word == "/start":
-                await self._ask(side.start(None, duration_ms(rest)) if rest.strip() else side.start())
-            elif word == "/close":
-                await self._ask(side.close())
-            elif word == "/auctions":
-                await self._ask(Auctions())
+            name, argument = parse_slash_command(line)
+            if name == "/help":
+                for command, help_text in SLASH_COMMANDS.items():
+                    self._show(Text.assemble("  ", (f"{command:<10}", "bold"), help_text))
+            elif name == "/join":
+                self._join(parse_auction_name(argument))
+            elif name == "/start":
+                await self._execute(
+                    app_cli.make_start(None, parse_duration_ms(argument)) if argument.strip() else app_cli.make_start()
+                )
+            elif name == "/close":
+                await self._execute(app_cli.make_close())
+            elif name == "/auctions":
+                await self._execute(Auctions())
             else:
-                await self._ask(self._bid_or_question(line))
+                await self._execute(self._parse_bid_or_status(line))
         except ValueError as error:
-            self._complain(str(error))
+            self._show_error(str(error))
 
-    def _bid_or_question(self, line: str) -> object:
-        return self._side.bid(amount(line)) if _INTEGER.fullmatch(line) else self._side.status()
+    def _parse_bid_or_status(self, line: str) -> object:
+        return self._app_cli.make_bid(parse_amount(line)) if _INTEGER.fullmatch(line) else self._app_cli.make_status()
 
-    async def _ask(self, op: object) -> None:
+    async def _execute(self, op: object) -> None:
         if isinstance(op, Bid):
-            self._bids.add(op.amount)
-        request = await self._teller.execute(op)
+            self._own_bids.add(op.amount)
+        request = await self._session.execute(op)
         if request.outcome == OK:
-            self._breaks.on_sign()
+            self._notices.on_activity()
         elif isinstance(op, Bid):
-            self._bids.discard(op.amount)  # no answer: whether it counts is seen when it comes in as an event
-        self._code = max(self._code, exit_code(self._side, request))
-        if isinstance(request.result, AuctionStatus) and request.result.name == self._side.auction:
-            self._watch.on_status(request.result)
+            self._own_bids.discard(op.amount)  # There was no result, so show the bid's event if it arrives.
+        self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
+        if isinstance(request.result, AuctionStatus) and request.result.name == self._app_cli.auction:
+            self._countdown.on_status(request.result)
         if self._is_json:
-            self._out.file.write(json.dumps(as_json(self._side, request, self._pool.leader)) + "\n")
+            self._out.file.write(json.dumps(outcome_to_json(self._app_cli, request, self._pool.leader)) + "\n")
             self._out.file.flush()
             return
-        print_line(self._out, Text(sentence(self._side, request), style=self._style(request)))
+        print_line(self._out, Text(format_outcome(self._app_cli, request), style=self._choose_style(request)))
 
-    def _style(self, request: Request) -> str:
+    def _choose_style(self, request: Request) -> str:
         if request.outcome == UNKNOWN:
             return "magenta"
         if request.outcome != OK:
             return "red"
         if isinstance(request.op, Bid):
-            return "green" if self._side.did(request.op, request.result) else "yellow"
-        return "" if self._side.did(request.op, request.result) else "red"
+            return "green" if self._app_cli.succeeded(request.op, request.result) else "yellow"
+        return "" if self._app_cli.succeeded(request.op, request.result) else "red"
 
-    # The auction
+    # Auction events
 
     def _join(self, auction: str) -> None:
-        if self._feed is not None:
-            self._feed.close()
-        self._side.auction = auction
-        self._watch = Countdown(monotonic)
-        self._bids.clear()
-        self._teller.execute_soon(self._side.status(), self._on_status)
-        self._feed = self._pool.follow(auction, -1, self._on_events)
-        side, watch = self._side, self._watch
+        if self._subscription is not None:
+            self._subscription.close()
+        self._app_cli.auction = auction
+        self._countdown = Countdown(monotonic)
+        self._own_bids.clear()
+        self._session.submit(self._app_cli.make_status(), self._on_status)
+        self._subscription = self._pool.subscribe(auction, -1, self._on_events)
+        app_cli, countdown = self._app_cli, self._countdown
 
-        side.line = lambda: f"{side.bidder} in {visible(side.auction)}: {watch.sentence(side.bidder)}"
+        app_cli.format_status_line = lambda: (
+            f"{app_cli.bidder} in {escape_control_chars(app_cli.auction)}: {countdown.format_status(app_cli.bidder)}"
+        )
 
     def _on_status(self, request: Request) -> None:
         if isinstance(request.result, AuctionStatus):
-            self._watch.on_status(request.result)
-            self._tell(status_sentence(request.result))
+            self._countdown.on_status(request.result)
+            self._show_notice(format_status(request.result))
         elif isinstance(request.result, AuctionError):
-            self._tell(f"{visible(auction_refusal(request.op, request.result))}; /start opens one")
+            self._show_notice(
+                f"{escape_control_chars(format_auction_error(request.op, request.result))}; use /start to create it"
+            )
         else:
-            self._tell(sentence(self._side, request))
+            self._show_notice(format_outcome(self._app_cli, request))
 
     def _on_events(self, first: int, events: Sequence[AuctionEvent]) -> None:
-        self._breaks.on_sign()
-        is_news = self._watch.has_begun
+        self._notices.on_activity()
+        is_live_update = self._countdown.has_initial_events
         for event in events:
-            self._watch.on_event(event)
-            if is_news and not self._is_answered(event):
-                self._show(self._event_line(event))
-        self._watch.has_begun = True
+            self._countdown.on_event(event)
+            if is_live_update and not self._is_own_bid(event):
+                self._show(self._format_event(event))
+        self._countdown.has_initial_events = True
 
-    def _is_answered(self, event: AuctionEvent) -> bool:
-        """A bid that was made here: "success" says the same."""
-        return event.kind == "bid" and event.bidder == self._side.bidder and event.highest in self._bids
+    def _is_own_bid(self, event: AuctionEvent) -> bool:
+        """Return whether `event` is a bid placed from this screen, whose reply is shown instead."""
+        return event.kind == "bid" and event.bidder == self._app_cli.bidder and event.highest in self._own_bids
 
-    def _event_line(self, event: AuctionEvent) -> Text:
-        is_ours = event.bidder == self._side.bidder
+    def _format_event(self, event: AuctionEvent) -> Text:
+        is_own_bid = event.bidder == self._app_cli.bidder
         style = "bold"
         match event.kind:
             case "started":
                 text = "the auction is open"
             case "bid":
-                text, style = f"{event.highest} by {'you' if is_ours else visible(event.bidder)}", "cyan"
+                text, style = (
+                    f"{event.highest} by {'you' if is_own_bid else escape_control_chars(event.bidder)}",
+                    "cyan",
+                )
             case _ if not event.highest:
                 text = "the auction is over: no bids"
-            case _ if is_ours:
+            case _ if is_own_bid:
                 text, style = f"the auction is over: you have won with {event.highest}", "bold green"
             case _:
-                text = f"the auction is over: {visible(event.bidder)} has won with {event.highest}"
-        return Text(f"{clock_time(event.at)} {text}", style=style)
+                text = f"the auction is over: {escape_control_chars(event.bidder)} has won with {event.highest}"
+        return Text(f"{format_time(event.timestamp_ms)} {text}", style=style)
 
-    # Printing
+    # Output
 
-    def _tell(self, text: str) -> None:
+    def _show_notice(self, text: str) -> None:
         self._show(Text(text, style="dim"))
 
-    def _complain(self, text: str) -> None:
-        self._code = max(self._code, EXIT_USAGE)
+    def _show_error(self, text: str) -> None:
+        self._exit_code = max(self._exit_code, EXIT_USAGE)
         self._show(Text(text, style="red"))
 
     def _show(self, line: Text) -> None:
         console = self._out if self._terminal.is_interactive else self._err
-        self._terminal.aside(lambda: print_line(console, line))
+        self._terminal.print_above_prompt(lambda: print_line(console, line))
 
 
 class Countdown:
-    """How an auction stands between two answers. Only for showing: what counts is in the log."""
+    """A local estimate of an auction's status between updates, used only for display."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self.has_begun = False
+        self.has_initial_events = False
         self._is_live: bool | None = None
         self._highest = 0
         self._bidder = ""
         self._deadline = 0
-        # The cluster's date minus our monotonic clock: as our wall clock has it, until a status tells.
-        self._skew_ms = date_ns(0) / 1e6
+        # Cluster time minus local monotonic time. The local wall clock stands in until a status arrives.
+        self._skew_ms = to_wall_time_ns(0) / 1e6
 
     def on_status(self, status: AuctionStatus) -> None:
-        """An answer from the cluster: it tells its time, too."""
+        """Update the state and the clock offset from a status reply."""
         self._is_live, self._highest, self._bidder = status.is_live, status.highest, status.bidder
         self._deadline = status.deadline
         if status.remaining_ms is not None:
             self._skew_ms = status.deadline - status.remaining_ms - self._now() * 1000
 
     def on_event(self, event: AuctionEvent) -> None:
-        """Something has happened."""
+        """Update the state from a subscription event."""
         self._is_live = event.kind != "closed"
         self._highest, self._bidder, self._deadline = event.highest, event.bidder, event.deadline
 
-    def left_s(self) -> float | None:
-        """Seconds until the end; None when there is no deadline."""
+    def get_remaining_s(self) -> float | None:
+        """Return the seconds until the deadline, or None if there is no deadline."""
         if not self._deadline:
             return None
         return max(self._deadline - self._now() * 1000 - self._skew_ms, 0) / 1000
 
-    def sentence(self, bidder: str) -> str:
-        """The bottom line."""
+    def format_status(self, bidder: str) -> str:
+        """Return the toolbar text from the perspective of `bidder`."""
         if self._is_live is None:
             return "not open yet"
-        mine = self._bidder == bidder
-        highest = f"{self._highest} by {'you' if mine else visible(self._bidder)}" if self._highest else "no bids"
+        is_leading = self._bidder == bidder
+        highest = (
+            f"{self._highest} by {'you' if is_leading else escape_control_chars(self._bidder)}"
+            if self._highest
+            else "no bids"
+        )
         if not self._is_live:
-            return f"over, {highest}" + (", you have won" if mine and self._highest else "")
-        left = self.left_s()
-        time_left = "" if left is None else f"{int(left // 60):02}:{left % 60:04.1f} left, "
+            return f"over, {highest}" + (", you have won" if is_leading and self._highest else "")
+        remaining_s = self.get_remaining_s()
+        time_left = "" if remaining_s is None else f"{int(remaining_s // 60):02}:{remaining_s % 60:04.1f} left, "
         return f"open, {time_left}{highest}"

@@ -1,4 +1,4 @@
-"""`auctionclient`: bidders and operators. A screen with a countdown, single commands, automatic bidders, the bench."""
+"""`auctionclient`: the command-line client for auctions, including automatic bidders."""
 
 import json
 import secrets
@@ -10,106 +10,122 @@ import click
 from twisted.internet import task
 from twisted.internet.defer import Deferred, gatherResults
 
-from paxos_twisted.apps.auction.cli import AuctionSide, status_sentence
+from paxos_twisted.apps.auction.cli import AuctionCli, format_status
 from paxos_twisted.apps.auction.state_machine import AuctionStatus, Status
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted.config.option_aliases import CLIENT, Spelling, respell
+from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, expand_aliases
 from paxos_twisted_client.cli.auction_screen import AuctionScreen
-from paxos_twisted_client.cli.bidders import Bidder, report
-from paxos_twisted_client.cli.cli_options import DurationType, Settings, shared_options
-from paxos_twisted_client.cli.main import client_program, pool_maker, react
+from paxos_twisted_client.cli.bidders import Bidder, build_report
+from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
+from paxos_twisted_client.cli.main import build_cli, make_pool_factory, run_reactor
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX
 from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_UNKNOWN
 
-AUCTION: Final = AuctionSide()
+AUCTION_CLI: Final = AuctionCli()
 
-cli = client_program(AUCTION, AuctionScreen)
+cli = build_cli(AUCTION_CLI, AuctionScreen)
 
-SPELLINGS: Final = CLIENT | {"-id": Spelling("--id"), "-uid": Spelling("--id")}
+OPTION_ALIASES: Final = CLIENT_ALIASES | {"-id": OptionAlias("--id"), "-uid": OptionAlias("--id")}
 
 
 @cli.command()
 @shared_options
-@AUCTION.identity_options
-@click.option("--count", type=click.IntRange(1, BENCH_CLIENTS_MAX), default=10, show_default=True, help="Bidders.")
+@AUCTION_CLI.add_identity_options
 @click.option(
-    "--every", type=DurationType(), default=0.5, help="Pause between two bids of one bidder.  [default: 500ms]"
+    "--count", type=click.IntRange(1, BENCH_CLIENTS_MAX), default=10, show_default=True, help="Number of bidders."
 )
-@click.option("--seed", type=int, envvar="PAXOS_SEED", help="Seed of the random bids and pauses.")
+@click.option(
+    "--interval",
+    "interval",
+    type=DurationType(),
+    default=0.5,
+    help="Mean delay between a bidder's bids.  [default: 500ms]",
+)
+@click.option("--seed", type=int, envvar="PAXOS_SEED", help="Seed for the random bids and delays.")
 @click.pass_obj
-def bidders(settings: Settings, /, count: int, every: float, seed: int | None, **given: Any) -> None:
-    """Let COUNT bidders outbid each other until the end.
+def bidders(settings: ClientSettings, /, count: int, interval: float, seed: int | None, **params: Any) -> None:
+    """Run automatic bidders until the auction closes.
 
-    Then tell who has won. Every acknowledged bid is compared with the result: exit code 3 when one is above it, or the
-    winner's own answers say otherwise. --output json lists all bids.
+    Print the winner and check the result against every acknowledged bid. Exit with code 3 if they are inconsistent.
+    With --output json, also list the successful bids.
     """
-    settings.take(given)
+    settings.update(params)
     is_json = settings.is_json
-    pool_of = pool_maker(AUCTION, settings)
+    make_pool = make_pool_factory(AUCTION_CLI, settings)
     rng = Random(secrets.randbits(64) if seed is None else seed)
 
     async def run(reactor: Any) -> int:
-        pools = [pool_of(reactor) for _ in range(count)]
-        bidding = [
-            Bidder(reactor, pool, AUCTION.auction, f"{AUCTION.bidder}-{number + 1}" if count > 1 else AUCTION.bidder,
-                   every, Random(rng.randrange(2**62)))
-            for number, pool in enumerate(pools)
-        ]  # fmt: skip
-        await gatherResults([Deferred.fromCoroutine(bidder.run()) for bidder in bidding])
-        final = await pools[0].session().call(Status(AUCTION.auction))
+        pools = [make_pool(reactor) for _ in range(count)]
+        auto_bidders = [
+            Bidder(
+                reactor,
+                pool,
+                AUCTION_CLI.auction,
+                f"{AUCTION_CLI.bidder}-{index + 1}" if count > 1 else AUCTION_CLI.bidder,
+                interval,
+                Random(rng.randrange(2**62)),
+            )
+            for index, pool in enumerate(pools)
+        ]
+        await gatherResults([Deferred.fromCoroutine(bidder.run()) for bidder in auto_bidders])
+        final_status = await pools[0].open_session().call(Status(AUCTION_CLI.auction))
         for pool in pools:
             await pool.close()
-        if not isinstance(final.result, AuctionStatus):
-            click.echo(f"no result: {final.text or AUCTION.say(final.op, final.result)}", err=True)
-            return EXIT_UNKNOWN if final.result is None else 1
-        told = report(final.result, bidding)
-        if is_json:
-            click.echo(json.dumps(told, indent=2))
-        else:
-            click.echo(status_sentence(final.result))
+        if not isinstance(final_status.result, AuctionStatus):
             click.echo(
-                f"{count} bidders made {told['bids']} bids: {told['success']} succeeded, {told['fail']} failed, "
-                f"{told['exception']} exceptions, {told['unknown']} without an answer; "
-                f"{told['reconnects']} times a bidder changed nodes"
+                f"no result: {final_status.text or AUCTION_CLI.format_result(final_status.op, final_status.result)}",
+                err=True,
             )
-            for finding in told["findings"]:
+            return EXIT_UNKNOWN if final_status.result is None else 1
+        summary = build_report(final_status.result, auto_bidders)
+        if is_json:
+            click.echo(json.dumps(summary, indent=2))
+        else:
+            click.echo(format_status(final_status.result))
+            click.echo(
+                f"{count} bidders made {summary['bids']} bids: {summary['success']} succeeded, "
+                f"{summary['fail']} failed, {summary['exception']} exceptions, "
+                f"{summary['unknown']} without a reply; "
+                f"{summary['reconnects']} reconnects"
+            )
+            for finding in summary["findings"]:
                 click.echo(click.style(finding, fg="red"), err=True)
         sys.stdout.flush()
-        return 3 if told["findings"] else EXIT_OK
+        return 3 if summary["findings"] else EXIT_OK
 
-    react(run)
+    run_reactor(run)
 
 
 @cli.command()
 @shared_options
-@AUCTION.identity_options
-@click.option("--every", type=DurationType(), default=1.0, help="Pause between two questions.  [default: 1s]")
+@AUCTION_CLI.add_identity_options
+@click.option("--interval", type=DurationType(), default=1.0, help="Polling interval.  [default: 1s]")
 @click.pass_obj
-def watch(settings: Settings, /, every: float, **given: Any) -> None:
-    """Print the state of the auction again and again, until its end."""
-    settings.take(given)
-    pool_of = pool_maker(AUCTION, settings)
+def watch(settings: ClientSettings, /, interval: float, **params: Any) -> None:
+    """Poll the auction's status until it closes."""
+    settings.update(params)
+    make_pool = make_pool_factory(AUCTION_CLI, settings)
 
     async def run(reactor: Any) -> int:
-        pool = pool_of(reactor)
-        session = pool.session()
+        pool = make_pool(reactor)
+        session = pool.open_session()
         while True:
-            request = await session.call(AUCTION.status())
+            request = await session.call(AUCTION_CLI.make_status())
             if not isinstance(request.result, AuctionStatus):
-                click.echo(request.text or AUCTION.say(request.op, request.result), err=True)
+                click.echo(request.text or AUCTION_CLI.format_result(request.op, request.result), err=True)
                 await pool.close()
                 return EXIT_UNKNOWN if request.result is None else 1
-            click.echo(status_sentence(request.result))
+            click.echo(format_status(request.result))
             sys.stdout.flush()
             if not request.result.is_live:
                 await pool.close()
                 return EXIT_OK
-            await task.deferLater(reactor, every)
+            await task.deferLater(reactor, interval)
 
-    react(run)
+    run_reactor(run)
 
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
-    cli.main(respell(sys.argv[1:], SPELLINGS), prog_name=AUCTION.program)
+    """Run `auctionclient`."""
+    cli.main(expand_aliases(sys.argv[1:], OPTION_ALIASES), prog_name=AUCTION_CLI.program)

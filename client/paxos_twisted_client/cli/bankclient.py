@@ -1,13 +1,13 @@
-"""`bankclient`: the bank's customers. Manual mode, single transactions, and the bench."""
+"""`bankclient`: the command-line client for the bank."""
 
-from paxos_twisted.apps.bank.cli import BANK
+from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted_client.cli.main import client_program
+from paxos_twisted_client.cli.main import build_cli
 
-cli = client_program(BANK)
+cli = build_cli(BANK_CLI)
 
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
-    cli.main(prog_name=BANK.program)
+    """Run `bankclient`."""
+    cli.main(prog_name=BANK_CLI.program)

@@ -1,4 +1,4 @@
-"""Automatic bidders: each looks at the highest bid, thinks, and bids a little more, until the auction is over."""
+"""Automatic bidders that outbid each other until the auction closes."""
 
 from collections.abc import Iterable
 from random import Random
@@ -10,81 +10,83 @@ from paxos_twisted.apps.auction.state_machine import AuctionStatus, Bid, BidResu
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import Request
 
-RAISE_MAX = 10
-"""A bidder goes above the highest bid by 1 … this."""
+BID_INCREMENT_MAX = 10
+"""The maximum amount by which a bidder raises the highest bid."""
 
-PATIENCE = 10
-"""Requests in a row without an answer after which a bidder gives up."""
+CONSECUTIVE_FAILURES_MAX = 10
+"""The number of consecutive requests without a result after which a bidder stops."""
 
 
-class Made(NamedTuple):
-    """One bid and what became of it."""
+class BidAttempt(NamedTuple):
+    """A bid and its outcome."""
 
     bidder: str
     amount: int
     outcome: str
-    """success, fail, exception; or unknown, refused: it has no answer."""
+    """The auction's verdict ("success", "fail" or "exception"), or "unknown" or "refused" if there was no result."""
 
 
 class Bidder:
-    """One bidder, with a session and connections of its own."""
+    """An automatic bidder with its own session and connection pool."""
 
-    def __init__(self, reactor: Any, pool: Pool, auction: str, name: str, pause_s: float, rng: Random) -> None:
+    def __init__(self, reactor: Any, pool: Pool, auction: str, name: str, interval_s: float, rng: Random) -> None:
         self.name = name
         self.pool = pool
-        self.made: list[Made] = []
+        self.attempts: list[BidAttempt] = []
         self._reactor = reactor
         self._auction = auction
-        self._pause_s = pause_s
+        self._interval_s = interval_s
         self._rng = rng
 
     async def run(self) -> None:
-        """Bid until the auction is over, is not there, or nobody answers any more."""
-        session = self.pool.session()
-        in_vain = 0
-        while in_vain < PATIENCE:
-            asked = await session.call(Status(self._auction, self.name))
-            highest = self._highest(asked)
-            if asked.result is None:
-                in_vain += 1
+        """Bid until the auction is closed or missing, or the cluster stops replying."""
+        session = self.pool.open_session()
+        failures = 0
+        while failures < CONSECUTIVE_FAILURES_MAX:
+            status_request = await session.call(Status(self._auction, self.name))
+            highest = self._get_highest_bid(status_request)
+            if status_request.result is None:
+                failures += 1
                 continue
             if highest is None:
                 return
-            bid = Bid(self._auction, self.name, highest + self._rng.randrange(1, RAISE_MAX + 1))
-            answered = await session.call(bid)
-            result = answered.result
-            known = isinstance(result, BidResult)
-            self.made.append(Made(self.name, bid.amount, result.outcome if known else str(answered.outcome)))
-            in_vain = 0 if known else in_vain + 1
-            if known and not result.is_live:
+            bid = Bid(self._auction, self.name, highest + self._rng.randrange(1, BID_INCREMENT_MAX + 1))
+            bid_request = await session.call(bid)
+            result = bid_request.result
+            has_result = isinstance(result, BidResult)
+            self.attempts.append(
+                BidAttempt(self.name, bid.amount, result.outcome if has_result else str(bid_request.outcome))
+            )
+            failures = 0 if has_result else failures + 1
+            if has_result and not result.is_live:
                 return
-            await deferLater(self._reactor, self._pause_s * self._rng.uniform(0.5, 1.5))
+            await deferLater(self._reactor, self._interval_s * self._rng.uniform(0.5, 1.5))
 
-    def _highest(self, asked: Request) -> int | None:
-        """None: there is nothing to bid for."""
-        status = asked.result
+    def _get_highest_bid(self, status_request: Request) -> int | None:
+        """Return the highest bid, or None unless the result shows an open auction."""
+        status = status_request.result
         return status.highest if isinstance(status, AuctionStatus) and status.is_live else None
 
 
-def report(final: AuctionStatus, bidders: Iterable[Bidder]) -> dict[str, Any]:
-    """What happened, and whether it fits together: no acknowledged bid is lost, and there is one winner."""
-    bidding = list(bidders)
-    made = [bid for bidder in bidding for bid in bidder.made]
-    won = [bid for bid in made if bid.outcome == "success"]
+def build_report(final: AuctionStatus, bidders: Iterable[Bidder]) -> dict[str, Any]:
+    """Summarize the bidding, and check that no acknowledged bid was lost and that the winner is consistent."""
+    all_bidders = list(bidders)
+    attempts = [bid for bidder in all_bidders for bid in bidder.attempts]
+    successful = [bid for bid in attempts if bid.outcome == "success"]
     findings = []
     if final.is_live:
-        findings.append("the auction is not over")
-    for amount in sorted({bid.amount for bid in won}):
-        twice = [bid.bidder for bid in won if bid.amount == amount]
-        if len(twice) > 1:
-            findings.append(f"{amount} succeeded more than once: {', '.join(twice)}")
-    lost = [bid for bid in won if bid.amount > final.highest]
-    findings += [f"the acknowledged bid {bid.amount} by {bid.bidder} is lost" for bid in lost]
-    same = [bid for bid in made if bid.amount == final.highest and bid.bidder == final.bidder]
-    if any(bidder.name == final.bidder for bidder in bidding) and not any(
-        bid.outcome not in {"fail", "exception"} for bid in same
+        findings.append("the auction is still open")
+    for amount in sorted({bid.amount for bid in successful}):
+        names = [bid.bidder for bid in successful if bid.amount == amount]
+        if len(names) > 1:
+            findings.append(f"{amount} succeeded more than once: {', '.join(names)}")
+    lost = [bid for bid in successful if bid.amount > final.highest]
+    findings += [f"the acknowledged bid {bid.amount} by {bid.bidder} was lost" for bid in lost]
+    winning_bids = [bid for bid in attempts if bid.amount == final.highest and bid.bidder == final.bidder]
+    if any(bidder.name == final.bidder for bidder in all_bidders) and not any(
+        bid.outcome not in {"fail", "exception"} for bid in winning_bids
     ):
-        findings.append(f"{final.bidder} has won with {final.highest}, a bid that was not made or failed")
+        findings.append(f"{final.bidder} won with {final.highest}, but that bid failed or was never placed")
     return {
         "auction": final.name,
         "edition": final.edition,
@@ -93,11 +95,11 @@ def report(final: AuctionStatus, bidders: Iterable[Bidder]) -> dict[str, Any]:
         "winner": final.bidder,
         "started": final.started,
         "ended": final.ended,
-        "bidders": len(bidding),
-        "bids": len(made),
-        **{word: sum(bid.outcome == word for bid in made) for word in ("success", "fail", "exception")},
-        "unknown": sum(bid.outcome in {"unknown", "refused"} for bid in made),
-        "reconnects": sum(sum(bidder.pool.reconnects.values()) for bidder in bidding),
+        "bidders": len(all_bidders),
+        "bids": len(attempts),
+        **{outcome: sum(bid.outcome == outcome for bid in attempts) for outcome in ("success", "fail", "exception")},
+        "unknown": sum(bid.outcome in {"unknown", "refused"} for bid in attempts),
+        "reconnects": sum(sum(bidder.pool.reconnects.values()) for bidder in all_bidders),
         "findings": findings,
-        "acknowledged": [[bid.amount, bid.bidder] for bid in won],
+        "acknowledged": [[bid.amount, bid.bidder] for bid in successful],
     }

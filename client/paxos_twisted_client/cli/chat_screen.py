@@ -1,4 +1,4 @@
-"""The chat's screen: what is said in the room comes in above the line that is being typed, and can be scrolled back."""
+"""The interactive chat screen, which prints incoming messages above the prompt."""
 
 import json
 from collections import deque
@@ -8,23 +8,30 @@ from zlib import crc32
 from rich.console import Console
 from rich.text import Text
 
-from paxos_twisted.apps.chat.cli import COMMANDS, ChatSide, clock_time
+from paxos_twisted.apps.chat.cli import SLASH_COMMANDS, ChatCli, format_time
 from paxos_twisted.apps.chat.limits import CHAT_BODY_CHARACTERS_MAX, CHAT_PAGE_MESSAGES_MAX
 from paxos_twisted.apps.chat.state_machine import History, Message, Page, RoomList, Rooms
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_command
-from paxos_twisted_client.cli.command_parser import Form
-from paxos_twisted_client.cli.connection_notices import Breaks
-from paxos_twisted_client.cli.terminal import Cancelled, PromptTerminal, Terminal, print_line
-from paxos_twisted_client.pool import Move, Pool
-from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_USAGE, Teller, as_json, exit_code, sentence
+from paxos_twisted_client.cli.command_parser import CommandBuilder
+from paxos_twisted_client.cli.connection_notices import ConnectionNotices
+from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
+from paxos_twisted_client.pool import Pool, ReconnectEvent
+from paxos_twisted_client.renewing_session import (
+    EXIT_OK,
+    EXIT_USAGE,
+    RenewingSession,
+    format_outcome,
+    get_exit_code,
+    outcome_to_json,
+)
 from paxos_twisted_client.session import OK, Request
-from paxos_twisted_client.subscription import Feed
+from paxos_twisted_client.subscription import Subscription
 
-SHOWN_ON_JOIN = 50
-"""Messages that are shown when one comes into a room."""
+BACKLOG_MESSAGES = 50
+"""The number of past messages shown on joining a room."""
 
-COLOURS = (
+AUTHOR_COLORS = (
     "green",
     "yellow",
     "blue",
@@ -38,108 +45,111 @@ COLOURS = (
 
 
 class ChatScreen:
-    """One person in one room. Through a pipe: each line is a message, and each answer is printed."""
+    """Manual mode for one chat user. Each line is posted as a message unless it is a slash command."""
 
     def __init__(
-        self, side: ChatSide, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
+        self, app_cli: ChatCli, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
     ) -> None:
-        self._side = side
+        self._app_cli = app_cli
         self._pool = pool
-        self._teller = Teller(pool)
+        self._session = RenewingSession(pool)
         self._terminal = terminal
         self._out = out
         self._err = err
         self._is_json = is_json
-        self._breaks = Breaks(self._tell, is_brief=terminal.is_interactive)
-        self._feed: Feed | None = None
-        self._code = EXIT_OK
-        self._oldest = 0  # position of the oldest message shown
-        self._lately: deque[str] = deque(maxlen=1000)  # who said the last messages
+        self._notices = ConnectionNotices(self._show_notice, coalesce=terminal.is_interactive)
+        self._subscription: Subscription | None = None
+        self._exit_code = EXIT_OK
+        self._oldest = 0  # Position of the oldest message shown.
+        self._recent_authors: deque[str] = deque(maxlen=1000)
 
     async def run(self) -> int:
-        """Talk until the end. Returns the exit code: 0 for a person, the worst one of a list of messages."""
+        """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
         terminal = self._terminal
         if isinstance(terminal, PromptTerminal):
-            terminal.erase_lines()  # what we say comes back from the room, with everybody else's words
+            terminal.erase_submitted_lines()  # The subscription echoes the user's own messages.
         if terminal.is_interactive:
-            self._tell("Type, and press Enter: everybody in the room sees it. /help shows what else there is.")
-            self._join(self._side.room)
+            self._show_notice("Type a message and press Enter to post it. Type /help for commands.")
+            self._join(self._app_cli.room)
         while True:
             try:
-                line = await terminal.command()
-            except Cancelled:
+                line = await terminal.read_command()
+            except PromptCanceledError:
                 continue
             if line is None or line.split()[:1] in (["/quit"], ["/exit"]):
                 break
             if line.strip():
-                await self._perform(line.rstrip())
-        if self._feed is not None:
-            self._feed.close()
-        return EXIT_OK if terminal.is_interactive else self._code
+                await self._handle_line(line.rstrip())
+        if self._subscription is not None:
+            self._subscription.close()
+        return EXIT_OK if terminal.is_interactive else self._exit_code
 
-    def on_move(self, move: Move) -> None:
-        """Tell the person that we change nodes."""
-        self._breaks.on_move(move)
+    def on_reconnect(self, event: ReconnectEvent) -> None:
+        self._notices.on_reconnect(event)
 
-    # Lines
+    # Input
 
-    async def _perform(self, line: str) -> None:
+    async def _handle_line(self, line: str) -> None:
         try:
-            word, rest = parse_slash_command(line)
+            name, argument = parse_slash_command(line)
         except UnknownOptionError as error:
-            self._complain(str(error))
+            self._show_error(str(error))
             return
         if not line.startswith("/"):
-            await self._say(line)
-        elif word == "/join":
-            self._go_to(rest)
-        elif word == "/rooms":
+            await self._post(line)
+        elif name == "/join":
+            self._switch_room(argument)
+        elif name == "/rooms":
             await self._list_rooms()
-        elif word == "/who":
-            names = sorted(set(self._lately))
-            self._tell(f"lately here: {', '.join(map(visible, names)) or 'nobody'}")
-        elif word == "/history":
-            await self._look_back(rest)
-        elif word == "/status":
-            self._tell(f"{self._pool.leader or 'not connected'}; {sum(self._pool.reconnects.values())} reconnects")
-        elif word == "/help":
-            for command, meaning in COMMANDS.items():
-                self._show(Text.assemble("  ", (f"{command:<12}", "bold"), meaning))
+        elif name == "/who":
+            names = sorted(set(self._recent_authors))
+            self._show_notice(f"recent authors: {', '.join(map(escape_control_chars, names)) or 'none'}")
+        elif name == "/history":
+            await self._show_history(argument)
+        elif name == "/status":
+            self._show_notice(
+                f"{self._pool.leader or 'not connected'}; {sum(self._pool.reconnects.values())} reconnects"
+            )
+        elif name == "/help":
+            for command, help_text in SLASH_COMMANDS.items():
+                self._show(Text.assemble("  ", (f"{command:<12}", "bold"), help_text))
         else:
-            self._complain(f"there is no command {word}; /help lists them (a message cannot begin with /)")
+            self._show_error(f"unknown command {name}; see /help (a message cannot start with /)")
 
-    async def _say(self, body: str) -> None:
+    async def _post(self, body: str) -> None:
         if len(body) > CHAT_BODY_CHARACTERS_MAX:
-            self._complain(f"a message has at most {CHAT_BODY_CHARACTERS_MAX} characters, this one has {len(body)}")
+            self._show_error(f"message must have at most {CHAT_BODY_CHARACTERS_MAX} characters, got {len(body)}")
             return
-        op = self._side.post(self._side.room, body)
+        op = self._app_cli.make_post(self._app_cli.room, body)
         if self._terminal.is_interactive:
-            # Not awaited: one may go on typing while the message is under way.
-            self._teller.execute_soon(op, self._on_said)
+            # Do not wait for the reply, so that the user can keep typing.
+            self._session.submit(op, self._on_posted)
             return
-        request = await self._teller.execute(op)
-        self._code = max(self._code, exit_code(self._side, request))
+        request = await self._session.execute(op)
+        self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
         if self._is_json:
-            self._out.file.write(json.dumps(as_json(self._side, request, self._pool.leader)) + "\n")
+            self._out.file.write(json.dumps(outcome_to_json(self._app_cli, request, self._pool.leader)) + "\n")
             self._out.file.flush()
-        elif exit_code(self._side, request) == EXIT_OK:
-            print_line(self._out, Text(sentence(self._side, request)))
+        elif get_exit_code(self._app_cli, request) == EXIT_OK:
+            print_line(self._out, Text(format_outcome(self._app_cli, request)))
         else:
-            print_line(self._err, Text(sentence(self._side, request), style="red"))
+            print_line(self._err, Text(format_outcome(self._app_cli, request), style="red"))
 
-    def _on_said(self, request: Request) -> None:
-        """Nothing to tell when all is well: the room shows the message."""
+    def _on_posted(self, request: Request) -> None:
+        """Report a failed post. A successful one is displayed through the subscription."""
         if request.outcome == OK:
-            self._breaks.on_sign()
-        if exit_code(self._side, request) != EXIT_OK:
-            self._show(Text(f"{visible(request.op.body)}: {sentence(self._side, request)}", style="red"))
+            self._notices.on_activity()
+        if get_exit_code(self._app_cli, request) != EXIT_OK:
+            self._show(
+                Text(f"{escape_control_chars(request.op.body)}: {format_outcome(self._app_cli, request)}", style="red")
+            )
 
-    def _go_to(self, text: str) -> None:
+    def _switch_room(self, text: str) -> None:
         try:
-            form = Form.from_words(self._side, ["history", text])
-            op = form.op()
+            builder = CommandBuilder.from_tokens(self._app_cli, ["history", text])
+            op = builder.build_op()
         except ValueError as error:
-            self._complain(str(error))
+            self._show_error(str(error))
         else:
             assert isinstance(op, History)
             self._join(op.room)
@@ -147,73 +157,79 @@ class ChatScreen:
     async def _list_rooms(self) -> None:
         after = ""
         while True:
-            request = await self._teller.execute(Rooms(after))
+            request = await self._session.execute(Rooms(after))
             if request.outcome != OK or not isinstance(request.result, RoomList):
-                self._complain(sentence(self._side, request))
+                self._show_error(format_outcome(self._app_cli, request))
                 return
-            for line in request.result.rooms:
-                self._show(Text.assemble("  ", (visible(line.name), "bold"), f"  {line.end} messages"))
-            if request.result.is_all or not request.result.rooms:
+            for room in request.result.rooms:
+                self._show(Text.assemble("  ", (escape_control_chars(room.name), "bold"), f"  {room.end} messages"))
+            if request.result.is_last_page or not request.result.rooms:
                 return
             after = request.result.rooms[-1].name
 
-    async def _look_back(self, text: str) -> None:
-        """The messages before the oldest one shown."""
+    async def _show_history(self, text: str) -> None:
+        """Show the messages that precede the oldest one on screen."""
         if text.strip() and not text.strip().isdigit():
-            self._complain(f"{text.strip()!r} is not a number of messages")
+            self._show_error(f"{text.strip()!r} is not a valid message count")
             return
         stop = self._oldest
-        start = max(stop - min(int(text or SHOWN_ON_JOIN), stop), 0)
+        start = max(stop - min(int(text or BACKLOG_MESSAGES), stop), 0)
         while start < stop:
             limit = min(stop - start, CHAT_PAGE_MESSAGES_MAX)
-            request = await self._teller.execute(History(self._side.room, start, limit))
+            request = await self._session.execute(History(self._app_cli.room, start, limit))
             if request.outcome != OK or not isinstance(request.result, Page):
-                self._complain(sentence(self._side, request))
+                self._show_error(format_outcome(self._app_cli, request))
                 return
             page = request.result
             if page.first >= stop or not page.messages:
                 break
             self._oldest = min(self._oldest, page.first)
-            self._show(*(self._line(message) for message in page.messages))
+            self._show(*(self._format_message(message) for message in page.messages))
             start = page.first + len(page.messages)
         if not self._oldest:
-            self._tell("this is where the room began")
+            self._show_notice("start of the room's history")
 
-    # The room
+    # Room events
 
     def _join(self, room: str) -> None:
-        if self._feed is not None:
-            self._feed.close()
-        self._side.room = room
-        self._lately.clear()
+        if self._subscription is not None:
+            self._subscription.close()
+        self._app_cli.room = room
+        self._recent_authors.clear()
         self._oldest = 0
-        self._tell(f"— {visible(room)} —")
-        self._feed = self._pool.follow(room, -SHOWN_ON_JOIN, self._on_messages, self._on_gap)
+        self._show_notice(f"— {escape_control_chars(room)} —")
+        self._subscription = self._pool.subscribe(room, -BACKLOG_MESSAGES, self._on_messages, self._on_gap)
 
     def _on_messages(self, first: int, messages: Sequence[Message]) -> None:
-        self._breaks.on_sign()
-        if not self._lately:
+        self._notices.on_activity()
+        if not self._recent_authors:
             self._oldest = first
             if not messages:
-                self._tell("nobody has said anything here yet")
-        self._lately.extend(message.author for message in messages)
-        self._show(*(self._line(message) for message in messages))
+                self._show_notice("no messages yet")
+        self._recent_authors.extend(message.author for message in messages)
+        self._show(*(self._format_message(message) for message in messages))
 
     def _on_gap(self, first: int, stop: int) -> None:
-        self._tell(f"{stop - first} messages were forgotten before they reached us")
+        self._show_notice(f"missed {stop - first} messages that are no longer retained")
 
-    def _line(self, message: Message) -> Text:
-        name = visible(message.author) or "somebody"
-        style = "bold cyan" if message.author == self._side.name else COLOURS[crc32(name.encode()) % len(COLOURS)]
-        return Text.assemble((clock_time(message.at), "dim"), " ", (name, style), f": {visible(message.body)}")
+    def _format_message(self, message: Message) -> Text:
+        name = escape_control_chars(message.author) or "anonymous"
+        style = (
+            "bold cyan"
+            if message.author == self._app_cli.name
+            else AUTHOR_COLORS[crc32(name.encode()) % len(AUTHOR_COLORS)]
+        )
+        return Text.assemble(
+            (format_time(message.timestamp_ms), "dim"), " ", (name, style), f": {escape_control_chars(message.body)}"
+        )
 
-    # Printing
+    # Output
 
-    def _tell(self, text: str) -> None:
+    def _show_notice(self, text: str) -> None:
         self._show(Text(text, style="dim"))
 
-    def _complain(self, text: str) -> None:
-        self._code = max(self._code, EXIT_USAGE)
+    def _show_error(self, text: str) -> None:
+        self._exit_code = max(self._exit_code, EXIT_USAGE)
         self._show(Text(text, style="red"))
 
     def _show(self, *lines: Text) -> None:
@@ -225,4 +241,4 @@ class ChatScreen:
             for line in lines:
                 print_line(console, line)
 
-        self._terminal.aside(show)
+        self._terminal.print_above_prompt(show)

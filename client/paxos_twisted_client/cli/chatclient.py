@@ -1,4 +1,4 @@
-"""`chatclient`: people who talk. A screen that feels like a chat, single commands, the automatic mode, the bench."""
+"""`chatclient`: the command-line client for the chat, including its automatic mode."""
 
 import json
 import secrets
@@ -11,96 +11,98 @@ import click
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 
-from paxos_twisted.apps.chat.cli import ChatSide, message_line, random_body
+from paxos_twisted.apps.chat.cli import ChatCli, format_message, generate_body
 from paxos_twisted.apps.chat.state_machine import Message, Posted
 from paxos_twisted.apps.struct_json import to_json
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.stdio import OutputError, standard_streams
-from paxos_twisted.config.option_aliases import CLIENT, Spelling, respell
+from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, expand_aliases
 from paxos_twisted_client.cli.chat_screen import ChatScreen
-from paxos_twisted_client.cli.cli_options import DurationType, Settings, shared_options
-from paxos_twisted_client.cli.main import client_program, pool_maker, react
-from paxos_twisted_client.connection import NS
-from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_UNKNOWN, Teller, exit_code, sentence
+from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
+from paxos_twisted_client.cli.main import build_cli, make_pool_factory, run_reactor
+from paxos_twisted_client.connection import NS_PER_S
+from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_UNKNOWN, RenewingSession, format_outcome, get_exit_code
 
-CHAT: Final = ChatSide()
+CHAT_CLI: Final = ChatCli()
 
-cli = client_program(CHAT, ChatScreen)
+cli = build_cli(CHAT_CLI, ChatScreen)
 
-SPELLINGS: Final = CLIENT | {"-uid": Spelling("--name")}
+OPTION_ALIASES: Final = CLIENT_ALIASES | {"-uid": OptionAlias("--name")}
 
 
 @cli.command()
 @shared_options
-@CHAT.identity_options
-@click.option("--count", type=click.IntRange(0), default=0, help="Messages to send; 0: until Ctrl-C.  [default: 0]")
-@click.option("--every", type=DurationType(), default=0.0, help="Pause after each answer.  [default: none]")
-@click.option("--words", type=click.IntRange(1, 100), default=6, show_default=True, help="Words in a message.")
-@click.option("--seed", type=int, envvar="PAXOS_SEED", help="Seed of the random words.")
+@CHAT_CLI.add_identity_options
+@click.option("--count", type=click.IntRange(0), default=0, help="Number of messages, or 0 for no limit.  [default: 0]")
+@click.option("--interval", type=DurationType(), default=0.0, help="Delay after each reply.  [default: none]")
+@click.option("--words", type=click.IntRange(1, 100), default=6, show_default=True, help="Words per message.")
+@click.option("--seed", type=int, envvar="PAXOS_SEED", help="Seed for the random words.")
 @click.pass_obj
-def talk(settings: Settings, /, count: int, every: float, words: int, seed: int | None, **given: Any) -> None:
-    """Send random messages, one after the other.
+def talk(settings: ClientSettings, /, count: int, interval: float, words: int, seed: int | None, **params: Any) -> None:
+    """Post random messages, one at a time.
 
-    Each message is one line on stdout: its position in the room, its id, how long it took.
+    Print one line per message with its position, ID and round-trip time.
     """
-    settings.take(given)
+    settings.update(params)
     is_json = settings.is_json
-    pool_of = pool_maker(CHAT, settings)
+    make_pool = make_pool_factory(CHAT_CLI, settings)
     rng = Random(secrets.randbits(64) if seed is None else seed)
 
     async def run(reactor: Any) -> int:
-        pool = pool_of(reactor)
-        pool.on_move = lambda move: click.echo(f"({move.text})", err=True)
-        teller = Teller(pool)
-        code, said = EXIT_OK, 0
-        while not count or said < count:
-            said += 1
-            op = CHAT.post(CHAT.room, random_body(rng, words))
-            request = await teller.execute(op)
-            code = max(code, exit_code(CHAT, request))
-            took_ms = (request.finished_ns - request.started_ns) / NS * 1000
+        pool = make_pool(reactor)
+        pool.on_reconnect = lambda event: click.echo(f"({event.text})", err=True)
+        session = RenewingSession(pool)
+        code, sent = EXIT_OK, 0
+        while not count or sent < count:
+            sent += 1
+            op = CHAT_CLI.make_post(CHAT_CLI.room, generate_body(rng, words))
+            request = await session.execute(op)
+            code = max(code, get_exit_code(CHAT_CLI, request))
+            rtt_ms = (request.finished_ns - request.started_ns) / NS_PER_S * 1000
             if is_json:
                 result = to_json(request.result) if request.result is not None else None
-                line = {"id": op.id.hex(), "outcome": request.outcome, "result": result, "rtt_ms": round(took_ms, 3)}
+                line = {"id": op.id.hex(), "outcome": request.outcome, "result": result, "rtt_ms": round(rtt_ms, 3)}
                 click.echo(json.dumps(line))
             elif isinstance(request.result, Posted):
-                click.echo(f"{request.result.position} {op.id.hex()} {took_ms:.1f} ms: {visible(op.body)}")
+                click.echo(f"{request.result.position} {op.id.hex()} {rtt_ms:.1f} ms: {escape_control_chars(op.body)}")
             else:
-                click.echo(f"{op.id.hex()}: {sentence(CHAT, request)}", err=True)
+                click.echo(f"{op.id.hex()}: {format_outcome(CHAT_CLI, request)}", err=True)
             sys.stdout.flush()
-            if every:
-                await task.deferLater(reactor, every)
+            if interval:
+                await task.deferLater(reactor, interval)
         await pool.close()
         return code
 
-    react(run)
+    run_reactor(run)
 
 
 @cli.command()
 @shared_options
-@CHAT.identity_options
+@CHAT_CLI.add_identity_options
 @click.argument("room", required=False)
 @click.option(
-    "--from", "start", type=int, default=-20, help="Position to begin with; -20: the last 20.  [default: -20]"
+    "--from", "start", type=int, default=-20, help="Start position; negative values count from the end.  [default: -20]"
 )
-@click.option("--count", type=click.IntRange(0), default=0, help="End after so many messages; 0: never.  [default: 0]")
+@click.option(
+    "--count", type=click.IntRange(0), default=0, help="Exit after this many messages, or 0 for no limit.  [default: 0]"
+)
 @click.pass_obj
-def listen(settings: Settings, /, room: str | None, start: int, count: int, **given: Any) -> None:
-    """Print new messages of ROOM as they come, like tail -f."""
-    settings.take(given)
+def listen(settings: ClientSettings, /, room: str | None, start: int, count: int, **params: Any) -> None:
+    """Print messages in ROOM as they arrive, like tail -f."""
+    settings.update(params)
     is_json = settings.is_json
-    pool_of = pool_maker(CHAT, settings)
+    make_pool = make_pool_factory(CHAT_CLI, settings)
 
     async def run(reactor: Any) -> int:
-        pool = pool_of(reactor)
-        pool.on_move = lambda move: click.echo(f"({move.text})", err=True)
+        pool = make_pool(reactor)
+        pool.on_reconnect = lambda event: click.echo(f"({event.text})", err=True)
         done: Deferred[int] = Deferred()
-        left = [count]
+        remaining = [count]
 
         def on_messages(first: int, messages: Sequence[Message]) -> None:
             try:
                 show(first, messages)
-            except OutputError as error:  # ends the program, not only this call
+            except OutputError as error:  # Exit, because the subscription would only log the error.
                 done.errback(error)
 
         def show(first: int, messages: Sequence[Message]) -> None:
@@ -110,30 +112,30 @@ def listen(settings: Settings, /, room: str | None, start: int, count: int, **gi
                 if is_json:
                     click.echo(json.dumps({"position": position} | to_json(message)))
                 else:
-                    click.echo(message_line(message))
-                left[0] -= 1
-                if not left[0]:
+                    click.echo(format_message(message))
+                remaining[0] -= 1
+                if not remaining[0]:
                     done.callback(EXIT_OK)
             sys.stdout.flush()
 
         def on_gap(first: int, stop: int) -> None:
-            click.echo(f"({stop - first} messages were forgotten before they reached us)", err=True)
+            click.echo(f"(missed {stop - first} messages that are no longer retained)", err=True)
 
-        pool.follow(room or CHAT.room, start, on_messages, on_gap)
-        opened = pool.connect()
-        opened.addCallback(lambda _: None if pool.current or done.called else done.callback(EXIT_UNKNOWN))
+        pool.subscribe(room or CHAT_CLI.room, start, on_messages, on_gap)
+        connected = pool.connect()
+        connected.addCallback(lambda _: None if pool.current or done.called else done.callback(EXIT_UNKNOWN))
         try:
             code = await done
             if code:
-                click.echo(f"not done: {pool.trouble}", err=True)
+                click.echo(f"cannot subscribe: {pool.last_error}", err=True)
         finally:
             await pool.close()
         return code
 
-    react(run)
+    run_reactor(run)
 
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
-    cli.main(respell(sys.argv[1:], SPELLINGS), prog_name=CHAT.program)
+    """Run `chatclient`."""
+    cli.main(expand_aliases(sys.argv[1:], OPTION_ALIASES), prog_name=CHAT_CLI.program)

@@ -1,4 +1,4 @@
-"""The options that all our client programs share: which cluster, how patient, how to print."""
+"""Connection, timeout and output options shared by all command-line clients."""
 
 import math
 import os
@@ -12,136 +12,145 @@ import click
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address, parse_address
-from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, WHERE, find_config
-from paxos_twisted.protocol.client import ANY_AGE
-from paxos_twisted.security.identity import Identity, IdentityError, my_identity, with_token
-from paxos_twisted_client.cluster_file import ClusterFileError, Target, read_cluster_file
+from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, find_config
+from paxos_twisted.protocol.client import ANY_STALENESS
+from paxos_twisted.security.identity import Identity, IdentityError, load_client_identity, make_token_identity
+from paxos_twisted_client.cluster_file import ClusterFileError, ClusterTarget, read_cluster_file
 from paxos_twisted_client.limits import ADDRESSES_MAX
-from paxos_twisted_client.timeouts import Patience
+from paxos_twisted_client.timeouts import Timeouts
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 DEFAULT_CLUSTER: Final = "local"
-"""As `paxoscluster up` and `paxosctl config make` call theirs."""
-
-CLEAR: Final = "clear"
+"""The default cluster name, matching `paxoscluster up` and `paxosctl config generate`."""
 
 LOSS_MAX: Final = 0.9
-"""With more, hardly any handshake would be followed by an answer."""
+"""The maximum simulated message loss. Above it, almost no request would complete."""
 
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m)")
 _UNITS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0}
 
 
 def parse_addresses(text: str) -> tuple[Address, ...]:
-    """Read "host:port,host:port,…", without repetitions and in the same order.
+    """Parse comma-separated `host:port` addresses, preserving order and removing duplicates.
 
     Raises:
-        ValueError: a sentence that says what is wrong with `text`.
+        ValueError: An address is invalid, or there are none or too many.
     """
     addresses = tuple(dict.fromkeys(parse_address(part.strip()) for part in text.split(",") if part.strip()))
     if not addresses:
-        raise ValueError("no address of a node; write host:port,host:port")
+        raise ValueError("no addresses specified; expected host:port,host:port")
     if len(addresses) > ADDRESSES_MAX:
-        raise ValueError(f"{len(addresses)} addresses; {ADDRESSES_MAX} are allowed")
+        raise ValueError(f"at most {ADDRESSES_MAX} addresses are allowed, got {len(addresses)}")
     return addresses
 
 
 class DurationType(click.ParamType[float]):
-    """A time with its unit, e.g. 250ms."""
+    """A Click parameter type for a positive duration with a unit, such as `250ms`."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Seconds."""
+        """Return the duration in seconds."""
         if isinstance(value, float | int):
             return float(value)
-        found = _DURATION.fullmatch(value.strip())
-        if found is None or not float(found[1]):
-            self.fail(f"{value!r} is not a duration; write a number above 0 and a unit: 250ms, 1s, 2m", param, ctx)
-        return float(found[1]) * _UNITS[found[2]]
+        match = _DURATION.fullmatch(value.strip())
+        if match is None or not float(match[1]):
+            self.fail(f"{value!r} is not a duration; expected a positive value such as 250ms, 1s or 2m", param, ctx)
+        return float(match[1]) * _UNITS[match[2]]
 
 
-class AgeType(DurationType):
-    """How old an answer may be: a duration, 0, or any."""
+class StalenessType(DurationType):
+    """A Click parameter type for a staleness bound: a duration, `0` or `any`."""
 
     name = "age"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Milliseconds, or ANY_AGE."""
+        """Return the bound in milliseconds, or `ANY_STALENESS` for `any`."""
         if isinstance(value, int):
             return value
         if value.strip() in ("0", "any"):
-            return 0 if value.strip() == "0" else ANY_AGE
+            return 0 if value.strip() == "0" else ANY_STALENESS
         return math.ceil(super().convert(value, param, ctx) * 1000)
 
 
-def by_password(certs: Path, user: str) -> Identity:
-    """Who a user is, once he has typed his password.
+def prompt_for_identity(certs: Path, user: str) -> Identity:
+    """Prompt for a user's password and derive a token identity from it.
 
     Raises:
-        IdentityError: nobody says whom to trust.
+        IdentityError: The CA certificate cannot be loaded from `certs`.
     """
-    from paxos_twisted.security.password import token_of  # noqa: PLC0415 - only here
+    from paxos_twisted.security.password import derive_token  # noqa: PLC0415 - keeps startup fast
 
-    cluster = with_token(certs, user).papers.who.cluster
-    return with_token(certs, token_of(cluster, user, click.prompt("Password", hide_input=True, err=True)))
+    cluster = make_token_identity(certs, user).credentials.principal.cluster
+    return make_token_identity(certs, derive_token(cluster, user, click.prompt("Password", hide_input=True, err=True)))
 
 
 def shared_options(function: Function) -> Function:
-    """Add the shared options to a command. They may stand before or behind a subcommand."""
-    patience = Patience()
+    """Add the shared options to a Click command. They are accepted both before and after a subcommand."""
+    defaults = Timeouts()
     options = [
-        click.option("--nodes", metavar="HOST:PORT,…", help="Addresses of the nodes.  [env: PAXOS_NODES]"),
+        click.option("--endpoints", metavar="HOST:PORT,…", help="Addresses of the nodes.  [env: PAXOS_ENDPOINTS]"),
         click.option(
             "-c",
             "--config",
             type=click.Path(path_type=Path),
-            help=f"Configuration of the cluster. Default: {WHERE}.  [env: PAXOS_CONFIG]",
+            help=f"Cluster configuration file. Default: {DEFAULT_CONFIG_HELP}.  [env: PAXOS_CONFIG]",
         ),
         click.option(
-            "--cluster", help=f"Name of the cluster, with --nodes. Default: {DEFAULT_CLUSTER}.  [env: PAXOS_CLUSTER]"
+            "--cluster",
+            help=f"Name of the cluster, with --endpoints. Default: {DEFAULT_CLUSTER}.  [env: PAXOS_CLUSTER]",
         ),
         click.option(
             "--identity",
             metavar="FILE",
-            help="Your certificate, with its key beside it, or your token. Default: that of certs/ beside the "
-            f"configuration. With --nodes also {CLEAR}: connections are not encrypted.  [env: PAXOS_IDENTITY]",
+            help="Certificate file (with its key in the same directory) or token file. Default: from certs/ next to "
+            "the configuration.  [env: PAXOS_IDENTITY]",
         ),
-        click.option("--user", metavar="NAME", help="Your name, to log in by password."),
+        click.option(
+            "--plaintext",
+            is_flag=True,
+            default=None,
+            help="Connect to --endpoints without TLS.  [env: PAXOS_PLAINTEXT]",
+        ),
+        click.option("--user", metavar="NAME", help="User name for password authentication."),
         click.option(
             "--output",
             type=click.Choice(["table", "json"]),
-            help="Format of the results. Default: table.  [env: PAXOS_OUTPUT]",
+            help="Output format. Default: table.  [env: PAXOS_OUTPUT]",
         ),
         click.option(
             "--timeout",
             type=DurationType(),
-            help=f"Time limit of a request with its retries. Default: {patience.request_s:g}s.  [env: PAXOS_TIMEOUT]",
+            help=f"Request timeout, including retries. Default: {defaults.request_s:g}s.  [env: PAXOS_TIMEOUT]",
         ),
         click.option(
             "--dial-timeout",
             type=DurationType(),
-            help=f"Time limit to connect. Default: {patience.dial_s * 1000:g}ms.",
+            help=f"Timeout for connecting to a node. Default: {defaults.dial_s * 1000:g}ms.",
         ),
         click.option(
-            "--read-timeout", type=DurationType(), help=f"Time limit of a silent node. Default: {patience.read_s:g}s."
+            "--read-timeout",
+            type=DurationType(),
+            help=f"Timeout for an unresponsive node. Default: {defaults.read_s:g}s.",
         ),
         click.option(
             "--write-timeout",
             type=DurationType(),
-            help=f"Time limit to send. Default: {patience.write_s:g}s.",
+            help=f"Timeout for blocked writes. Default: {defaults.write_s:g}s.",
         ),
         click.option(
-            "--stale",
-            type=AgeType(),
-            help="Let any node answer reads. They may miss changes of this last time: 250ms, 1s, any. 0: they miss "
-            "nothing.  [env: PAXOS_STALE]",
+            "--max-staleness",
+            type=StalenessType(),
+            help=(
+                "Let any node serve reads that are at most this stale, such as 250ms, 1s or any. With 0, "
+                "reads stay linearizable.  [env: PAXOS_MAX_STALENESS]"
+            ),
         ),
         click.option(
             "--loss",
             type=click.FloatRange(0, LOSS_MAX),
-            help="For tests: lose this share of all messages, such as 0.05 for 5 %.",
+            help="Fraction of messages to drop for testing, such as 0.05.",
         ),
     ]
     for option in reversed(options):
@@ -149,103 +158,116 @@ def shared_options(function: Function) -> Function:
     return function
 
 
-class Settings:
-    """The shared options, gathered from the command line (the last place wins) and the environment."""
+class ClientSettings:
+    """The shared options. Subcommand options override top-level options, which override the environment."""
 
     def __init__(self) -> None:
-        self._given: dict[str, Any] = {}
+        self._options: dict[str, Any] = {}
         self._application = ""
         self._find_config = cache(find_config)  # Print its notices only once.
 
-    def take(self, given: dict[str, Any]) -> None:
-        """Remember the options of one place."""
-        self._given |= {name: value for name, value in given.items() if value is not None}
+    def update(self, options: dict[str, Any]) -> None:
+        """Merge one command's options, ignoring those that are unset."""
+        self._options |= {name: value for name, value in options.items() if value is not None}
 
     @property
     def is_json(self) -> bool:
         """Whether results are printed as JSON."""
-        output = self._value("output", click.Choice(["table", "json"])) or "table"
+        output = self._get_option("output", click.Choice(["table", "json"])) or "table"
         return bool(output == "json")
 
     @property
     def loss(self) -> float:
-        """Share of messages to lose."""
-        return float(self._value("loss", click.FloatRange(0, LOSS_MAX)) or 0.0)
+        """The fraction of messages to drop."""
+        return float(self._get_option("loss", click.FloatRange(0, LOSS_MAX)) or 0.0)
 
     @property
-    def age_ms(self) -> int | None:
-        """How old answers to reads may be, see `Pool`."""
-        value: int | None = self._value("stale", AgeType())
+    def max_staleness_ms(self) -> int | None:
+        """The staleness bound for reads, or None to read from the leader."""
+        value: int | None = self._get_option("max_staleness", StalenessType())
         return value
 
-    def patience(self) -> Patience:
-        """The timeouts."""
-        standard = Patience()
-        kind = DurationType()
-        return Patience(
-            dial_s=self._value("dial_timeout", kind) or standard.dial_s,
-            read_s=self._value("read_timeout", kind) or standard.read_s,
-            write_s=self._value("write_timeout", kind) or standard.write_s,
-            request_s=self._value("timeout", kind) or standard.request_s,
+    def get_timeouts(self) -> Timeouts:
+        """Return the configured timeouts, using the defaults for those that are unset."""
+        defaults = Timeouts()
+        param_type = DurationType()
+        return Timeouts(
+            dial_s=self._get_option("dial_timeout", param_type) or defaults.dial_s,
+            read_s=self._get_option("read_timeout", param_type) or defaults.read_s,
+            write_s=self._get_option("write_timeout", param_type) or defaults.write_s,
+            request_s=self._get_option("timeout", param_type) or defaults.request_s,
         )
 
-    def target(self, application: str) -> Target:
-        """The cluster: `--nodes` wins over `--config`, the command line over the environment.
+    def resolve_target(self, application: str) -> ClusterTarget:
+        """Determine the cluster to connect to.
+
+        `--endpoints` overrides `--config`, and either overrides the environment.
 
         Raises:
-            click.UsageError: it is not named, or its configuration cannot be used.
+            click.UsageError: No cluster was specified or found, or its configuration is invalid.
         """
         self._application = application
-        if nodes := self._nodes():
-            return self._from_nodes(nodes, application)
-        if path := self._find_config(self._given.get("config"), application):
-            return self._from_file(path, application)
+        if endpoints := self._get_endpoints():
+            return self._target_from_endpoints(endpoints, application)
+        if path := self._find_config(self._options.get("config"), application):
+            return self._target_from_file(path, application)
         raise click.UsageError(
-            f"{CONFIG_NOT_FOUND}. Pass --config FILE or --nodes host:port,host:port, "
-            "set PAXOS_CONFIG or PAXOS_NODES, or start a local cluster: "
+            f"{CONFIG_NOT_FOUND}. Pass --config FILE or --endpoints host:port,host:port, "
+            "set PAXOS_CONFIG or PAXOS_ENDPOINTS, or start a local cluster: "
             f"paxoscluster up --application {application}"
         )
 
     @cached_property
     def identity(self) -> Identity | None:
-        """With what we prove who we are; None: connections are in clear text. A word about its end is said on stderr.
+        """The client's credentials, or None for plaintext connections.
+
+        The first access prints a warning to stderr if the certificate expires soon.
 
         Raises:
-            click.UsageError: there is none, or it cannot be used.
+            click.UsageError: The credentials are missing or invalid.
         """
-        word = self._value("identity")
-        if self._nodes() and word == CLEAR:
+        identity_path = self._get_option("identity")
+        if self._get_endpoints() and self._is_plaintext():
             return None
-        config = self._find_config(self._given.get("config"), self._application)
-        if config is None and not word:
+        config = self._find_config(self._options.get("config"), self._application)
+        if config is None and not identity_path:
             raise click.UsageError(
-                "Which certificate is yours? With --nodes, say --identity FILE; or --identity clear, if the cluster's "
-                "connections are not encrypted"
+                "--endpoints requires --identity FILE, or --plaintext if the cluster does not use TLS"
             )
         try:
             certs = Path() if config is None else read_cluster_file(config).certs
             if certs is None:
                 return None
-            user = self._given.get("user")
-            identity = my_identity(certs, word) if user is None else by_password(certs, user)
+            user = self._options.get("user")
+            identity = load_client_identity(certs, identity_path) if user is None else prompt_for_identity(certs, user)
         except (ClusterFileError, IdentityError) as error:
             raise click.UsageError(str(error)) from error
-        if warning := identity.papers.warning:
+        if warning := identity.credentials.expiry_warning:
             click.echo(warning, err=True)
         return identity
 
-    def _nodes(self) -> str | None:
-        """Return `--nodes`, or `PAXOS_NODES` unless `--config` overrides it."""
-        return self._given.get("nodes") or (None if self._given.get("config") else os.environ.get("PAXOS_NODES"))
+    def _is_plaintext(self) -> bool:
+        """Return `--plaintext`, or `PAXOS_PLAINTEXT` unless `--identity` overrides it."""
+        if "identity" not in self._options:
+            return bool(self._get_option("plaintext", click.BOOL))
+        if self._options.get("plaintext"):
+            raise click.UsageError("--identity and --plaintext are mutually exclusive")
+        return False
 
-    def _from_nodes(self, nodes: str, application: str) -> Target:
+    def _get_endpoints(self) -> str | None:
+        """Return `--endpoints`, or `PAXOS_ENDPOINTS` unless `--config` overrides it."""
+        return self._options.get("endpoints") or (
+            None if self._options.get("config") else os.environ.get("PAXOS_ENDPOINTS")
+        )
+
+    def _target_from_endpoints(self, endpoints: str, application: str) -> ClusterTarget:
         try:
-            addresses = parse_addresses(nodes)
+            addresses = parse_addresses(endpoints)
         except ValueError as error:
-            raise click.UsageError(f"--nodes: {error}") from error
-        return Target(self._value("cluster") or DEFAULT_CLUSTER, application, addresses)
+            raise click.UsageError(f"--endpoints: {error}") from error
+        return ClusterTarget(self._get_option("cluster") or DEFAULT_CLUSTER, application, addresses)
 
-    def _from_file(self, path: Path, application: str) -> Target:
+    def _target_from_file(self, path: Path, application: str) -> ClusterTarget:
         try:
             target = read_cluster_file(path)
         except ClusterFileError as error:
@@ -253,19 +275,19 @@ class Settings:
         if target.application != application:
             program = APPLICATIONS[target.application].program
             raise click.UsageError(
-                f"{path}: this cluster runs {target.application}; use {program}, or start one with "
-                f"{application}: paxoscluster up --application {APPLICATIONS[application].typed}"
+                f"{path}: this cluster runs {target.application}; use {program}, or start another "
+                f"cluster: paxoscluster up --application {APPLICATIONS[application].relative_spec}"
             )
         return target
 
-    def _value(self, name: str, kind: "click.ParamType[Any] | None" = None) -> Any:
-        value = self._given.get(name)
+    def _get_option(self, name: str, param_type: "click.ParamType[Any] | None" = None) -> Any:
+        value = self._options.get(name)
         if value is None:
             variable = f"PAXOS_{name.upper()}"
             value = os.environ.get(variable) or None
-            if value is not None and kind is not None:
+            if value is not None and param_type is not None:
                 try:
-                    value = kind.convert(value, None, None)
+                    value = param_type.convert(value, None, None)
                 except click.BadParameter as error:
                     raise click.UsageError(f"{variable}: {error.message}") from error
         return value

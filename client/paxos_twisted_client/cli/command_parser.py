@@ -1,120 +1,120 @@
-"""A command as a form: fields filled from words, questions for what is missing, clear errors."""
+"""Incremental parsing of a command and its arguments into an operation."""
 
 from collections.abc import Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
-from paxos_twisted.apps.cli import OUR_WORDS, ClientSide, Field, FormError, Verb
+from paxos_twisted.apps.cli import BUILTIN_COMMANDS, AppCli, CliArgument, CliCommand, InputError
 
-VERB: Final = "kind"
-"""Name of the field that is the command itself."""
+COMMAND_FIELD: Final = "kind"
+"""The pseudo-argument name that stands for the command itself."""
 
 
-class Form:
-    """A command that is being filled in."""
+class CommandBuilder:
+    """A partially entered command, which tracks the arguments that are still missing."""
 
-    def __init__(self, side: ClientSide) -> None:
-        self.side = side
-        self.verb: Verb | None = None
+    def __init__(self, app_cli: AppCli) -> None:
+        self.app_cli = app_cli
+        self.command: CliCommand | None = None
         self.values: dict[str, Any] = {}
 
     @classmethod
-    def from_words(cls, side: ClientSide, words: Sequence[str]) -> "Form":
-        """Start from what was typed: a command with its fields, or the field that the application asks for first.
+    def from_tokens(cls, app_cli: AppCli, tokens: Sequence[str]) -> "CommandBuilder":
+        """Parse a command with some or all of its arguments, or the application's leading argument alone.
 
         Raises:
-            FormError: unknown command, too many words, or a word that is not usable.
+            InputError: The command is unknown, an argument is invalid, or there are too many arguments.
         """
-        form = cls(side)
-        form._take(words)
-        return form
+        builder = cls(app_cli)
+        builder._parse(tokens)
+        return builder
 
-    def _take(self, words: Sequence[str]) -> None:
-        first = self.side.asked_first
-        if first is not None and words and _is_number(words[0]):
-            if len(words) > 1:
-                raise FormError(f"start with the {self.side.unit}, e.g. {self.side.example}")
-            self._set(first, words[0])
-        elif words:
-            self.verb = find_verb(self.side, words[0])
-            fields = (*self.verb.fields, *self.verb.optional)
-            if len(words) - 1 > len(fields):
-                raise FormError(f"too many words; write {self.verb.usage}")
-            for field, word in zip(fields, words[1:], strict=False):
-                self._set(field, word)
+    def _parse(self, tokens: Sequence[str]) -> None:
+        leading = self.app_cli.leading_argument
+        if leading is not None and tokens and _is_number(tokens[0]):
+            if len(tokens) > 1:
+                raise InputError(f"start with the {self.app_cli.unit}, e.g. {self.app_cli.example}")
+            self._set(leading, tokens[0])
+        elif tokens:
+            self.command = find_command(self.app_cli, tokens[0])
+            arguments = (*self.command.arguments, *self.command.optional)
+            if len(tokens) - 1 > len(arguments):
+                raise InputError(f"too many arguments; usage: {self.command.usage}")
+            for argument, token in zip(arguments, tokens[1:], strict=False):
+                self._set(argument, token)
 
-    def missing(self) -> str | None:
-        """The next field to ask for, or None when the form is complete."""
-        if self.verb is None:
-            first = self.side.asked_first
-            return VERB if first is None or first.name in self.values else first.name
-        for field in self.verb.fields:
-            if field.name not in self.values:
-                return field.name
+    def next_missing(self) -> str | None:
+        """Return the name of the next argument to prompt for, or None if the command is complete."""
+        if self.command is None:
+            leading = self.app_cli.leading_argument
+            return COMMAND_FIELD if leading is None or leading.name in self.values else leading.name
+        for argument in self.command.arguments:
+            if argument.name not in self.values:
+                return argument.name
         return None
 
-    def question(self, name: str) -> str:
-        """How a field is asked for."""
-        if name == VERB:
-            return f"{self.side.unit} ({', '.join(verb.name for verb in self.side.verbs)})"
-        return self._field(name).question
+    def get_prompt(self, name: str) -> str:
+        """Return the prompt text for the argument `name`."""
+        if name == COMMAND_FIELD:
+            return f"{self.app_cli.unit} ({', '.join(command.name for command in self.app_cli.commands)})"
+        return self._get_argument(name).prompt
 
     def fill(self, name: str, text: str) -> None:
-        """Fill in one field.
+        """Parse `text` as the value of the argument `name`.
 
         Raises:
-            FormError: `text` is not usable there.
+            InputError: The value is invalid.
         """
-        if name == VERB:
-            self.verb = find_verb(self.side, text.strip())
+        if name == COMMAND_FIELD:
+            self.command = find_command(self.app_cli, text.strip())
         else:
-            self._set(self._field(name), text)
+            self._set(self._get_argument(name), text)
 
-    def op(self) -> Any:
-        """The operation, once nothing is missing.
+    def build_op(self) -> Any:
+        """Build the operation. All required arguments must be set.
 
         Raises:
-            FormError: the fields do not go together.
+            InputError: The arguments conflict.
         """
-        assert self.verb is not None
-        taken = {field.name for field in (*self.verb.fields, *self.verb.optional)}
+        assert self.command is not None
+        accepted = {argument.name for argument in (*self.command.arguments, *self.command.optional)}
         try:
-            return self.verb.make(**{name: value for name, value in self.values.items() if name in taken})
+            return self.command.make_op(**{name: value for name, value in self.values.items() if name in accepted})
         except ValueError as error:
-            raise FormError(str(error)) from None
+            raise InputError(str(error)) from None
 
-    def _field(self, name: str) -> Field:
-        first = self.side.asked_first
-        if first is not None and name == first.name:
-            return first
-        assert self.verb is not None
-        return next(field for field in (*self.verb.fields, *self.verb.optional) if field.name == name)
+    def _get_argument(self, name: str) -> CliArgument:
+        leading = self.app_cli.leading_argument
+        if leading is not None and name == leading.name:
+            return leading
+        assert self.command is not None
+        return next(argument for argument in (*self.command.arguments, *self.command.optional) if argument.name == name)
 
-    def _set(self, field: Field, text: str) -> None:
+    def _set(self, argument: CliArgument, text: str) -> None:
         try:
-            self.values[field.name] = field.read(text)
-        except FormError:
+            self.values[argument.name] = argument.read(text)
+        except InputError:
             raise
         except ValueError as error:
-            raise FormError(f"{field.question}: {error}") from None
+            raise InputError(f"{argument.prompt}: {error}") from None
 
 
-def find_verb(side: ClientSide, text: str) -> Verb:
-    """The command that `text` names; a unique beginning is enough.
+def find_command(app_cli: AppCli, text: str) -> CliCommand:
+    """Look up a command by its name or a unique prefix, ignoring case.
 
     Raises:
-        FormError: there is none.
+        InputError: The name is unknown or ambiguous.
     """
-    word = text.lower()
-    found = [verb for verb in side.verbs if verb.name == word]
-    found = found or [verb for verb in side.verbs if word and verb.name.startswith(word)]
-    if len(found) == 1:
-        return found[0]
-    words = [*(verb.name for verb in side.verbs), *OUR_WORDS]
-    near = get_close_matches(word, words, n=1)
-    hint = f"; did you mean {near[0]}?" if near else f"; there are {', '.join(words)}"
-    raise FormError(f"unknown command {text!r}{hint}")
+    token = text.lower()
+    matches = [command for command in app_cli.commands if command.name == token]
+    matches = matches or [command for command in app_cli.commands if token and command.name.startswith(token)]
+    if len(matches) == 1:
+        return matches[0]
+    names = [*(command.name for command in app_cli.commands), *BUILTIN_COMMANDS]
+    suggestions = get_close_matches(token, names, n=1)
+    hint = f"; did you mean {suggestions[0]}?" if suggestions else f"; expected one of {', '.join(names)}"
+    raise InputError(f"unknown command {text!r}{hint}")
 
 
-def _is_number(word: str) -> bool:
-    return word.lstrip("+-").isdigit()
+def _is_number(token: str) -> bool:
+    return token.lstrip("+-").isdigit()

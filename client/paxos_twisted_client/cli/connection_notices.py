@@ -1,33 +1,30 @@
-"""What a screen tells of the way to the cluster: that it broke, and that it is there again.
-
-Which node is in use, and what the trouble is, stands in the bottom line.
-"""
+"""Notices about lost and restored connections for the interactive screens."""
 
 from collections.abc import Callable
 
 from paxos_twisted_client.connection import REDIRECT
-from paxos_twisted_client.pool import Move
+from paxos_twisted_client.pool import ReconnectEvent
 
 
-class Breaks:
-    """A failover makes a client try several nodes, some of them twice; a person wants to read that once."""
+class ConnectionNotices:
+    """A reporter that can collapse the many reconnect attempts of a failover into one notice."""
 
-    def __init__(self, tell: Callable[[str], None], *, is_brief: bool) -> None:
-        """`is_brief`: for a person. Otherwise every move is told."""
-        self._tell = tell
-        self._is_brief = is_brief
-        self._is_broken = False
+    def __init__(self, show: Callable[[str], None], *, coalesce: bool) -> None:
+        """Report through `show`, once per outage if `coalesce` is true and for every reconnect otherwise."""
+        self._show = show
+        self._coalesce = coalesce
+        self._is_disconnected = False
 
-    def on_move(self, move: Move) -> None:
-        """The pool leaves a node."""
-        if not self._is_brief:
-            self._tell(f"({move.text})")
-        elif not self._is_broken and move.cause != REDIRECT:
-            self._is_broken = True
-            self._tell(f"({move.text}; looking for a node that answers)")
+    def on_reconnect(self, event: ReconnectEvent) -> None:
+        """Report that the pool left a node or failed to reach one."""
+        if not self._coalesce:
+            self._show(f"({event.text})")
+        elif not self._is_disconnected and event.cause != REDIRECT:
+            self._is_disconnected = True
+            self._show(f"({event.text}; reconnecting)")
 
-    def on_sign(self) -> None:
-        """Something has come from the cluster."""
-        if self._is_broken:
-            self._is_broken = False
-            self._tell("(connected again)")
+    def on_activity(self) -> None:
+        """Report the end of an outage, if any, when a result or event arrives."""
+        if self._is_disconnected:
+            self._is_disconnected = False
+            self._show("(reconnected)")

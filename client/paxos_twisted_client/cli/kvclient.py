@@ -1,13 +1,13 @@
 """`kvclient`: the command-line client for the key-value store."""
 
-from paxos_twisted.apps.kv.cli import KV
+from paxos_twisted.apps.kv.cli import KV_CLI
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted_client.cli.main import client_program
+from paxos_twisted_client.cli.main import build_cli
 
-cli = client_program(KV)
+cli = build_cli(KV_CLI)
 
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
-    cli.main(prog_name=KV.program)
+    """Run `kvclient`."""
+    cli.main(prog_name=KV_CLI.program)

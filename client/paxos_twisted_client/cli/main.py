@@ -1,7 +1,8 @@
-"""A client program, made from the client side of its application: prompt, single commands, bench, completion.
+"""Construction of a command-line client from an application's `AppCli`.
 
-`client_program(side)` returns the click group; `bankclient.py` shows the few lines that a program consists of. A
-program may add commands of its own to the group, and a manual mode of its own; `pool_maker` and `react` are for those.
+`build_cli` returns a Click group with manual mode, subcommands, the benchmark and shell completion; see `bankclient.py`
+for an example. A program can supply its own manual mode, and can add commands with the help of `make_pool_factory` and
+`run_reactor`.
 """
 
 import gc
@@ -23,143 +24,151 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred, DeferredList
 
 from paxos_twisted import __version__
-from paxos_twisted.apps.cli import ClientSide, Field, FormError, Verb
+from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, InputError
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import monotonic_reactor
-from paxos_twisted.common.limits import COMMAND_BYTES_MAX, SERIES_MAX
+from paxos_twisted.common.limits import COMMAND_BYTES_MAX, OP_BATCH_MAX
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
-from paxos_twisted.common.stdio import EXIT_INTERRUPTED, OutputError, tell_unwritten
+from paxos_twisted.common.stdio import EXIT_INTERRUPTED, OutputError, report_output_error
 from paxos_twisted_client.cli.arguments import DataCommand
-from paxos_twisted_client.cli.bench import Bench, BenchPlan, Mark
-from paxos_twisted_client.cli.cli_options import Settings, shared_options
-from paxos_twisted_client.cli.command_parser import Form
+from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
+from paxos_twisted_client.cli.cli_options import ClientSettings, shared_options
+from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.history import HistoryWriter
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX, BENCH_REQUESTS_MAX, OUTSTANDING_MAX
-from paxos_twisted_client.node_selection import FIRST, NEAREST, TARGETS, by_distance, starts
-from paxos_twisted_client.pool import Move, Pool
+from paxos_twisted_client.node_selection import (
+    FIRST,
+    NEAREST,
+    SELECTION_STRATEGIES,
+    make_address_orders,
+    sort_by_latency,
+)
+from paxos_twisted_client.pool import Pool, ReconnectEvent
 from paxos_twisted_client.session import Request
 
 if TYPE_CHECKING:
-    from paxos_twisted_client.cli.metrics import Exposition
+    from paxos_twisted_client.cli.metrics import MetricsExporter
 
 PROGRESS_PERIOD_S: Final = 0.1
-OPENING_S: Final = 2.0
-"""How long the bench waits for connections before it begins without them."""
+BENCH_CONNECT_TIMEOUT_S: Final = 2.0
+"""Maximum time that the benchmark waits for connections before it starts anyway."""
 
-EXIT_CODES: Final = """\b
+EXIT_CODES_HELP: Final = """\b
 Exit codes:
-  0    done
-  1    refused: by {server}, or by the cluster
-  2    wrong arguments
-  4    no answer in time, or the outcome is unknown
-  5    the output cannot be written; a single command is done by then
+  0    success
+  1    rejected by {server} or by the cluster
+  2    invalid arguments
+  4    timed out, or the outcome is unknown
+  5    cannot write the output (a single command has already been applied)
   130  interrupted
 """
 
-BENCH: Final = "Bench: "
-"""What the help of an option begins with that only the bench heeds."""
+BENCH_HELP_PREFIX: Final = "Bench: "
+"""The help text prefix that marks an option as benchmark-only."""
 
-SHARED: Final = (
-    "nodes", "config", "cluster", "identity", "user", "output", "timeout", "dial_timeout", "read_timeout",
-    "write_timeout", "stale", "loss",
+SHARED_OPTION_NAMES: Final = (
+    "endpoints", "config", "cluster", "identity", "plaintext", "user", "output", "timeout", "dial_timeout",
+    "read_timeout", "write_timeout", "max_staleness", "loss",
 )  # fmt: skip
-"""The names of `shared_options`."""
-
-
-class Conversation(Protocol):
-    """A manual mode that is under way."""
-
-    async def run(self) -> int:
-        """Talk until the end. Returns the exit code."""
-        ...
-
-    def on_move(self, move: Move) -> None:
-        """The pool changes nodes."""
-        ...
+"""The parameter names added by `shared_options`."""
 
 
 class ManualMode(Protocol):
-    """Makes a conversation; `paxos_twisted_client.cli.repl.Manual` does."""
+    """A loop that reads and executes commands from a terminal or pipe."""
 
-    def __call__(
-        self, side: Any, pool: Pool, terminal: Any, out: Console, err: Console, *, is_json: bool
-    ) -> Conversation:
-        """`terminal` is a `paxos_twisted_client.cli.terminal.Terminal`."""
+    async def run(self) -> int:
+        """Process input until it ends, and return the exit code."""
+        ...
+
+    def on_reconnect(self, event: ReconnectEvent) -> None:
+        """Notify the user that the pool left a node or failed to reach one."""
         ...
 
 
-class Program(click.Group):
-    """Its help shows the commands first, and the options of the bench last."""
+class ManualModeFactory(Protocol):
+    """A constructor for a `ManualMode`, such as `paxos_twisted_client.cli.repl.Repl`."""
+
+    def __call__(
+        self, app_cli: Any, pool: Pool, terminal: Any, out: Console, err: Console, *, is_json: bool
+    ) -> ManualMode:
+        """Create a manual mode that reads from `terminal`, a `paxos_twisted_client.cli.terminal.Terminal`."""
+        ...
+
+
+class ClientGroup(click.Group):
+    """A Click group whose help lists commands first and benchmark options in a separate, final section."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Commands, options, options of the bench."""
         self.format_commands(ctx, formatter)
-        told = [record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))]
-        measured = [(name, text.removeprefix(BENCH)) for name, text in told if text.startswith(BENCH)]
+        records = [record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))]
+        bench_records = [
+            (name, text.removeprefix(BENCH_HELP_PREFIX)) for name, text in records if text.startswith(BENCH_HELP_PREFIX)
+        ]
         for heading, rows in (
-            ("Options", [record for record in told if not record[1].startswith(BENCH)]),
-            ("Options of --bench", [(name, text[0].upper() + text[1:]) for name, text in measured]),
+            ("Options", [record for record in records if not record[1].startswith(BENCH_HELP_PREFIX)]),
+            ("Benchmark options", [(name, text[0].upper() + text[1:]) for name, text in bench_records]),
         ):
             with formatter.section(heading):
                 formatter.write_dl(rows)
 
 
-def client_program(side: ClientSide, manual: ManualMode | None = None) -> click.Group:
-    """The whole command line of a client program."""
+def build_cli(app_cli: AppCli, manual_factory: ManualModeFactory | None = None) -> click.Group:
+    """Build the Click group for an application's client, optionally with a custom manual mode."""
 
-    def program(ctx: click.Context, /, **given: Any) -> None:
-        settings = Settings()
-        settings.take({name: given.pop(name) for name in SHARED})
+    def program(ctx: click.Context, /, **params: Any) -> None:
+        settings = ClientSettings()
+        settings.update({name: params.pop(name) for name in SHARED_OPTION_NAMES})
         ctx.obj = settings
-        if not given["bench"]:
-            _refuse_without_bench(ctx)
+        if not params["bench"]:
+            _reject_bench_options(ctx)
         if ctx.invoked_subcommand is not None:
-            if given["bench"]:
+            if params["bench"]:
                 raise click.UsageError(f"--bench and {ctx.invoked_subcommand} are mutually exclusive")
             return
-        if given["bench"]:
-            _run_bench(side, settings, **given)
+        if params["bench"]:
+            _run_bench(app_cli, settings, **params)
         else:
-            _run_manual(side, settings, manual)
+            _run_manual(app_cli, settings, manual_factory)
 
-    program.__doc__ = _help(side)
-    version = click.version_option(__version__, "-V", "--version", prog_name=side.program)
-    for add in (version, side.bench_options, _bench_options(side), shared_options):  # the help lists the last one first
-        program = add(program)
+    program.__doc__ = _format_help(app_cli)
+    version = click.version_option(__version__, "-V", "--version", prog_name=app_cli.program)
+    # Help lists these in reverse order.
+    for decorate in (version, app_cli.add_bench_options, _bench_options(app_cli), shared_options):
+        program = decorate(program)
     group = click.group(
-        cls=Program,
+        cls=ClientGroup,
         invoke_without_command=True,
         context_settings={"help_option_names": ["-h", "--help"]},
-        epilog=EXIT_CODES.format(server=side.server),
+        epilog=EXIT_CODES_HELP.format(server=app_cli.service_name),
     )(click.pass_context(program))
-    for verb in side.verbs:
-        _add_verb(group, side, verb)
-    if " " not in side.program:  # shells complete programs, not their arguments
-        _add_completion(group, side)
+    for spec in app_cli.commands:
+        _add_command(group, app_cli, spec)
+    if " " not in app_cli.program:  # Completion is registered per executable, so skip `paxosclient APP`.
+        _add_completion(group, app_cli)
     return group
 
 
-def _refuse_without_bench(ctx: click.Context) -> None:
-    """What only the bench heeds (its help says so) must not be ignored silently."""
+def _reject_bench_options(ctx: click.Context) -> None:
+    """Raise a usage error if a benchmark-only option was passed, instead of silently ignoring it."""
     for option in ctx.command.params:
-        is_for_bench = isinstance(option, click.Option) and (option.help or "").startswith(BENCH)
+        is_for_bench = isinstance(option, click.Option) and (option.help or "").startswith(BENCH_HELP_PREFIX)
         if is_for_bench and ctx.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE:
             raise click.UsageError(f"{option.opts[0]} requires --bench")
 
 
-def _help(side: ClientSide) -> str:
-    examples = "".join(f"  {f'{side.program} {what}':<35} {meaning}\n" for what, meaning in side.examples)
+def _format_help(app_cli: AppCli) -> str:
+    examples = "".join(f"  {f'{app_cli.program} {args}':<35} {description}\n" for args, description in app_cli.examples)
     return (
-        f"{side.intro}\n\n\b\n{examples}\n"
-        "Without --nodes and --config, it finds the cluster that `paxoscluster up` started in this folder.\n"
+        f"{app_cli.intro}\n\n\b\n{examples}\n"
+        "By default, connect to the cluster that `paxoscluster up` started in this directory.\n"
     )
 
 
-def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
-    """The options that every bench has. A further one goes here, into `BenchPlan`, and into the plan of the report."""
-    units = f"{side.unit}s"
+def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
+    """Return a decorator for the common benchmark options. A new option also belongs in `BenchPlan` and the report."""
+    units = f"{app_cli.unit}s"
     options = [
         click.option("--bench", is_flag=True, help=f"Measure latency and throughput with random {units}."),
         click.option(
@@ -188,13 +197,13 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
             [
                 click.option(
                     "--batch",
-                    type=click.IntRange(1, SERIES_MAX),
+                    type=click.IntRange(1, OP_BATCH_MAX),
                     default=1,
                     show_default=True,
                     help=f"Bench: {units} in each request; -n, --outstanding and --rate then count requests.",
                 )
             ]
-            if APPLICATIONS[side.application].state_machine().series_type is not None
+            if APPLICATIONS[app_cli.application].state_machine().op_batch_type is not None
             else []
         ),
         click.option(
@@ -202,16 +211,16 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
             type=click.FloatRange(0, min_open=True),
             help=f"Bench: {units} per second across all clients, sent without waiting for replies (open loop).",
         ),
-        click.option("--share", is_flag=True, help="Bench: all clients share one connection."),
+        click.option("--shared-connection", is_flag=True, help="Bench: all clients share one connection."),
         click.option(
             "--target",
-            type=click.Choice(TARGETS),
+            type=click.Choice(SELECTION_STRATEGIES),
             default=FIRST,
             show_default=True,
             help="Bench: the node to contact: the first listed, each in turn, or the nearest. Followers "
             "redirect clients to the leader.",
         ),
-        click.option("--seed", type=int, envvar="PAXOS_SEED", help=f"Bench: seed of the random {units}."),
+        click.option("--seed", type=int, envvar="PAXOS_SEED", help=f"Bench: seed for the random {units}."),
         click.option(
             "--history",
             type=click.Path(dir_okay=False, path_type=Path),
@@ -224,15 +233,15 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
         ),
         click.option(
             "--at",
-            "ats",
+            "trigger_thresholds",
             type=click.IntRange(0),
             multiple=True,
             metavar="K",
-            help=f"Bench: after K {units}, start the command of --run. Both may be repeated.",
+            help=f"Bench: after K {units}, start the --run command. Both may be repeated.",
         ),
         click.option(
             "--run",
-            "runs",
+            "trigger_commands",
             multiple=True,
             metavar="COMMAND",
             help="Bench: the shell command for --at.",
@@ -247,268 +256,291 @@ def _bench_options(side: ClientSide) -> Callable[[Any], Any]:
         ),
     ]
 
-    def add(function: Any) -> Any:
+    def decorate(function: Any) -> Any:
         for option in reversed(options):
             function = option(function)
         return function
 
-    return add
+    return decorate
 
 
-# Single commands.
+# Subcommands
 
 
-def _add_verb(group: click.Group, side: ClientSide, verb: Verb) -> None:
-    fields: tuple[Field, ...] = (*verb.fields, *verb.optional)
+def _add_command(group: click.Group, app_cli: AppCli, spec: CliCommand) -> None:
+    arguments: tuple[CliArgument, ...] = (*spec.arguments, *spec.optional)
 
-    def command(settings: Settings, /, **given: Any) -> None:
-        words = [word for field in fields if (word := given.pop(field.name)) is not None]
-        settings.take(given)
-        if len(words) == len(verb.fields) - 1 and verb.fields[-1].is_piped:
-            words.append(_piped(verb.fields[-1]))
+    def command(settings: ClientSettings, /, **params: Any) -> None:
+        tokens = [token for argument in arguments if (token := params.pop(argument.name)) is not None]
+        settings.update(params)
+        if len(tokens) == len(spec.arguments) - 1 and spec.arguments[-1].accepts_stdin:
+            tokens.append(_read_stdin(spec.arguments[-1]))
         try:
-            form = Form.from_words(side, [verb.name, *words])
-            pool_of = pool_maker(side, settings)
-            op = form.op()
-        except FormError as error:
+            builder = CommandBuilder.from_tokens(app_cli, [spec.name, *tokens])
+            make_pool = make_pool_factory(app_cli, settings)
+            op = builder.build_op()
+        except InputError as error:
             raise click.UsageError(str(error)) from error
-        _run_one(side, settings, pool_of, op)
+        _run_command(app_cli, settings, make_pool, op)
 
-    command.__doc__ = verb.summary
-    function = click.pass_obj(shared_options(side.verb_options(command)))
-    for field in reversed(fields):
-        function = click.argument(field.name, required=field in verb.fields and not field.is_piped)(function)
-    group.command(verb.name, cls=DataCommand)(function)
-
-
-def _piped(field: Field) -> str:
-    """All that comes through the pipe, as a word of the command line has it: bytes that are not UTF-8 are escaped."""
-    try:
-        given = None if sys.stdin.isatty() else sys.stdin.buffer.read(COMMAND_BYTES_MAX + 1)
-    except OSError:  # a closed one is no pipe
-        given = None
-    if given is None:
-        raise click.UsageError(f"Missing argument '{field.name.upper()}'; it may also come through a pipe.")
-    if not given:  # as in a script whose variable is unset: put KEY $VALUE
-        raise click.UsageError(
-            f"Missing argument '{field.name.upper()}', and the pipe is empty; write '' if it is to be."
+    command.__doc__ = spec.summary
+    function = click.pass_obj(shared_options(app_cli.add_command_options(command)))
+    for argument in reversed(arguments):
+        function = click.argument(argument.name, required=argument in spec.arguments and not argument.accepts_stdin)(
+            function
         )
-    text = given.decode("utf-8", "surrogateescape")
-    return text.removesuffix("\n") if field.is_line else text
+    group.command(spec.name, cls=DataCommand)(function)
 
 
-def _add_completion(group: click.Group, side: ClientSide) -> None:
+def _read_stdin(argument: CliArgument) -> str:
+    """Read an argument from stdin, decoding invalid UTF-8 with surrogate escapes as for `sys.argv`."""
+    try:
+        data = None if sys.stdin.isatty() else sys.stdin.buffer.read(COMMAND_BYTES_MAX + 1)
+    except OSError:  # Stdin is closed.
+        data = None
+    if data is None:
+        raise click.UsageError(f"Missing argument '{argument.name.upper()}'; pass it on the command line or on stdin.")
+    if not data:  # Probably a script with an unset variable: put KEY $VALUE
+        raise click.UsageError(
+            f"Missing argument '{argument.name.upper()}', and stdin is empty; pass '' for an empty value."
+        )
+    text = data.decode("utf-8", "surrogateescape")
+    return text.removesuffix("\n") if argument.strip_newline else text
+
+
+def _add_completion(group: click.Group, app_cli: AppCli) -> None:
     def completion(shell: str) -> None:
-        from click.shell_completion import get_completion_class  # noqa: PLC0415 - only here
+        from click.shell_completion import get_completion_class  # noqa: PLC0415 - keeps startup fast
 
-        found = get_completion_class(shell)
-        assert found is not None
-        click.echo(found(group, {}, side.program, f"_{side.program.upper()}_COMPLETE").source())
+        completion_class = get_completion_class(shell)
+        assert completion_class is not None
+        click.echo(completion_class(group, {}, app_cli.program, f"_{app_cli.program.upper()}_COMPLETE").source())
 
     completion.__doc__ = (
-        f"Print the completion script of a shell.\n\nFor ~/.bashrc: source <({side.program} completion bash)"
+        f"Print a shell completion script.\n\nFor ~/.bashrc: source <({app_cli.program} completion bash)"
     )
     group.command()(click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))(completion))
 
 
-def _run_one(side: ClientSide, settings: Settings, pool_of: Callable[..., Pool], op: Any) -> None:
-    import json  # noqa: PLC0415 - only here
+def _run_command(app_cli: AppCli, settings: ClientSettings, make_pool: Callable[..., Pool], op: Any) -> None:
+    import json  # noqa: PLC0415 - keeps startup fast
 
-    from paxos_twisted_client.renewing_session import EXIT_OK, Teller, as_json, exit_code, sentence  # noqa: PLC0415
+    from paxos_twisted_client.renewing_session import (  # noqa: PLC0415
+        EXIT_OK,
+        RenewingSession,
+        format_outcome,
+        get_exit_code,
+        outcome_to_json,
+    )
 
     is_json = settings.is_json
 
     async def run(reactor: Any) -> int:
-        pool = pool_of(reactor)
-        request = await Teller(pool).execute(op)
+        pool = make_pool(reactor)
+        request = await RenewingSession(pool).execute(op)
         leader = pool.leader
         await pool.close()
-        code = exit_code(side, request)
+        code = get_exit_code(app_cli, request)
         try:
             if is_json:
-                click.echo(json.dumps(as_json(side, request, leader)))
+                click.echo(json.dumps(outcome_to_json(app_cli, request, leader)))
             elif code == EXIT_OK:
-                _print_answer(side, request)
+                _print_result(app_cli, request)
             else:
-                click.echo(click.style(sentence(side, request), fg="red"), err=True, color=_color(sys.stderr))
+                click.echo(
+                    click.style(format_outcome(app_cli, request), fg="red"), err=True, color=_supports_color(sys.stderr)
+                )
         except OutputError as error:
-            # Who pays must know that it was done: a code that says "refused" would make a script pay twice.
-            unwritten = tell_unwritten(error, "done, but the answer" if code == EXIT_OK else "the answer")
-            return code or unwritten
+            # Do not report a rejection for a request that was applied, or a script might retry and apply it twice.
+            output_error_code = report_output_error(
+                error, "the request was applied, but the result" if code == EXIT_OK else "the result"
+            )
+            return code or output_error_code
         return code
 
-    react(run)
+    run_reactor(run)
 
 
-def _print_answer(side: ClientSide, request: Request) -> None:
+def _print_result(app_cli: AppCli, request: Request) -> None:
     op, result = request.op, request.result
-    raw = None if sys.stdout.isatty() else side.raw(op, result)
+    raw = None if sys.stdout.isatty() else app_cli.format_raw(op, result)
     if raw is None:
-        click.echo(side.say(op, result))
+        click.echo(app_cli.format_result(op, result))
     else:
         click.echo(raw, nl=False)
-    if note := side.note(op, result):
+    if note := app_cli.format_note(op, result):
         click.echo(note, err=True)
 
 
-# The prompt.
+# Manual mode
 
 
-def _run_manual(side: ClientSide, settings: Settings, mode: ManualMode | None) -> None:
-    from paxos_twisted_client.cli.repl import Manual  # noqa: PLC0415 - the prompt is heavy
+def _run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: ManualModeFactory | None) -> None:
+    from paxos_twisted_client.cli.repl import Repl  # noqa: PLC0415 - slow to import
     from paxos_twisted_client.cli.terminal import PipeTerminal, PromptTerminal, Terminal  # noqa: PLC0415
 
     is_json = settings.is_json
     is_tty = sys.stdin.isatty() and sys.stdout.isatty()
-    pool_of = pool_maker(side, settings)
+    make_pool = make_pool_factory(app_cli, settings)
     if is_tty:
         from twisted.internet import asyncioreactor  # noqa: PLC0415 - the prompt runs on asyncio
 
         monotonic_reactor(asyncioreactor.install)
 
     async def run(reactor: Any) -> int:
-        pool = pool_of(reactor)
+        pool = make_pool(reactor)
 
-        cluster = settings.target(side.application).cluster
+        cluster = settings.resolve_target(app_cli.application).cluster
         terminal: Terminal = (
-            PromptTerminal(side.application, side.words, lambda: bottom_line(side, pool, cluster))
+            PromptTerminal(app_cli.application, app_cli.completions, lambda: format_toolbar(app_cli, pool, cluster))
             if is_tty
             else PipeTerminal(reactor, sys.stdin)
         )
-        make: ManualMode = Manual if mode is None else mode
-        conversation = make(
-            side, pool, terminal, Console(markup=False), Console(stderr=True, markup=False), is_json=is_json
+        factory: ManualModeFactory = Repl if manual_factory is None else manual_factory
+        manual_mode = factory(
+            app_cli, pool, terminal, Console(markup=False), Console(stderr=True, markup=False), is_json=is_json
         )
-        pool.on_move = conversation.on_move
+        pool.on_reconnect = manual_mode.on_reconnect
         try:
-            return await conversation.run()
+            return await manual_mode.run()
         except OutputError as error:
-            return tell_unwritten(error, "stopped: the last answer")
+            return report_output_error(error, "stopped: the last result")
         finally:
             await pool.close()
 
-    react(run)
+    run_reactor(run)
 
 
-def bottom_line(side: ClientSide, pool: Pool, cluster: str) -> str:
-    """What the screen always shows. A narrow terminal cuts its end, so what people watch stands first."""
-    where = pool.leader or (f"looking for the leader: {pool.trouble}" if pool.trouble else "not connected")
-    return " · ".join(filter(None, (side.toolbar(), where, cluster)))
+def format_toolbar(app_cli: AppCli, pool: Pool, cluster: str) -> str:
+    """Return the toolbar text, with the most important part first because narrow terminals truncate it."""
+    connection_status = pool.leader or (
+        f"looking for the leader: {pool.last_error}" if pool.last_error else "not connected"
+    )
+    return " · ".join(filter(None, (app_cli.format_toolbar(), connection_status, cluster)))
 
 
-# The bench.
+# Benchmark
 
 
-def _run_bench(side: ClientSide, settings: Settings, **given: Any) -> None:
+def _run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
     gc.freeze()  # Keep garbage collection pauses out of the measured latencies.
     gc.set_threshold(GC_THRESHOLD)
-    from paxos_twisted_client.cli.report import bench_exit_code, print_json, print_tables  # noqa: PLC0415 - only here
+    from paxos_twisted_client.cli.report import get_bench_exit_code, print_json, print_tables  # noqa: PLC0415 - keeps startup fast
 
-    if len(given["ats"]) != len(given["runs"]):
+    if len(params["trigger_thresholds"]) != len(params["trigger_commands"]):
         raise click.UsageError("--at and --run must be paired: one COMMAND for each K")
-    seed = given["seed"] if given["seed"] is not None else secrets.randbelow(2**31)
-    target = settings.target(side.application)
-    spread = len(starts(given["target"], target.addresses))
+    seed = params["seed"] if params["seed"] is not None else secrets.randbelow(2**31)
+    target = settings.resolve_target(app_cli.application)
+    pools_per_client = len(make_address_orders(params["target"], target.addresses))
     plan = BenchPlan(
-        given["requests"],
-        given["clients"],
-        given["outstanding"],
-        given["rate"],
-        given.get("batch", 1),
+        params["requests"],
+        params["clients"],
+        params["outstanding"],
+        params["rate"],
+        params.get("batch", 1),
         seed,
-        target=given["target"],
-        spread=spread,
-        workload=side.workload_of(given),
+        target=params["target"],
+        pools_per_client=pools_per_client,
+        workload=app_cli.pop_workload_options(params),
     )
-    marks = [Mark(at, command) for at, command in zip(given["ats"], given["runs"], strict=True)]
+    triggers = [
+        Trigger(threshold, command)
+        for threshold, command in zip(params["trigger_thresholds"], params["trigger_commands"], strict=True)
+    ]
     is_json = settings.is_json
-    pool_of = pool_maker(side, settings)
-    addresses_of = _address_finder(side, settings, plan)
-    if given["history"] and settings.age_ms:
-        raise click.UsageError("--history cannot be combined with --stale: stale reads are not linearizable")
-    history = _open_history(given["history"], side)
-    shows_progress = sys.stderr.isatty() if given["progress"] is None else given["progress"]
+    make_pool = make_pool_factory(app_cli, settings)
+    resolve_addresses = _make_address_resolver(app_cli, settings, plan)
+    if params["history"] and settings.max_staleness_ms:
+        raise click.UsageError("--history cannot be combined with --max-staleness: stale reads are not linearizable")
+    history = _open_history(params["history"], app_cli)
+    show_progress = sys.stderr.isatty() if params["progress"] is None else params["progress"]
 
     async def run(reactor: Any) -> int:
-        orders = await addresses_of(reactor)
-        pools = [pool_of(reactor, order) for _ in range(1 if given["share"] else plan.clients) for order in orders]
-        bench = Bench(reactor, pools, plan, side=side, history=history, marks=marks)
-        exposition = _expose(reactor, bench, given["metrics_port"], target.bench_metrics_port, given["metrics_file"])
+        address_orders = await resolve_addresses(reactor)
+        pools = [
+            make_pool(reactor, order)
+            for _ in range(1 if params["shared_connection"] else plan.clients)
+            for order in address_orders
+        ]
+        bench = Bench(reactor, pools, plan, app_cli=app_cli, history=history, triggers=triggers)
+        exporter = _start_exporter(
+            reactor, bench, params["metrics_port"], target.bench_metrics_port, params["metrics_file"]
+        )
         interrupted = _stop_on_signal(reactor, bench)
-        if exposition is not None:
-            await exposition.wait_for_scrape()
-        # Connect first, so that no round-trip time includes a dial. A cluster that is not there shows in the outcomes.
-        opening = DeferredList([pool.connect() for pool in pools], consumeErrors=True)
-        await opening.addTimeout(OPENING_S, reactor)
+        if exporter is not None:
+            await exporter.wait_for_scrape()
+        # Connect first, so that no round-trip time includes a dial. If the cluster is down, the requests fail.
+        connected = DeferredList([pool.connect() for pool in pools], consumeErrors=True)
+        await connected.addTimeout(BENCH_CONNECT_TIMEOUT_S, reactor)
         if not interrupted:
-            tune_garbage_collection()  # else it costs more than a request
+            tune_garbage_collection()  # Default collection settings would dominate the cost of a request.
             bench.start()
-        await _watched(reactor, bench, Console(stderr=True, markup=False), shows_progress)
+        await _wait_with_progress(reactor, bench, Console(stderr=True, markup=False), show_progress)
         for pool in pools:
             await pool.close()
         if history is not None:
             history.close()
             if history.failure:
-                bench.unwritten.append(f"--history {given['history']}: {history.failure}")
-        if exposition is not None:
+                bench.write_errors.append(f"--history {params['history']}: {history.failure}")
+        if exporter is not None:
             if not interrupted:
-                await exposition.wait_for_scrape()
+                await exporter.wait_for_scrape()
             try:
-                await exposition.close()
+                await exporter.close()
             except OSError as error:
-                bench.unwritten.append(f"--metrics-file {given['metrics_file']}: {error.strerror}")
-        for text in bench.unwritten:
+                bench.write_errors.append(f"--metrics-file {params['metrics_file']}: {error.strerror}")
+        for text in bench.write_errors:
             click.echo(text, err=True)
-        await _marks_end(reactor, bench)
+        await _wait_for_triggers(reactor, bench)
         (print_json if is_json else print_tables)(bench, Console(markup=False))
-        return EXIT_INTERRUPTED if interrupted else bench_exit_code(bench)
+        return EXIT_INTERRUPTED if interrupted else get_bench_exit_code(bench)
 
-    react(run)
+    run_reactor(run)
 
 
-def _address_finder(
-    side: ClientSide, settings: Settings, plan: BenchPlan
+def _make_address_resolver(
+    app_cli: AppCli, settings: ClientSettings, plan: BenchPlan
 ) -> Callable[[Any], Coroutine[Any, Any, list[tuple[Address, ...]]]]:
-    """Finds the orders in which the pools of one client try the addresses."""
-    target, identity = settings.target(side.application), settings.identity
-    patience = settings.patience()
+    """Return a coroutine function that computes the address order for each of a client's pools."""
+    target, identity = settings.resolve_target(app_cli.application), settings.identity
+    timeouts = settings.get_timeouts()
 
-    async def find(reactor: Any) -> list[tuple[Address, ...]]:
+    async def resolve(reactor: Any) -> list[tuple[Address, ...]]:
         addresses = target.addresses
         if plan.target == NEAREST:
-            addresses = await by_distance(
+            addresses = await sort_by_latency(
                 reactor,
                 addresses,
                 cluster=target.cluster,
                 application=target.application,
-                patience=patience,
+                timeouts=timeouts,
                 now_ns=monotonic_ns,
                 identity=identity,
             )
-        return starts(plan.target, addresses)
+        return make_address_orders(plan.target, addresses)
 
-    return find
+    return resolve
 
 
-def _expose(
+def _start_exporter(
     reactor: Any, bench: Bench, port: int | None, default_port: int | None, file: Path | None
-) -> "Exposition | None":
+) -> "MetricsExporter | None":
     """Export the benchmark's metrics. A port in use is an error only if it was requested on the command line."""
     if not (port or default_port or file):
         return None
-    from twisted.internet.error import CannotListenError  # noqa: PLC0415 - only here
+    from twisted.internet.error import CannotListenError  # noqa: PLC0415 - keeps startup fast
 
-    from paxos_twisted_client.cli.metrics import BenchMetrics, Exposition  # noqa: PLC0415 - needs HTTP
+    from paxos_twisted_client.cli.metrics import BenchMetrics, MetricsExporter  # noqa: PLC0415 - needs HTTP
 
-    metrics = BenchMetrics(bench.side.application, bench.clients, bench.count_rejections)
+    metrics = BenchMetrics(bench.app_cli.application, bench.clients, bench.count_rejections)
     try:
-        exposition = Exposition(reactor, metrics, port or default_port, file)
-        bench.watchers.append(metrics.on_done)
-        return exposition
+        exporter = MetricsExporter(reactor, metrics, port or default_port, file)
+        bench.observers.append(metrics.on_done)
+        return exporter
     except CannotListenError as error:
         if port is None:
             click.echo(f"warning: not exporting metrics on port {default_port}: {error.socketError}", err=True)
-            return _expose(reactor, bench, None, None, file)
+            return _start_exporter(reactor, bench, None, None, file)
         text = f"--metrics-port {port}: {error.socketError}"
     except OSError as error:
         text = f"--metrics-file {file}: {error.strerror}"
@@ -516,35 +548,34 @@ def _expose(
     raise SystemExit(2)
 
 
-def _open_history(path: Path | None, side: ClientSide) -> HistoryWriter | None:
+def _open_history(path: Path | None, app_cli: AppCli) -> HistoryWriter | None:
     if path is None:
         return None
     try:
         file: IO[bytes] = path.open("wb")
     except OSError as error:
         raise click.UsageError(f"--history {path}: {error.strerror}") from error
-    return HistoryWriter(file, side)
+    return HistoryWriter(file, app_cli)
 
 
 def _stop_on_signal(reactor: Any, bench: Bench) -> list[int]:
-    """Ctrl-C or SIGTERM ends the bench early, with its report. Returns a list that is not empty once that has
-    happened."""
-    seen: list[int] = []
+    """Make SIGINT and SIGTERM stop the benchmark gracefully, and return a list that collects the signal received."""
+    signals: list[int] = []
 
-    def stop(number: int, _frame: object) -> None:
-        if seen:  # twice: at once
+    def stop(signum: int, _frame: object) -> None:
+        if signals:  # A second signal exits immediately.
             os._exit(EXIT_INTERRUPTED)
-        seen.append(number)
+        signals.append(signum)
         reactor.callFromThread(bench.stop)
 
     signal.signal(signal.SIGINT, stop)
-    reactor.callWhenRunning(signal.signal, signal.SIGTERM, stop)  # Twisted sets this one when it starts
-    return seen
+    reactor.callWhenRunning(signal.signal, signal.SIGTERM, stop)  # Twisted installs its own handler at startup.
+    return signals
 
 
-async def _watched(reactor: Any, bench: Bench, console: Console, shows_progress: bool) -> None:
-    """Wait for the end, and show how far it is."""
-    if not shows_progress:
+async def _wait_with_progress(reactor: Any, bench: Bench, console: Console, show_progress: bool) -> None:
+    """Wait for the benchmark to finish, optionally showing a progress bar."""
+    if not show_progress:
         await bench.finished
         return
     progress = Progress(
@@ -555,15 +586,15 @@ async def _watched(reactor: Any, bench: Bench, console: Console, shows_progress:
         TimeElapsedColumn(),
         TextColumn("{task.fields[where]}", "dim", markup=False),
         console=console,
-        auto_refresh=False,  # from the reactor, not from a thread
+        auto_refresh=False,  # Refresh from the reactor instead of a thread.
         transient=console.is_terminal,
     )
-    bar = progress.add_task(f"{bench.side.unit}s", total=bench.total, rate="", where="")
+    bar = progress.add_task(f"{bench.app_cli.unit}s", total=bench.total, rate="", where="")
 
     def show() -> None:
-        rate = f"{bench.ended / bench.seconds:,.0f}/s" if bench.seconds else ""
+        rate = f"{bench.completed / bench.seconds:,.0f}/s" if bench.seconds else ""
         pool = bench.pools[0]
-        progress.update(bar, completed=bench.ended, rate=rate, where=pool.leader or "looking for the leader")
+        progress.update(bar, completed=bench.completed, rate=rate, where=pool.leader or "looking for the leader")
         progress.refresh()
 
     loop = task.LoopingCall(show)
@@ -576,67 +607,67 @@ async def _watched(reactor: Any, bench: Bench, console: Console, shows_progress:
         show()
 
 
-async def _marks_end(reactor: Any, bench: Bench) -> None:
-    """Give the commands of --at a moment to end, so that their exit codes are in the report."""
+async def _wait_for_triggers(reactor: Any, bench: Bench) -> None:
+    """Wait briefly for the `--run` commands to exit, so that the report includes their exit codes."""
     for _ in range(10):
-        if all(mark.process is None or mark.process.poll() is not None for mark in bench.marks):
+        if all(trigger.process is None or trigger.process.poll() is not None for trigger in bench.triggers):
             return
         await task.deferLater(reactor, 0.05)
 
 
-# The reactor.
+# Pools and reactor
 
 
-def pool_maker(side: ClientSide, settings: Settings) -> Callable[..., Pool]:
-    """Makes a function (reactor, addresses in the order to try, by default as named) -> Pool.
+def make_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Callable[..., Pool]:
+    """Return a function that creates a `Pool` from a reactor and an optional address order.
 
-    Checks the settings now, so that mistakes are told before a reactor runs.
+    The settings are validated immediately, so that usage errors are reported before the reactor starts.
     """
-    target, identity = settings.target(side.application), settings.identity
-    patience, loss, age_ms = settings.patience(), settings.loss, settings.age_ms
+    target, identity = settings.resolve_target(app_cli.application), settings.identity
+    timeouts, loss, max_staleness_ms = settings.get_timeouts(), settings.loss, settings.max_staleness_ms
     if identity is not None and identity.user not in ("", OPERATOR):
-        side.sign_in(identity.user)
+        app_cli.set_default_user(identity.user)
 
-    def make(reactor: Any, addresses: Sequence[Address] | None = None) -> Pool:
+    def make_pool(reactor: Any, addresses: Sequence[Address] | None = None) -> Pool:
         return Pool(
             reactor,
             target.addresses if addresses is None else addresses,
             cluster=target.cluster,
             application=target.application,
-            patience=patience,
+            timeouts=timeouts,
             rng=Random(secrets.randbits(128)),
             identity=identity,
             loss=loss,
-            age_ms=age_ms,
+            max_staleness_ms=max_staleness_ms,
         )
 
-    return make
+    return make_pool
 
 
-def react(run: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
-    """Run the global reactor until `run` is done, and exit with its result."""
+def run_reactor(run: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
+    """Run the global reactor until `run` returns, then exit with its return value."""
     monotonic_reactor()
-    codes: list[int] = []
+    exit_codes: list[int] = []
 
     async def main_task(reactor: Any) -> None:
         try:
-            codes.append(await run(reactor))
+            exit_codes.append(await run(reactor))
         except OutputError as error:
-            codes.append(tell_unwritten(error))
-        raise SystemExit(codes[0])
+            exit_codes.append(report_output_error(error))
+        raise SystemExit(exit_codes[0])
 
     def start(reactor: Any) -> "Deferred[None]":
         return Deferred.fromCoroutine(main_task(reactor))
 
     try:
         task.react(start)
-    except SystemExit as end:
-        if codes or end.code:
+    except SystemExit as system_exit:
+        if exit_codes or system_exit.code:
             raise
-        # A signal stopped the reactor before we were done. Exit code 0 would claim success.
+        # A signal stopped the reactor early. Exit code 0 would wrongly indicate success.
         click.echo("interrupted: requests in flight may or may not have been executed", err=True)
         raise SystemExit(EXIT_INTERRUPTED) from None
 
 
-def _color(stream: IO[str]) -> bool:
+def _supports_color(stream: IO[str]) -> bool:
     return stream.isatty() and not os.environ.get("NO_COLOR")

@@ -1,158 +1,167 @@
-"""The manual mode: a person types commands and is told what became of them."""
+"""The default manual mode: a read-eval-print loop for application commands."""
 
 import json
 
 from rich.console import Console
 from rich.text import Text
 
-from paxos_twisted.apps.cli import OUR_WORDS, ClientSide, FormError
-from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_prompt_words
-from paxos_twisted_client.cli.command_parser import VERB, Form
+from paxos_twisted.apps.cli import BUILTIN_COMMANDS, AppCli, InputError
+from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_prompt_tokens
+from paxos_twisted_client.cli.command_parser import COMMAND_FIELD, CommandBuilder
 from paxos_twisted_client.cli.statistics import summarize
-from paxos_twisted_client.cli.terminal import Cancelled, Terminal, print_line
-from paxos_twisted_client.connection import NS
-from paxos_twisted_client.pool import Move, Pool
-from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_USAGE, Teller, as_json, exit_code, sentence
+from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
+from paxos_twisted_client.connection import NS_PER_S
+from paxos_twisted_client.pool import Pool, ReconnectEvent
+from paxos_twisted_client.renewing_session import (
+    EXIT_OK,
+    EXIT_USAGE,
+    RenewingSession,
+    format_outcome,
+    get_exit_code,
+    outcome_to_json,
+)
 from paxos_twisted_client.session import OK, UNKNOWN
 
-RTTS_KEPT = 100_000
-"""Round-trip times kept for `status`; the oldest half goes beyond it."""
+RTT_SAMPLES_MAX = 100_000
+"""Maximum number of round-trip times retained for `status`. Beyond it, the older half is discarded."""
 
 
-class Manual:
-    """One conversation."""
+class Repl:
+    """A loop that reads commands, prompts for missing arguments and prints the results."""
 
     def __init__(
-        self, side: ClientSide, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
+        self, app_cli: AppCli, pool: Pool, terminal: Terminal, out: Console, err: Console, *, is_json: bool = False
     ) -> None:
-        self._side = side
+        self._app_cli = app_cli
         self._pool = pool
-        self._teller = Teller(pool)
+        self._session = RenewingSession(pool)
         self._terminal = terminal
         self._out = out
         self._err = err
         self._is_json = is_json
         self._rtts_ns: list[int] = []
-        self._told: set[str] = set()  # what was said of moves since the last answer
-        self._code = EXIT_OK
+        self._shown_notices: set[str] = set()  # Reconnect notices shown since the last result.
+        self._exit_code = EXIT_OK
 
     async def run(self) -> int:
-        """Talk until the end. Returns the exit code: 0 for a person, the worst one of a list of commands."""
+        """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
         interactive = self._terminal.is_interactive
         if interactive:
             self._out.print(
                 Text.assemble(
-                    f"Type {'an' if self._side.unit[0] in 'aeiou' else 'a'} {self._side.unit}, e.g. ",
-                    (self._side.example, "bold"),
-                    f"; just Enter asks you for {self._side.asked}; ",
+                    f"Type {'an' if self._app_cli.unit[0] in 'aeiou' else 'a'} {self._app_cli.unit}, e.g. ",
+                    (self._app_cli.example, "bold"),
+                    f", or press Enter to be prompted for {self._app_cli.prompted_inputs}. Type ",
                     ("help", "bold"),
-                    " and ",
+                    " for commands or ",
                     ("quit", "bold"),
-                    " do what they say.",
+                    " to exit.",
                 )
             )
         while True:
             try:
-                line = await self._terminal.command()
-                if line is None or not await self._perform(parse_prompt_words(self._side.split(line))):
+                line = await self._terminal.read_command()
+                if line is None or not await self._handle_line(parse_prompt_tokens(self._app_cli.split(line))):
                     break
-            except Cancelled:
+            except PromptCanceledError:
                 continue
             except UnknownOptionError as error:
-                self._code = max(self._code, EXIT_USAGE)
-                self._complain(str(error))
-            except FormError as error:
-                self._complain(str(error))
-        return EXIT_OK if interactive else self._code
+                self._exit_code = max(self._exit_code, EXIT_USAGE)
+                self._show_error(str(error))
+            except InputError as error:
+                self._show_error(str(error))
+        return EXIT_OK if interactive else self._exit_code
 
-    def on_move(self, move: Move) -> None:
-        """Tell the person that we change nodes. While nobody answers we go round and round: each text is said once."""
-        if move.text in self._told:
+    def on_reconnect(self, event: ReconnectEvent) -> None:
+        """Print a reconnect notice, suppressing repeats during an outage."""
+        if event.text in self._shown_notices:
             return
-        self._told.add(move.text)
-        self._terminal.aside(lambda: print_line(self._err, Text(f"  {move.text}", style="dim")))
+        self._shown_notices.add(event.text)
+        self._terminal.print_above_prompt(lambda: print_line(self._err, Text(f"  {event.text}", style="dim")))
 
-    async def _perform(self, words: list[str]) -> bool:
-        """One line. Returns False when it was the last one."""
-        word = words[0].lower() if words else ""
-        if word in {"quit", "exit"}:
+    async def _handle_line(self, tokens: list[str]) -> bool:
+        """Execute one line of input, and return False if the user asked to quit."""
+        name = tokens[0].lower() if tokens else ""
+        if name in {"quit", "exit"}:
             return False
-        if word in {"help", "?"}:
-            self._help()
-        elif word == "status":
-            self._status()
+        if name in {"help", "?"}:
+            self._print_help()
+        elif name == "status":
+            self._print_status()
         else:
-            form = Form.from_words(self._side, words)
-            if await self._fill(form):
-                await self._execute(form)
+            builder = CommandBuilder.from_tokens(self._app_cli, tokens)
+            if await self._prompt_for_missing(builder):
+                await self._execute(builder)
         return True
 
-    async def _fill(self, form: Form) -> bool:
-        """Ask for what is missing. Returns False when the person changed their mind: an empty answer, or the end."""
-        while (field := form.missing()) is not None:
-            question = form.question(field)
-            offered = tuple(verb.name for verb in self._side.verbs) if field == VERB else ()
-            text = await self._terminal.answer(question, offered)
+    async def _prompt_for_missing(self, builder: CommandBuilder) -> bool:
+        """Prompt for missing arguments, and return False if the command is abandoned."""
+        while (field := builder.next_missing()) is not None:
+            prompt = builder.get_prompt(field)
+            completions = tuple(command.name for command in self._app_cli.commands) if field == COMMAND_FIELD else ()
+            text = await self._terminal.read_argument(prompt, completions)
             if not (text or "").strip():
-                self._complain(f"nothing done: no {question} given")
+                self._show_error(f"canceled: no {prompt} given")
                 return False
             assert text is not None
             try:
-                form.fill(field, text)
-            except FormError as error:
-                self._complain(str(error))
+                builder.fill(field, text)
+            except InputError as error:
+                self._show_error(str(error))
                 if not self._terminal.is_interactive:
                     return False
         return True
 
-    async def _execute(self, form: Form) -> None:
-        request = await self._teller.execute(form.op())
-        self._code = max(self._code, exit_code(self._side, request))
+    async def _execute(self, builder: CommandBuilder) -> None:
+        request = await self._session.execute(builder.build_op())
+        self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
         if request.outcome == OK:
-            self._told.clear()
+            self._shown_notices.clear()
         if self._is_json:
-            self._out.file.write(json.dumps(as_json(self._side, request, self._pool.leader)) + "\n")
+            self._out.file.write(json.dumps(outcome_to_json(self._app_cli, request, self._pool.leader)) + "\n")
             self._out.file.flush()
             return
         rtt_ns = request.finished_ns - request.started_ns
         if request.outcome == OK:
             self._rtts_ns.append(rtt_ns)
-            if len(self._rtts_ns) > RTTS_KEPT:
-                del self._rtts_ns[: RTTS_KEPT // 2]
-        if request.outcome == OK and self._side.did(request.op, request.result):
-            said = Text(sentence(self._side, request))
+            if len(self._rtts_ns) > RTT_SAMPLES_MAX:
+                del self._rtts_ns[: RTT_SAMPLES_MAX // 2]
+        if request.outcome == OK and self._app_cli.succeeded(request.op, request.result):
+            output = Text(format_outcome(self._app_cli, request))
             if self._terminal.is_interactive:
-                gap = "\n" if "\n" in said.plain else "  "  # a list's time is not part of its last line
-                said.append(f"{gap}({rtt_ns / NS * 1000:.1f} ms)", style="dim")
-            self._out.print(said, soft_wrap=True)
-            if note := self._side.note(request.op, request.result):
+                separator = "\n" if "\n" in output.plain else "  "  # Put the time on its own line after a listing.
+                output.append(f"{separator}({rtt_ns / NS_PER_S * 1000:.1f} ms)", style="dim")
+            self._out.print(output, soft_wrap=True)
+            if note := self._app_cli.format_note(request.op, request.result):
                 print_line(self._err, Text(note, style="dim"))
         else:
             style = "magenta" if request.outcome == UNKNOWN else "yellow" if request.outcome == OK else "red"
-            print_line(self._err, Text(sentence(self._side, request), style=style))
+            print_line(self._err, Text(format_outcome(self._app_cli, request), style=style))
 
-    def _complain(self, text: str) -> None:
-        self._code = max(self._code, 1)
+    def _show_error(self, text: str) -> None:
+        self._exit_code = max(self._exit_code, 1)
         print_line(self._err, Text(text, style="red"))
 
-    def _help(self) -> None:
-        lines = [(verb.usage, verb.meaning) for verb in self._side.verbs] + list(OUR_WORDS.items())
-        width = max(len(words) for words, _ in lines)
-        for words, meaning in lines:
-            self._out.print(Text.assemble("  ", (words.ljust(width), "bold"), f"  {meaning}"))
-        if self._side.hints:
-            self._out.print(Text(f"  {self._side.hints}", style="dim"))
+    def _print_help(self) -> None:
+        lines = [(command.usage, command.short_help) for command in self._app_cli.commands] + list(
+            BUILTIN_COMMANDS.items()
+        )
+        width = max(len(usage) for usage, _ in lines)
+        for usage, help_text in lines:
+            self._out.print(Text.assemble("  ", (usage.ljust(width), "bold"), f"  {help_text}"))
+        if self._app_cli.hints:
+            self._out.print(Text(f"  {self._app_cli.hints}", style="dim"))
 
-    def _status(self) -> None:
+    def _print_status(self) -> None:
         pool = self._pool
         self._out.print(f"  {pool.leader or 'not connected'}", highlight=False)
-        left = {cause.replace("_", " "): count for cause, count in pool.reconnects.items() if count}
-        told = ", ".join(f"{cause} {count}" for cause, count in left.items()) or "none"
-        self._out.print(f"  reconnects: {told}", highlight=False)
+        counts = {cause.replace("_", " "): count for cause, count in pool.reconnects.items() if count}
+        reconnects = ", ".join(f"{cause} {count}" for cause, count in counts.items()) or "none"
+        self._out.print(f"  reconnects: {reconnects}", highlight=False)
         if self._rtts_ns:
             summary = summarize(self._rtts_ns)
             self._out.print(
-                f"  {summary.count} {self._side.unit}s answered, round trip "
-                f"median {summary.median / 1e6:.2f} ms, longest {summary.maximum / 1e6:.1f} ms",
+                f"  {summary.count} {self._app_cli.unit}s completed, round trip "
+                f"median {summary.median / 1e6:.2f} ms, max {summary.maximum / 1e6:.1f} ms",
                 highlight=False,
             )

@@ -1,4 +1,4 @@
-"""What a bench has measured, as tables for people and as JSON for programs."""
+"""Benchmark reports in table and JSON form."""
 
 import json
 from collections.abc import Sequence
@@ -10,9 +10,9 @@ from rich.table import Table
 from rich.text import Text
 
 from paxos_twisted import __version__
-from paxos_twisted.common.clock import date_ns
-from paxos_twisted.common.stdio import EXIT_UNWRITTEN
-from paxos_twisted_client.cli.bench import Bench, BenchClient, Mark
+from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.stdio import EXIT_OUTPUT_FAILED
+from paxos_twisted_client.cli.bench import Bench, BenchClient, Trigger
 from paxos_twisted_client.cli.latency_table import LatencyTable
 from paxos_twisted_client.cli.statistics import (
     DEVIATION_METHOD,
@@ -21,21 +21,24 @@ from paxos_twisted_client.cli.statistics import (
     overlap_ns,
     summarize,
 )
-from paxos_twisted_client.connection import CAUSES, NS, TIMEOUTS
+from paxos_twisted_client.connection import NS_PER_S, RECONNECT_CAUSES, TIMEOUT_CAUSES
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.renewing_session import EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN
 
-MS = 1_000_000
+NS_PER_MS = 1_000_000
 
 
-def bench_json(bench: Bench) -> dict[str, Any]:
-    """Everything that was measured. Times are milliseconds where the key says so, else seconds; `_ns` are readings of
-    the monotonic clock of this host, as in the history."""
+def build_json_report(bench: Bench) -> dict[str, Any]:
+    """Return all measurements as a JSON object.
+
+    Durations are in seconds unless the key specifies milliseconds. Keys that end in `_ns` are readings of this host's
+    monotonic clock, as in histories.
+    """
     now_ns, plan = monotonic_ns(), bench.plan
     answered = sum(client.answered for client in bench.clients)
-    shared = len(bench.pools) < len(bench.clients) * plan.spread
+    shared = len(bench.pools) < len(bench.clients) * plan.pools_per_client
     return {
-        "program": bench.side.program,
+        "program": bench.app_cli.program,
         "version": __version__,
         "plan": {
             "requests_per_client": plan.requests,
@@ -53,74 +56,79 @@ def bench_json(bench: Bench) -> dict[str, Any]:
             "percentile": PERCENTILE_METHOD,
             "rtt": "from the time at which a request was due"
             if plan.rate is not None
-            else "from the call that submitted a request to its answer, retries included",
+            else "from submitting a request to its reply, including retries",
         },
-        "clock": {"monotonic_ns": now_ns, "unix_ns": date_ns(now_ns)},
+        "clock": {"monotonic_ns": now_ns, "unix_ns": to_wall_time_ns(now_ns)},
         "started_ns": bench.started_ns,
         "seconds": round(bench.seconds, 6),
         "throughput_per_s": round(answered * plan.batch / bench.seconds, 1) if bench.seconds else 0.0,
         "cpu_s": round(bench.cpu_s, 3),
-        "clients": [_client_json(bench, client) for client in bench.clients],
-        "together": _numbers(bench, bench.clients)
-        | {"rtt_ms": _ms(summarize(_rtts(bench)))}
-        | {"longest_gap": _gap(bench)},
-        "reconnects": _reconnects(bench.pools),
+        "clients": [_client_to_json(bench, client) for client in bench.clients],
+        "together": _count_outcomes(bench, bench.clients)
+        | {"rtt_ms": _summary_to_ms(summarize(_collect_rtts(bench)))}
+        | {"longest_gap": _summarize_longest_gap(bench)},
+        "reconnects": _count_reconnects(bench.pools),
         "moves": [
             {
-                "time_ns": move.time_ns,
-                "address": str(move.address),
-                "cause": move.cause,
-                "text": move.text,
-                "waited_s": round(move.waited_s, 6),
+                "time_ns": event.time_ns,
+                "address": str(event.address),
+                "cause": event.cause,
+                "text": event.text,
+                "waited_s": round(event.waited_s, 6),
             }
             for pool in bench.pools
-            for move in pool.moves
+            for event in pool.reconnect_events
         ],
         "marks": [
             {
-                "at": mark.at,
-                "command": mark.command,
-                "time_ns": mark.time_ns,
-                "seconds": None if mark.time_ns is None else round((mark.time_ns - bench.started_ns) / NS, 6),
-                "exit_code": None if mark.process is None else mark.process.poll(),
+                "at": trigger.threshold,
+                "command": trigger.command,
+                "time_ns": trigger.time_ns,
+                "seconds": None
+                if trigger.time_ns is None
+                else round((trigger.time_ns - bench.started_ns) / NS_PER_S, 6),
+                "exit_code": None if trigger.process is None else trigger.process.poll(),
             }
-            for mark in bench.marks
+            for trigger in bench.triggers
         ],
-        "exit_code": bench_exit_code(bench),
+        "exit_code": get_bench_exit_code(bench),
     }
 
 
-def bench_exit_code(bench: Bench) -> int:
-    """5 when a file could not be written; 0 when every request was answered, 4 when the outcome of one is unknown,
-    else 1."""
-    if bench.unwritten:
-        return EXIT_UNWRITTEN
-    unanswered = bench.total - bench.ended
-    if unanswered or any(client.unknown for client in bench.clients):
+def get_bench_exit_code(bench: Bench) -> int:
+    """Return the benchmark's exit code.
+
+    In order of precedence, it is 5 if an output file could not be written, 4 if a request is unfinished or its outcome
+    is unknown, 1 if a request was not applied, and 0 otherwise.
+    """
+    if bench.write_errors:
+        return EXIT_OUTPUT_FAILED
+    unfinished = bench.total - bench.completed
+    if unfinished or any(client.unknown for client in bench.clients):
         return EXIT_UNKNOWN
     return EXIT_FAILED if any(client.refused for client in bench.clients) else EXIT_OK
 
 
 def print_json(bench: Bench, console: Console) -> None:
-    """The report as one JSON object."""
-    console.file.write(json.dumps(bench_json(bench), indent=2) + "\n")
+    """Print the report as one JSON object."""
+    console.file.write(json.dumps(build_json_report(bench), indent=2) + "\n")
 
 
 def print_tables(bench: Bench, console: Console) -> None:
     """Print the latency table, followed by throughput and request outcomes."""
     plan = bench.plan
-    batches = f"batches of {plan.batch:,} " if bench.is_series else ""
-    size = f"{plan.clients} client{'s' * (plan.clients != 1)} x {plan.requests} {batches}{bench.side.unit}s"
+    batches = f"batches of {plan.batch:,} " if bench.is_batched else ""
+    size = f"{plan.clients} client{'s' * (plan.clients != 1)} x {plan.requests} {batches}{bench.app_cli.unit}s"
     load = f"{plan.outstanding} in flight per client" if plan.rate is None else f"{plan.rate:g} per second, open loop"
     if plan.workload:
-        load += f", {bench.side.say_workload(plan.workload)}"
-    total = summarize(_rtts(bench))
+        load += f", {bench.app_cli.describe_workload(plan.workload)}"
+    total = summarize(_collect_rtts(bench))
     table = LatencyTable(max_decimals=3)
     if len(bench.clients) <= 32:
         for client in bench.clients:
-            _row(table, str(client.process + 1), summarize(client.rtts_ns), client.gap.longest_ns)
+            _add_row(table, str(client.process + 1), summarize(client.rtts_ns), client.gap.longest_ns)
     if len(bench.clients) > 1:
-        _row(table, "total", total, _worst(bench).gap.longest_ns, style="bold")
+        _add_row(table, "total", total, _find_worst_client(bench).gap.longest_ns, style="bold")
     console.print(Text(f"{size}, {load}, seed {plan.seed}", "bold"))
     console.print(table)
     console.print(Text("Round-trip times in ms; sample (n-1) standard deviation; nearest-rank p99.", "dim"))
@@ -129,101 +137,111 @@ def print_tables(bench: Bench, console: Console) -> None:
 
 
 def _print_summary(bench: Bench, console: Console, completed: int) -> None:
-    side = bench.side
-    facts = Table.grid(padding=(0, 2))
-    facts.add_column(style="dim", no_wrap=True)
-    facts.add_column(overflow="fold")
+    app_cli = bench.app_cli
+    grid = Table.grid(padding=(0, 2))
+    grid.add_column(style="dim", no_wrap=True)
+    grid.add_column(overflow="fold")
     rate = completed / bench.seconds if bench.seconds else 0.0
-    facts.add_row("throughput", f"{rate:,.0f} {side.unit}s/s over {bench.seconds:.2f} s")
+    grid.add_row("throughput", f"{rate:,.0f} {app_cli.unit}s/s over {bench.seconds:.2f} s")
     outcome = f"{completed:,}"
     if declined := sum(client.rejected for client in bench.clients):
-        outcome += f", including {declined:,} {side.rejected_label}"
-    facts.add_row("completed", outcome)
+        outcome += f", including {declined:,} {app_cli.rejected_label}"
+    grid.add_row("completed", outcome)
     failed = sum(client.refused for client in bench.clients)
     unknown = sum(client.unknown for client in bench.clients)
-    facts.add_row("failed", Text(f"{failed:,} (not executed)", "red") if failed else "0")
-    facts.add_row("outcome unknown", Text(f"{unknown:,} (may have been executed)", "red") if unknown else "0")
-    if unfinished := bench.total - bench.ended:
-        facts.add_row("interrupted", Text(f"{unfinished:,} (not sent, or still in flight)", "red"))
-    gap = _gap(bench)
+    grid.add_row("failed", Text(f"{failed:,} (not executed)", "red") if failed else "0")
+    grid.add_row("outcome unknown", Text(f"{unknown:,} (may have been executed)", "red") if unknown else "0")
+    if unfinished := bench.total - bench.completed:
+        grid.add_row("interrupted", Text(f"{unfinished:,} (not sent, or still in flight)", "red"))
+    gap = _summarize_longest_gap(bench)
     timeouts = f", {gap['timeout_share']:.0%} in timeouts" if gap["timeout_share"] else ""
-    facts.add_row("max gap", f"{gap['ms']:.1f} ms without a reply (client {gap['process'] + 1}{timeouts})")
-    causes = [f"{cause.replace('_', ' ')}: {count:,}" for cause, count in _reconnects(bench.pools).items() if count]
-    facts.add_row("reconnects", ", ".join(causes) or "none")
-    for mark in bench.marks:
-        when = "never reached" if mark.time_ns is None else f"{(mark.time_ns - bench.started_ns) / NS:.3f} s"
-        facts.add_row(f"at {mark.at:,}", Text.assemble(f"{when}: {mark.command}", (_failure(mark), "red")))
-    console.print(facts)
+    grid.add_row("max gap", f"{gap['ms']:.1f} ms without a reply (client {gap['process'] + 1}{timeouts})")
+    causes = [
+        f"{cause.replace('_', ' ')}: {count:,}" for cause, count in _count_reconnects(bench.pools).items() if count
+    ]
+    grid.add_row("reconnects", ", ".join(causes) or "none")
+    for trigger in bench.triggers:
+        start_text = (
+            "never reached" if trigger.time_ns is None else f"{(trigger.time_ns - bench.started_ns) / NS_PER_S:.3f} s"
+        )
+        grid.add_row(
+            f"at {trigger.threshold:,}",
+            Text.assemble(f"{start_text}: {trigger.command}", (_format_trigger_failure(trigger), "red")),
+        )
+    console.print(grid)
 
 
-def _failure(mark: Mark) -> str:
-    """How a command failed; "" when it did not, or still runs."""
-    code = None if mark.process is None else mark.process.poll()
+def _format_trigger_failure(trigger: Trigger) -> str:
+    """Describe a trigger command's failure, or return "" if it has not failed."""
+    code = None if trigger.process is None else trigger.process.poll()
     if not code:
         return ""
     return f" (failed: exit code {code})" if code > 0 else f" (failed: killed by signal {-code})"
 
 
-def _row(table: LatencyTable, name: str, summary: Summary, gap_ns: int, style: str = "") -> None:
+def _add_row(table: LatencyTable, name: str, summary: Summary, gap_ns: int, style: str = "") -> None:
     times = (summary.mean, summary.minimum, summary.maximum, summary.median, summary.deviation, summary.percentile_99)
-    table.add_row(name, summary.count, [time_ns / MS for time_ns in (*times, gap_ns)], style)
+    table.add_row(name, summary.count, [time_ns / NS_PER_MS for time_ns in (*times, gap_ns)], style)
 
 
-def _client_json(bench: Bench, client: BenchClient) -> dict[str, Any]:
+def _client_to_json(bench: Bench, client: BenchClient) -> dict[str, Any]:
     sessions = [session.client for session in client.sessions]
     return (
         {"process": client.process, "client": sessions[0]}
         | ({"sessions": sessions} if len(sessions) > 1 else {})
-        | _numbers(bench, [client])
-        | {"rtt_ms": _ms(summarize(client.rtts_ns)), "longest_gap_ms": round(client.gap.longest_ns / MS, 3)}
-        | {"reconnects": _reconnects(client.pools)}
+        | _count_outcomes(bench, [client])
+        | {
+            "rtt_ms": _summary_to_ms(summarize(client.rtts_ns)),
+            "longest_gap_ms": round(client.gap.longest_ns / NS_PER_MS, 3),
+        }
+        | {"reconnects": _count_reconnects(client.pools)}
     )
 
 
-def _numbers(bench: Bench, clients: list[BenchClient]) -> dict[str, int]:
+def _count_outcomes(bench: Bench, clients: list[BenchClient]) -> dict[str, int]:
     return {
         "sent": sum(client.sent for client in clients),
         "answered": sum(client.answered for client in clients),
         "reads_without_slots": sum(client.reads for client in clients),
-        bench.side.rejected_key: sum(client.rejected for client in clients),
+        bench.app_cli.rejected_key: sum(client.rejected for client in clients),
         "refused": sum(client.refused for client in clients),
         "unknown": sum(client.unknown for client in clients),
     }
 
 
-def _ms(summary: Summary) -> dict[str, float]:
+def _summary_to_ms(summary: Summary) -> dict[str, float]:
     return {
         "count": summary.count,
-        "mean": round(summary.mean / MS, 6),
-        "min": round(summary.minimum / MS, 6),
-        "max": round(summary.maximum / MS, 6),
-        "median": round(summary.median / MS, 6),
-        "stdev": round(summary.deviation / MS, 6),
-        "p99": round(summary.percentile_99 / MS, 6),
+        "mean": round(summary.mean / NS_PER_MS, 6),
+        "min": round(summary.minimum / NS_PER_MS, 6),
+        "max": round(summary.maximum / NS_PER_MS, 6),
+        "median": round(summary.median / NS_PER_MS, 6),
+        "stdev": round(summary.deviation / NS_PER_MS, 6),
+        "p99": round(summary.percentile_99 / NS_PER_MS, 6),
     }
 
 
-def _rtts(bench: Bench) -> list[int]:
+def _collect_rtts(bench: Bench) -> list[int]:
     return [rtt for client in bench.clients for rtt in client.rtts_ns]
 
 
-def _worst(bench: Bench) -> BenchClient:
+def _find_worst_client(bench: Bench) -> BenchClient:
     return max(bench.clients, key=lambda client: client.gap.longest_ns)
 
 
-def _gap(bench: Bench) -> dict[str, Any]:
-    """The longest gap of any client, and how much of it that client spent waiting for timeouts."""
-    client = _worst(bench)
+def _summarize_longest_gap(bench: Bench) -> dict[str, Any]:
+    """Return the longest gap of any client, including the fraction spent waiting for timeouts."""
+    client = _find_worst_client(bench)
     length_ns, end_ns = client.gap.longest_ns, client.gap.longest_end_ns
     waits = [
-        (move.time_ns - int(move.waited_s * NS), move.time_ns)
+        (event.time_ns - int(event.waited_s * NS_PER_S), event.time_ns)
         for pool in client.pools
-        for move in pool.moves
-        if move.cause in TIMEOUTS
+        for event in pool.reconnect_events
+        if event.cause in TIMEOUT_CAUSES
     ]
     waited_ns = overlap_ns(end_ns - length_ns, end_ns, waits)
     return {
-        "ms": round(length_ns / MS, 3),
+        "ms": round(length_ns / NS_PER_MS, 3),
         "process": client.process,
         "start_ns": end_ns - length_ns,
         "end_ns": end_ns,
@@ -233,5 +251,5 @@ def _gap(bench: Bench) -> dict[str, Any]:
     }
 
 
-def _reconnects(pools: Sequence[Pool]) -> dict[str, int]:
-    return {cause: sum(pool.reconnects[cause] for pool in pools) for cause in CAUSES}
+def _count_reconnects(pools: Sequence[Pool]) -> dict[str, int]:
+    return {cause: sum(pool.reconnects[cause] for pool in pools) for cause in RECONNECT_CAUSES}

@@ -1,31 +1,31 @@
-"""Round-trip times and gaps, as the lab asks for them. Pure functions; times are integers in nanoseconds."""
+"""Round-trip time statistics and availability gaps. All input times are integer nanoseconds."""
 
 import math
 from collections.abc import Iterable, Sequence
 
 import msgspec
 
-PERCENTILE_METHOD = "nearest rank: the smallest observed value that at least 99 % of the values do not exceed"
+PERCENTILE_METHOD = "nearest rank: the smallest observed value that at least 99% of the values do not exceed"
 DEVIATION_METHOD = "sample (n-1)"
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """Statistics of round-trip times, in nanoseconds. All zero when `count` is."""
+    """Round-trip time statistics in nanoseconds. All fields are zero if there are no samples."""
 
     count: int
     mean: float
     minimum: int
     maximum: int
     median: float
-    """The middle value, or the mean of the two middle ones."""
+    """The middle value, or the mean of the two middle values."""
     deviation: float
-    """Standard deviation of the sample (divided by n-1); 0 for a single value."""
+    """The sample (n-1) standard deviation, or 0 for a single value."""
     percentile_99: int
-    """By nearest rank, see PERCENTILE_METHOD."""
+    """The 99th percentile by the nearest-rank method."""
 
 
 def summarize(values: Iterable[int]) -> Summary:
-    """Describe the values. Exact but for one rounding: sums are integers."""
+    """Compute summary statistics, using exact integer sums to avoid accumulating rounding errors."""
     ordered = sorted(values)
     count = len(ordered)
     if not count:
@@ -35,74 +35,74 @@ def summarize(values: Iterable[int]) -> Summary:
     median = float(ordered[middle]) if count % 2 else (ordered[middle - 1] + ordered[middle]) / 2
     deviation = 0.0
     if count > 1:
-        # n * sum(x^2) - sum(x)^2 is the n-fold sum of squared distances, without cancellation as it is an integer.
+        # n * sum(x^2) - sum(x)^2 is n times the sum of squared deviations. Integers avoid catastrophic cancellation.
         scaled = count * sum(value * value for value in ordered) - total * total
         deviation = math.sqrt(scaled / (count * (count - 1)))
     return Summary(count, total / count, ordered[0], ordered[-1], median, deviation, percentile(ordered, 99))
 
 
 def percentile(ordered: Sequence[int], percent: int) -> int:
-    """The value of nearest rank ceil(percent/100 * n) of a sorted sequence that is not empty; 0 < percent <= 100."""
+    """Return the nearest-rank percentile of a sorted, non-empty sequence, for 0 < percent <= 100."""
     assert ordered
     assert 0 < percent <= 100
     return ordered[-(-percent * len(ordered) // 100) - 1]
 
 
 class GapMeter:
-    """The longest time in which a client got no answer although it was waiting for one.
+    """A tracker for the longest time that a client waited without receiving a result.
 
-    A gap begins with an answer, or with a request when none was unanswered before, and ends with the next answer. A
-    request that ends without an answer does not end it.
+    A gap starts at a result, or when an idle client sends a request, and ends at the next result. A failed request does
+    not end it.
     """
 
-    __slots__ = ("_is_open", "_since_ns", "last_ns", "longest_end_ns", "longest_ns", "longest_sent_ns")
+    __slots__ = ("_is_waiting", "_since_ns", "last_ns", "longest_end_ns", "longest_ns", "longest_sent_ns")
 
     def __init__(self) -> None:
         self.longest_ns = 0
         self.last_ns = 0
-        """The latest gap, or how far one has grown that goes on."""
+        """The length of the latest gap, which is still open if the latest request failed."""
         self.longest_end_ns = 0
-        """When the longest gap ended, on the clock of the arguments."""
+        """The time at which the longest gap ended."""
         self.longest_sent_ns = 0
-        """When the request left, for the last time, whose answer ended it; 0: it ended without an answer."""
-        self._is_open = False
+        """The last send time of the request whose result ended the longest gap, or 0 if no result ended it."""
+        self._is_waiting = False
         self._since_ns = 0
 
-    def begin(self, now_ns: int) -> None:
-        """A request was made when none was unanswered."""
-        if not self._is_open:
-            self._is_open = True
+    def start_waiting(self, now_ns: int) -> None:
+        """Start a gap when an idle client sends a request."""
+        if not self._is_waiting:
+            self._is_waiting = True
             self._since_ns = now_ns
 
-    def answered(self, now_ns: int, sent_ns: int = 0) -> None:
-        """A request that was last sent at `sent_ns` was answered."""
+    def on_reply(self, now_ns: int, sent_ns: int = 0) -> None:
+        """End the current gap with the result of a request last sent at `sent_ns`, and start the next gap."""
         gap_ns = self.last_ns = now_ns - self._since_ns
         if gap_ns > self.longest_ns:
             self.longest_ns, self.longest_end_ns, self.longest_sent_ns = gap_ns, now_ns, sent_ns
         self._since_ns = now_ns
 
-    def failed(self, now_ns: int) -> None:
-        """A request ended without an answer."""
+    def on_failure(self, now_ns: int) -> None:
+        """Record the length of the current gap so far, without ending it."""
         since_ns = self._since_ns
-        self.answered(now_ns)
+        self.on_reply(now_ns)
         self._since_ns = since_ns
 
     def end(self) -> None:
-        """The last request that was unanswered was answered."""
-        self._is_open = False
+        """Mark the client as idle after its last pending request returns a result."""
+        self._is_waiting = False
 
     def waiting_ns(self, now_ns: int) -> int:
-        """How long it has been waiting by now."""
-        return now_ns - self._since_ns if self._is_open else 0
+        """Return the length of the current gap, or 0 if the client is idle."""
+        return now_ns - self._since_ns if self._is_waiting else 0
 
 
 def overlap_ns(start_ns: int, stop_ns: int, spans: Iterable[tuple[int, int]]) -> int:
-    """How much of [start, stop) the union of `spans` (each start, stop) covers."""
+    """Return how much of [start_ns, stop_ns) is covered by the union of the (start, stop) intervals in `spans`."""
     covered = 0
-    reached = start_ns
-    for begin, end in sorted(spans):
-        first, last = max(begin, reached), min(end, stop_ns)
+    cursor = start_ns
+    for span_start, span_stop in sorted(spans):
+        first, last = max(span_start, cursor), min(span_stop, stop_ns)
         if first < last:
             covered += last - first
-            reached = last
+            cursor = last
     return covered

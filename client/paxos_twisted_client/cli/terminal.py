@@ -1,4 +1,4 @@
-"""Where the manual mode reads its lines: a terminal with history and completion, or a pipe."""
+"""Input sources for manual mode: an interactive terminal with history and completion, or a pipe."""
 
 import asyncio
 import queue
@@ -19,158 +19,161 @@ from rich.console import Console
 from rich.text import Text
 from twisted.internet.defer import Deferred
 
-from paxos_twisted.common.user_dirs import own_folder
+from paxos_twisted.common.user_dirs import ensure_user_state_dir
 
 
-class Cancelled(Exception):
-    """The person pressed Ctrl-C: forget what was begun."""
+class PromptCanceledError(Exception):
+    """The user pressed Ctrl-C to discard the current command."""
 
 
 def print_line(console: Console, line: Text) -> None:
-    """Print a line: on a terminal broken between words, into a pipe or a file as it is."""
+    """Print a line, word-wrapped on a terminal and unwrapped otherwise."""
     console.print(line, soft_wrap=not console.is_terminal)
 
 
 class Terminal(Protocol):
-    """Something that can be asked for a line."""
+    """A source of input lines. Its read methods raise `PromptCanceledError` on Ctrl-C."""
 
     is_interactive: bool
 
-    async def command(self) -> str | None:
-        """The next command, None at the end. Raises Cancelled."""
+    async def read_command(self) -> str | None:
+        """Return the next command line, or None at the end of input."""
         ...
 
-    async def answer(self, question: str, words: Iterable[str]) -> str | None:
-        """The answer to a question, None at the end. `words` are offered for completion. Raises Cancelled."""
+    async def read_argument(self, label: str, completions: Iterable[str]) -> str | None:
+        """Prompt with `label` and return the response, or None at the end of input."""
         ...
 
-    def aside(self, show: Callable[[], None]) -> None:
-        """Print something at any time, without disturbing what is being typed."""
+    def print_above_prompt(self, show: Callable[[], None]) -> None:
+        """Call `show` to print output without disturbing the line being edited."""
         ...
 
 
 class PipeTerminal:
-    """Lines from a pipe or a file, read by a thread as they are wanted: a file cannot be watched by a reactor."""
+    """Input from a pipe or file. A thread reads lines on demand, because a reactor cannot poll regular files."""
 
     is_interactive = False
 
     def __init__(self, reactor: Any, file: IO[str]) -> None:
         self._reactor = reactor
         self._file = file
-        self._wanted: queue.SimpleQueue[Deferred[str | None]] = queue.SimpleQueue()
-        # A daemon, so that a line that never comes does not keep the program alive.
-        threading.Thread(target=self._read, name="stdin", daemon=True).start()
+        self._read_requests: queue.SimpleQueue[Deferred[str | None]] = queue.SimpleQueue()
+        # Use a daemon thread, so that a blocked read does not prevent the process from exiting.
+        threading.Thread(target=self._read_loop, name="stdin", daemon=True).start()
 
-    async def command(self) -> str | None:
-        """The next line that is neither empty nor a comment (#)."""
-        while (line := await self._line()) is not None:
+    async def read_command(self) -> str | None:
+        """Return the next line that is neither blank nor a `#` comment, or None at the end of input."""
+        while (line := await self._read_line()) is not None:
             if line.strip() and not line.lstrip().startswith("#"):
                 return line.strip()
         return None
 
-    async def answer(self, question: str, words: Iterable[str]) -> str | None:
-        """The next line. Questions are not printed: nobody reads them."""
-        return await self._line()
+    async def read_argument(self, label: str, completions: Iterable[str]) -> str | None:
+        """Return the next line without printing a prompt."""
+        return await self._read_line()
 
-    def aside(self, show: Callable[[], None]) -> None:
-        """Nothing is being typed."""
+    def print_above_prompt(self, show: Callable[[], None]) -> None:
         show()
 
-    async def _line(self) -> str | None:
+    async def _read_line(self) -> str | None:
         line: Deferred[str | None] = Deferred()
-        self._wanted.put(line)
+        self._read_requests.put(line)
         return await line
 
-    def _read(self) -> None:
+    def _read_loop(self) -> None:
         while True:
-            wanted = self._wanted.get()
+            request = self._read_requests.get()
             try:
                 line = self._file.readline()
             except (OSError, ValueError):
                 line = ""
-            self._reactor.callFromThread(wanted.callback, line.rstrip("\n") if line else None)
+            self._reactor.callFromThread(request.callback, line.rstrip("\n") if line else None)
 
 
 class PromptTerminal:
-    """A terminal. Needs a reactor that runs on asyncio."""
+    """An interactive terminal. It requires the asyncio reactor."""
 
     is_interactive = True
 
-    def __init__(self, name: str, words: dict[str, str], toolbar: Callable[[], str]) -> None:
-        """`name` stands before the prompt; `words` are the commands with a short explanation each; `toolbar` is shown
-        at the bottom."""
+    def __init__(self, name: str, completions: dict[str, str], toolbar: Callable[[], str]) -> None:
+        """Set up the prompts.
+
+        Args:
+            name: The application name, used for the prompt and the history file.
+            completions: The command names, mapped to their help text.
+            toolbar: Returns the text of the bottom toolbar.
+        """
         self._prompt = HTML("<b><ansicyan>{}&gt;</ansicyan></b> ").format(name)
         self._toolbar = toolbar
-        self._commands: PromptSession[str] = PromptSession(
-            history=_history(name),
+        self._command_session: PromptSession[str] = PromptSession(
+            history=_open_history(name),
             auto_suggest=AutoSuggestFromHistory(),
-            completer=_Words(words),
+            completer=_CommandCompleter(completions),
             complete_style=CompleteStyle.COLUMN,
             complete_while_typing=False,
-            bottom_toolbar=self._bottom,
+            bottom_toolbar=self._render_toolbar,
             refresh_interval=0.5,
-            interrupt_exception=Cancelled,  # asyncio lets a KeyboardInterrupt end the whole loop
+            interrupt_exception=PromptCanceledError,  # A KeyboardInterrupt would stop the asyncio loop.
         )
-        self._answers: PromptSession[str] = PromptSession(
+        self._argument_session: PromptSession[str] = PromptSession(
             history=InMemoryHistory(),
-            bottom_toolbar=self._bottom,
+            bottom_toolbar=self._render_toolbar,
             refresh_interval=0.5,
-            interrupt_exception=Cancelled,
+            interrupt_exception=PromptCanceledError,
         )
 
-    def erase_lines(self) -> None:
-        """A line disappears once it is typed: the program shows what became of it."""
-        self._commands.app.erase_when_done = True
+    def erase_submitted_lines(self) -> None:
+        """Erase each line once it is submitted, for screens that echo it themselves."""
+        self._command_session.app.erase_when_done = True
 
-    async def command(self) -> str | None:
-        """A line at the main prompt."""
-        return await self._ask(self._commands, self._prompt, None)
+    async def read_command(self) -> str | None:
+        return await self._run_prompt(self._command_session, self._prompt, None)
 
-    async def answer(self, question: str, words: Iterable[str]) -> str | None:
-        """A line behind a question."""
-        return await self._ask(self._answers, f"  {question}: ", _Words(dict.fromkeys(words, "")))
+    async def read_argument(self, label: str, completions: Iterable[str]) -> str | None:
+        return await self._run_prompt(
+            self._argument_session, f"  {label}: ", _CommandCompleter(dict.fromkeys(completions, ""))
+        )
 
-    def aside(self, show: Callable[[], None]) -> None:
-        """Above the prompt, if there is one now."""
+    def print_above_prompt(self, show: Callable[[], None]) -> None:
         if get_app_or_none() is None:
             show()
         else:
             run_in_terminal(show)
 
-    async def _ask(self, session: "PromptSession[str]", text: Any, completer: Completer | None) -> str | None:
-        arguments: dict[str, Any] = {} if completer is None else {"completer": completer}
-        # Twisted owns the signal handlers; in raw mode Ctrl-C comes as a key anyhow.
-        prompt = session.prompt_async(text, handle_sigint=False, **arguments)
+    async def _run_prompt(self, session: "PromptSession[str]", text: Any, completer: Completer | None) -> str | None:
+        kwargs: dict[str, Any] = {} if completer is None else {"completer": completer}
+        # Twisted manages the signal handlers. In raw mode, Ctrl-C arrives as a key press anyway.
+        prompt = session.prompt_async(text, handle_sigint=False, **kwargs)
         try:
             return await Deferred.fromFuture(asyncio.ensure_future(prompt))
         except EOFError:
             return None
 
-    def _bottom(self) -> str:
+    def _render_toolbar(self) -> str:
         return f" {self._toolbar()} "
 
 
-class _Words(Completer):
-    """Completes the first word of a line."""
+class _CommandCompleter(Completer):
+    """A completer for the first word of a line."""
 
-    def __init__(self, words: dict[str, str]) -> None:
-        self._words = words
+    def __init__(self, completions: dict[str, str]) -> None:
+        self._completions = completions
 
     def get_completions(self, document: Document, complete_event: object) -> Iterable[Completion]:
-        typed = document.text_before_cursor.lstrip()
-        if " " in typed:
+        prefix = document.text_before_cursor.lstrip()
+        if " " in prefix:
             return
-        for word, meaning in self._words.items():
-            if word.startswith(typed.lower()):
-                yield Completion(word, start_position=-len(typed), display_meta=meaning)
+        for word, help_text in self._completions.items():
+            if word.startswith(prefix.lower()):
+                yield Completion(word, start_position=-len(prefix), display_meta=help_text)
 
 
-def _history(name: str) -> History:
-    """Typed commands, kept in the user's own folder."""
+def _open_history(name: str) -> History:
+    """Open the user's command history file, falling back to an in-memory history."""
     try:
-        path = own_folder() / f"{name}client-history"
+        path = ensure_user_state_dir() / f"{name}client-history"
         path.touch(mode=0o600)
     except OSError as error:
-        print(f"commands are not kept: {error.filename}: {error.strerror}", file=sys.stderr)
+        print(f"cannot save command history: {error.filename}: {error.strerror}", file=sys.stderr)
         return InMemoryHistory()
     return FileHistory(str(path))

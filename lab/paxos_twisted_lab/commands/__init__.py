@@ -1,1 +1,1 @@
-"""paxoscluster: the commands about clusters of this machine."""
+"""The `paxoscluster` command-line interface."""

@@ -1,4 +1,4 @@
-"""The stories of paxoscluster about chats and auctions: all-in-one runs, and the experiments of our sources."""
+"""The `paxoscluster` commands that run the chat and auction experiments."""
 
 import re
 from concurrent.futures import ProcessPoolExecutor
@@ -12,152 +12,179 @@ from rich.console import Console
 
 from paxos_twisted.cli.command_line import DurationType
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted_lab.commands.runner import end, needs_processes, screen, story_options, tell, told
-from paxos_twisted_lab.experiment import Play, Show
+from paxos_twisted_lab.commands.runner import (
+    experiment_options,
+    make_step_reporter,
+    report_and_exit,
+    require_processes,
+    run_and_exit,
+    run_experiment,
+)
+from paxos_twisted_lab.experiment import Experiment, Reporter
 from paxos_twisted_lab.experiments import auction as auctions
 from paxos_twisted_lab.experiments import chat as chats
 from paxos_twisted_lab.local.cluster import LocalCluster
-from paxos_twisted_lab.report.model import Run
+from paxos_twisted_lab.report.model import Report
 
-# These runs are about primaries that die: a leaderless engine has none. (paxoscluster soak breaks that one.)
-_engine = click.option(
+# These experiments kill the leader, so they exclude EPaxos. Use `paxoscluster soak` to test that engine.
+_engine_option = click.option(
     "--engine",
     type=click.Choice([name for name in ENGINES if name != "epaxos"]),
     default="multipaxos",
     show_default=True,
 )
-_messages = click.option(
-    "-n", "--messages", type=click.IntRange(1, 100_000), default=20, show_default=True, help="Messages of each client."
+_messages_option = click.option(
+    "-n",
+    "--messages",
+    type=click.IntRange(1, 100_000),
+    default=20,
+    show_default=True,
+    help="Number of messages per client.",
 )
-_chat_world = needs_processes("it compares files that the nodes write")
-_auction_world = needs_processes("it runs the program auctionclient")
+_chat_backend_option = require_processes("it compares files that the nodes write")
+_auction_backend_option = require_processes("it runs auctionclient as a subprocess")
 
 
-def play_chat(title: str, show: Show | None = None, *, directory: Path | None, f: int = 1, **about: Any) -> Run:
-    """One experiment of the chat. `about`: arguments of the story, `engine` and `seed`."""
-    cluster = {"engine": about.pop("engine", "multipaxos"), "seed": about.pop("seed", None), "application": "chat"}
+def run_chat(
+    title: str, reporter: Reporter | None = None, *, directory: Path | None, f: int = 1, **options: Any
+) -> Report:
+    """Run one chat experiment. `options` contains the script's arguments, and optionally `engine` and `seed`."""
+    cluster_options = {
+        "engine": options.pop("engine", "multipaxos"),
+        "seed": options.pop("seed", None),
+        "application": "chat",
+    }
 
     def prepare(cluster: LocalCluster) -> None:
-        chats.prepare(cluster, about.get("loss", 0.0), about.get("skip_slots", ()))
+        chats.prepare(cluster, options.get("loss", 0.0), options.get("skip_slots", ()))
 
-    async def story(play: Play) -> None:
-        await chats.chat(play, **about)
+    async def script(experiment: Experiment) -> None:
+        await chats.chat(experiment, **options)
 
-    return told("chat", title, story, show or Show(), prepare=prepare, f=f, directory=directory, **cluster)
+    return run_experiment(
+        "chat", title, script, reporter or Reporter(), prepare=prepare, f=f, directory=directory, **cluster_options
+    )
 
 
 @click.command()
 @click.option("--clients", type=click.IntRange(1, 64), default=3, show_default=True, help="Number of clients.")
-@_messages
+@_messages_option
 @click.option(
-    "--kills", type=click.IntRange(0, 4), default=0, show_default=True, help="How often the leader is killed."
+    "--kills", type=click.IntRange(0, 4), default=0, show_default=True, help="Number of times to kill the leader."
 )
-@click.option(
-    "--loss", type=click.FloatRange(0, 0.5), default=0.0, help="Lose this share of all messages, 0.05 for 5 %."
-)
-@click.option("--timeout", type=DurationType(), help="Time limit for a silent node, such as 400ms.")
-@click.option("--skip-slots", help="Slots that the first leader leaves out, such as 4,7. It is killed afterwards.")
+@click.option("--loss", type=click.FloatRange(0, 0.5), default=0.0, help="Fraction of messages to drop, such as 0.05.")
+@click.option("--timeout", type=DurationType(), help="Client read timeout, such as 400ms.")
+@click.option("--skip-slots", help="Slots that the first leader skips before it is killed, such as 4,7.")
 @click.option(
     "--config", "config", type=click.Path(dir_okay=False, path_type=Path), help="Write the configuration to this file."
 )
-@_engine
-@_chat_world
-@story_options
+@_engine_option
+@_chat_backend_option
+@experiment_options
 def chat(
-    timeout: float | None, skip_slots: str | None, config: Path | None, report: Path | None, output: str, **about: Any
+    timeout: float | None, skip_slots: str | None, config: Path | None, report: Path | None, output: str, **options: Any
 ) -> None:
-    """Run a chat, and compare the logs of all nodes."""
-    skips, f = _slots(skip_slots), about["f"]
-    if about["kills"] > f:
+    """Run a chat workload and compare the nodes' logs."""
+    skips, f = _parse_slots(skip_slots), options["f"]
+    if options["kills"] > f:
         raise click.UsageError(
-            f"--kills: {about['kills']} dead replicas of {2 * f + 1} leave no majority; -f {about['kills']} would do"
+            f"--kills: killing {options['kills']} of {2 * f + 1} replicas would leave no quorum; use -f "
+            f"{options['kills']}"
         )
     if skips:
-        about["kills"] = 1  # whoever skipped them must go, or nothing behind them is ever applied
-        if about["clients"] < chats.clients_needed(skips):
+        options["kills"] = 1  # Only a new leader fills the gaps, and nothing after them is applied until then.
+        if options["clients"] < chats.count_required_clients(skips):
             raise click.UsageError(
-                f"--skip-slots: with {about['clients']} clients, each of which waits for its answer, nothing would "
-                f"come behind slot {max(skips)}; say --clients {chats.clients_needed(skips)}"
+                f"--skip-slots: {options['clients']} clients are too few to propose a command after slot "
+                f"{max(skips)}; use --clients {chats.count_required_clients(skips)}"
             )
-    out = Console(markup=False, highlight=False, quiet=output == "json")
-    run = play_chat("A chat", screen(out), skip_slots=skips, read_s=timeout, **about)
+    console = Console(markup=False, highlight=False, quiet=output == "json")
+    result = run_chat("Chat", make_step_reporter(console), skip_slots=skips, read_timeout_s=timeout, **options)
     if config is not None:
-        config.write_text(run.settings, encoding="utf-8")
-    end(run, out, report, output, is_brief=True)
+        config.write_text(result.settings, encoding="utf-8")
+    report_and_exit(result, console, report, output, is_brief=True)
 
 
 @click.command("chat-tests")
-@_messages
+@_messages_option
 @click.option("--clients", type=click.IntRange(1, 64), default=3, show_default=True)
-@click.option("--only", type=click.IntRange(1, 5), multiple=True, help="Only this experiment. May be repeated.")
+@click.option("--only", type=click.IntRange(1, 5), multiple=True, help="Run only this experiment. May be repeated.")
 @click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
-@_chat_world
+@_chat_backend_option
 def chat_tests(messages: int, clients: int, only: tuple[int, ...], output: str) -> None:
-    """Play the five experiments of the chat text.
+    """Run the five experiments of the chat assignment.
 
-    1 normal operation; 2 the leader dies; 3 it dies f times; 4 skipped slots become no-ops; 5 messages are lost. Each
-    uses a cluster of its own, and compares the logs of all nodes.
+    They are: (1) normal operation, (2) a leader crash, (3) f leader crashes, (4) skipped slots and (5) message loss.
+    Each starts a new cluster and compares the logs of all nodes.
     """
-    out = Console(markup=False, highlight=False, quiet=output == "json")
-    runs = []
-    # A process for each, as Twisted's reactor runs only once in one.
+    console = Console(markup=False, highlight=False, quiet=output == "json")
+    results = []
+    # Twisted's reactor cannot be restarted, so each experiment needs its own process.
     with ProcessPoolExecutor(1, get_context("spawn"), max_tasks_per_child=1) as pool:
-        for title, about in chats.EXPERIMENTS.items():
+        for title, options in chats.EXPERIMENTS.items():
             if not only or int(title[0]) in only:
                 click.echo(title, err=True)
-                arguments = {"directory": None, "messages": messages, "clients": clients, **about}
-                runs.append(pool.submit(partial(play_chat, title, **arguments)).result())
-    scenes = [scene for run in runs for scene in run.scenarios]
-    end(Run("chat-tests", "The experiments of the chat's text", scenes, runs[0].facts), out, None, output)
+                arguments = {"directory": None, "messages": messages, "clients": clients, **options}
+                results.append(pool.submit(partial(run_chat, title, **arguments)).result())
+    scenarios = [scenario for result in results for scenario in result.scenarios]
+    report_and_exit(
+        Report("chat-tests", "Chat assignment experiments", scenarios, results[0].environment), console, None, output
+    )
 
 
-def _slots(text: str | None) -> tuple[int, ...]:
+def _parse_slots(text: str | None) -> tuple[int, ...]:
     if not text:
         return ()
     if not re.fullmatch(r"\d{1,9}(,\d{1,9})*", text):
-        raise click.UsageError(f"--skip-slots: {text!r} are no slots; write 4,7,8")
-    return tuple(sorted({int(word) for word in text.split(",")}))
+        raise click.UsageError(f"--skip-slots: expected comma-separated slot numbers such as 4,7,8, got {text!r}")
+    return tuple(sorted({int(slot) for slot in text.split(",")}))
 
 
 @click.command()
 @click.option("--bidders", type=click.IntRange(1, 1000), default=50, show_default=True)
-@click.option("--seconds", type=click.FloatRange(1, 3600), default=45.0, show_default=True, help="Its duration.")
 @click.option(
-    "--kills", type=click.IntRange(0, 20), default=2, show_default=True, help="How often the leader is killed."
+    "--seconds", type=click.FloatRange(1, 3600), default=45.0, show_default=True, help="Duration of the auction."
 )
 @click.option(
-    "--every", type=click.IntRange(1), default=500, show_default=True, help="Milliseconds between two bids of a bidder."
+    "--kills", type=click.IntRange(0, 20), default=2, show_default=True, help="Number of times to kill the leader."
 )
 @click.option(
-    "--answer-delay",
+    "--interval",
+    type=click.IntRange(1),
+    default=500,
+    show_default=True,
+    help="Milliseconds between each bidder's bids.",
+)
+@click.option(
+    "--reply-delay",
     type=click.IntRange(0, 10_000),
     default=100,
     show_default=True,
-    help="Delay of the answer to each bid, in milliseconds.",
+    help="Delay before replying to each bid, in milliseconds.",
 )
-@_engine
-@_auction_world
-@story_options
-def auction(bidders: int, seconds: float, kills: int, every: int, answer_delay: int, **options: Any) -> None:
-    """Run an auction while the leader is killed.
+@_engine_option
+@_auction_backend_option
+@experiment_options
+def auction(bidders: int, seconds: float, kills: int, interval: int, reply_delay: int, **options: Any) -> None:
+    """Run an auction while killing the leader.
 
-    No confirmed bid may be lost, and there must be one winner.
+    Checks that no acknowledged bid is lost and that there is exactly one winner.
     """
 
     def prepare(cluster: LocalCluster) -> None:
-        cluster.options = {node: ["--answer-delay", f"{answer_delay}ms"] for node in cluster.members}
+        cluster.options = {node: ["--reply-delay", f"{reply_delay}ms"] for node in cluster.members}
 
-    async def story(play: Play) -> None:
-        await auctions.auction(play, bidders, seconds, kills, every)
+    async def script(experiment: Experiment) -> None:
+        await auctions.auction(experiment, bidders, seconds, kills, interval)
 
-    tell("auction", "An auction whose primary is killed", story, prepare=prepare, application="auction", **options)
+    run_and_exit("auction", "Auction with leader crashes", script, prepare=prepare, application="auction", **options)
 
 
 @click.command("auction-steps")
-@_engine
-@_auction_world
-@story_options
+@_engine_option
+@_auction_backend_option
+@experiment_options
 def auction_steps(**options: Any) -> None:
-    """Play the twelve steps of the auction text."""
-    title = "The twelve steps of the auction's text"
-    tell("auction-steps", title, auctions.steps, application="auction", **options)
+    """Run the twelve steps of the auction assignment."""
+    title = "Auction assignment walkthrough"
+    run_and_exit("auction-steps", title, auctions.run_walkthrough, application="auction", **options)

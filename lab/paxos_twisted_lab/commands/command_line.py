@@ -1,4 +1,4 @@
-"""Options that the commands of paxoscluster share."""
+"""Options shared by the `paxoscluster` commands."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -7,28 +7,33 @@ from typing import Any, TypeVar
 import click
 
 from paxos_twisted.common.limits import NODES_MAX
-from paxos_twisted.config.discovery import LOCAL_DIRECTORY, nearby_directory
+from paxos_twisted.config.discovery import LOCAL_DIRECTORY, discover_cluster_dir
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def directory_option(function: Function) -> Function:
-    """Add --dir. Without it, a command looks for its cluster as clients do; only `up` makes one here."""
-    is_new = function.__name__ == "up"
+    """Add the `--dir` option. Every command except `up` defaults to discovering the cluster as clients do."""
+    creates_cluster = function.__name__ == "up"
     return click.option(
         "--dir",
         "directory",
         type=click.Path(file_okay=False, path_type=Path),
-        default=LOCAL_DIRECTORY if is_new else nearby_directory,
+        default=LOCAL_DIRECTORY if creates_cluster else discover_cluster_dir,
         envvar="PAXOS_CLUSTER_DIR",
         show_envvar=True,
-        help=f"Folder of the cluster. Default: {LOCAL_DIRECTORY if is_new else 'the one in clusters/ that runs'}.",
+        help=f"Cluster directory. Default: {LOCAL_DIRECTORY if creates_cluster else 'the running one in clusters/'}.",
     )(function)
 
 
 def f_option(function: Function) -> Function:
-    """Add -f."""
-    most = (NODES_MAX - 1) // 2
+    """Add the `-f` option, which sets the number of failures to tolerate."""
+    f_max = (NODES_MAX - 1) // 2
     return click.option(
-        "-f", "f", type=click.IntRange(1, most), default=1, show_default=True, help="Nodes that may fail, of 2f+1."
+        "-f",
+        "f",
+        type=click.IntRange(1, f_max),
+        default=1,
+        show_default=True,
+        help="Number of failures to tolerate (2f+1 nodes).",
     )(function)

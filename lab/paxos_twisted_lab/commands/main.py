@@ -1,4 +1,4 @@
-"""The commands of `paxoscluster`: a whole cluster on this machine, to play with, to show, and to torture."""
+"""The `paxoscluster` entry point, and its commands for managing a local cluster."""
 
 import signal
 import sys
@@ -14,88 +14,90 @@ from rich.live import Live
 from rich.text import Text
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.consistency_check import LEADERLESS, is_served
+from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES, is_available
 from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.cli.click_group import Program
-from paxos_twisted.cli.command_line import EXIT_CODES, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail
-from paxos_twisted.cli.tables import cluster_screen
-from paxos_twisted.cli.watch import Screen, Stories
+from paxos_twisted.cli.click_group import ProgramGroup
+from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail
+from paxos_twisted.cli.tables import render_cluster_status
+from paxos_twisted.cli.watch import TraceMerger, TracePrinter
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.certificates import make_certificates
+from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY
-from paxos_twisted.config.option_aliases import Spelling, respell
+from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.security.identity import IdentityError
 from paxos_twisted_lab.commands.command_line import directory_option, f_option
-from paxos_twisted_lab.local.cluster import CONFIG, FROZEN, GONE, RUNNING, ClusterError, LocalCluster
+from paxos_twisted_lab.local.cluster import CONFIG_FILE, EXITED, PAUSED, RUNNING, ClusterError, LocalCluster
 from paxos_twisted_lab.local.ports import are_free
 
-REFRESH_S: Final = 0.25
+REFRESH_INTERVAL_S: Final = 0.25
 
-PLACES: Final = {
+COMMANDS_BY_MODULE: Final = {
     "app_experiments": ("auction", "auction-steps", "chat", "chat-tests"),
-    "maelstrom": ("judge",),
-    "ui": ("page",),
-    "experiments": ("course", "demo", "experiment", "failover", "soak"),
+    "maelstrom": ("maelstrom",),
+    "ui": ("ui",),
+    "experiments": ("demo", "epaxos-examples", "experiment", "failover", "soak"),
 }
-"""Where the other commands are. They take longer to load than the nodes to start."""
+"""Commands by defining module. These are imported lazily, because importing them is slower than starting a node."""
 
-ELSEWHERE: Final = {
-    name: f"{__package__}.{module}:{name.replace('-', '_')}" for module, names in PLACES.items() for name in names
+LAZY_COMMANDS: Final = {
+    name: f"{__package__}.{module}:{name.replace('-', '_')}"
+    for module, names in COMMANDS_BY_MODULE.items()
+    for name in names
 }
 
-SPELLINGS: Final = {
-    "-c": Spelling("--config"),
-    "-loss": Spelling("--loss"),
-    "-timeout": Spelling("--timeout", unit="s"),
-    "-skip_slots": Spelling("--skip-slots"),
-    "-client_n": Spelling("--clients"),
+OPTION_ALIASES: Final = {
+    "-c": OptionAlias("--config"),
+    "-loss": OptionAlias("--loss"),
+    "-timeout": OptionAlias("--timeout", unit="s"),
+    "-skip_slots": OptionAlias("--skip-slots"),
+    "-client_n": OptionAlias("--clients"),
 }
-"""Options of the all-in-one run as the chat's text writes them."""
+"""Option aliases that match the spelling in the chat assignment."""
 
 
 @click.group(
-    cls=Program,
-    elsewhere=ELSEWHERE,
+    cls=ProgramGroup,
+    lazy_commands=LAZY_COMMANDS,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog=EXIT_CODES,
+    epilog=EXIT_CODES_HELP,
 )
 @click.version_option(__version__, "-V", "--version", prog_name="paxoscluster")
 def cli() -> None:
-    """Run a cluster on this machine, and break it.
+    """Run a local cluster and inject faults into it.
 
     \b
-      paxoscluster demo                   watch a leader die
-      paxoscluster up                     run a cluster until ctrl-C
-      paxoscluster page                   watch it in a browser, and use it
-      bankclient                          use it, from another terminal
-      paxoscluster kill leader            ... and break it
+      paxoscluster demo                   demonstrate a leader failover
+      paxoscluster up                     run a cluster until Ctrl-C
+      paxoscluster ui                     open the web UI
+      bankclient                          connect from another terminal
+      paxoscluster kill leader            crash the leader
 
     \b
-    The other programs:
-      bankclient, kvclient, chatclient, auctionclient    use an application
-      paxosclient    use an application of your own
-      paxosctl       inspect and control any cluster
-      paxosnode      run one node, on a machine of your own
-      paxossim       simulate clusters, in virtual time
-    """
+    Related programs:
+      bankclient, kvclient, chatclient, auctionclient    application clients
+      paxosclient    client for custom applications
+      paxosctl       inspect and administer a cluster
+      paxosnode      run a single node
+      paxossim       simulate clusters in virtual time
+    """  # noqa: D301 - Click needs the backspace character
 
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run the `paxoscluster` console script."""
     try:
-        cli.main(respell(sys.argv[1:], SPELLINGS), prog_name="paxoscluster")
+        cli.main(expand_aliases(sys.argv[1:], OPTION_ALIASES), prog_name="paxoscluster")
     except (ClusterError, IdentityError, OSError) as error:
         fail(str(error))
     except ConfigError as error:
         fail("\n".join(error.problems), 2)
 
 
-# A cluster to play with.
+# Cluster management commands
 
 
 @cli.command()
@@ -110,308 +112,329 @@ def main() -> None:
     envvar="PAXOS_BASE_PORT",
     default=7100,
     show_default=True,
-    help="Ports of a new cluster: node i gets this + i, if they are free.",
+    help="Base port for a new cluster. Node i uses this port + i if the ports are free.",
 )
 @click.option("--detach", is_flag=True, help="Run in the background. `down` stops the nodes.")
-@click.option("--watch", "is_watched", is_flag=True, help="Show the messages of the nodes, like `paxosctl watch`.")
-def up(directory: Path, detach: bool, is_watched: bool, **about: Any) -> None:
-    """Start a cluster, and keep its data for the next time.
+@click.option("--watch", "show_trace", is_flag=True, help="Trace peer messages, like `paxosctl watch`.")
+def up(directory: Path, detach: bool, show_trace: bool, **options: Any) -> None:
+    """Start a cluster, creating it if necessary.
 
-    Without --dir, one with another application, engine or size lies beside the first one: clusters/kv.
+    Data persists between runs. Without --dir, a cluster with a different application, engine or size gets its own
+    directory, such as clusters/kv.
     """
-    directory = _place(directory, about)
-    cluster = _made(directory, dies_with_us=not detach, **about)
+    directory = _choose_directory(directory, options)
+    cluster = _open_or_create(directory, die_with_parent=not detach, **options)
     running = cluster.alive()
     if running:
         raise ClusterError(
-            f"nodes {_listed(running)} of {directory} run already; this stops them: paxoscluster down --dir {directory}"
+            f"nodes {_format_nodes(running)} of {directory} are already running; to stop them, run: "
+            f"paxoscluster down --dir {directory}"
         )
     _check_ports(cluster)
     console = Console(markup=False, highlight=False)
     cluster.start()
     if detach:
-        _show_served(cluster, console)
-        console.print(_hints(cluster, directory, "down"))
+        _print_when_available(cluster, console)
+        console.print(_build_hints(cluster, directory, "down"))
         return
     with cluster:
-        _run(cluster, directory, console, is_watched=is_watched)
+        _supervise(cluster, directory, console, show_trace=show_trace)
 
 
 def _check_ports(cluster: LocalCluster) -> None:
-    """Another cluster at our ports would answer in place of ours. A node alone may fail, whoever has its port."""
-    taken = [
+    """Fail if the ports of a majority of nodes are in use, since another cluster could be mistaken for this one."""
+    conflicting = [
         node.id
         for node in cluster.config.nodes
         if any(address and not are_free([address.port]) for address in (node.address, node.http))
     ]
-    if len(taken) > len(cluster.members) // 2:
+    if len(conflicting) > len(cluster.members) // 2:
         raise ClusterError(
-            f"the ports of nodes {_listed(taken)} are in use, maybe by another cluster: take that down, or change the "
-            f"ports in {cluster.config_path}"
+            f"the ports of nodes {_format_nodes(conflicting)} are in use, possibly by another cluster; stop it, or "
+            f"change the ports in {cluster.config_path}"
         )
 
 
-def _place(directory: Path, about: Mapping[str, Any]) -> Path:
-    """Where the cluster lies if nobody says that: the first one in LOCAL_DIRECTORY, others beside it."""
-    is_named = click.get_current_context().get_parameter_source("directory") is not click.core.ParameterSource.DEFAULT
-    if is_named or not (directory / CONFIG).exists() or _fits(load(directory / CONFIG), about):
+def _choose_directory(directory: Path, options: Mapping[str, Any]) -> Path:
+    """Return `directory`, or a sibling if it is the default and holds a cluster with different options."""
+    is_explicit = (
+        click.get_current_context().get_parameter_source("directory") is not click.core.ParameterSource.DEFAULT
+    )
+    if (
+        is_explicit
+        or not (directory / CONFIG_FILE).exists()
+        or _matches_options(load(directory / CONFIG_FILE), options)
+    ):
         return directory
-    usual = {option.name: option.default for option in up.params}
-    words = {"engine": about["engine"], "profile": about["profile"], "f": f"{2 * about['f'] + 1}-nodes"}
-    unusual = [word for name, word in words.items() if about[name] != usual[name]]
-    return directory.with_name("-".join([about["application"], *unusual]))
+    defaults = {option.name: option.default for option in up.params}
+    labels = {"engine": options["engine"], "profile": options["profile"], "f": f"{2 * options['f'] + 1}-nodes"}
+    suffixes = [label for name, label in labels.items() if options[name] != defaults[name]]
+    return directory.with_name("-".join([options["application"], *suffixes]))
 
 
-def _fits(config: Config, about: Mapping[str, Any]) -> bool:
-    """Whether a cluster is what the command line asks for."""
+def _matches_options(config: Config, options: Mapping[str, Any]) -> bool:
+    """Return whether `config` matches the options that were given on the command line."""
     source = click.get_current_context().get_parameter_source
-    there = {
+    actual = {
         "f": (len(config.members) - 1) // 2,
         "engine": config.shared.engine,
         "application": config.shared.application,
         "profile": config.profile,
     }
-    return all(about[name] == there[name] for name in there if source(name) is click.core.ParameterSource.COMMANDLINE)
+    return all(
+        options[name] == actual[name] for name in actual if source(name) is click.core.ParameterSource.COMMANDLINE
+    )
 
 
-def _made(directory: Path, *, dies_with_us: bool, **about: Any) -> LocalCluster:
+def _open_or_create(directory: Path, *, die_with_parent: bool, **options: Any) -> LocalCluster:
     source = click.get_current_context().get_parameter_source
-    if not (directory / CONFIG).exists():
+    if not (directory / CONFIG_FILE).exists():
         if source("base_port") is not click.core.ParameterSource.COMMANDLINE:
-            about["base_port"] += 10 * len(list(directory.parent.glob(f"*/{CONFIG}")))  # they may run again, too
-        return LocalCluster.create(directory, dies_with_us=dies_with_us, **about)
-    config = load(directory / CONFIG)
-    if config.is_encrypted:
-        make_certificates(config)  # the cluster may be older than its certificates, or they are about to end
-    cluster = LocalCluster(directory, dies_with_us=dies_with_us)
+            # Avoid the ports of sibling clusters, even stopped ones.
+            options["base_port"] += 10 * len(list(directory.parent.glob(f"*/{CONFIG_FILE}")))
+        return LocalCluster.create(directory, die_with_parent=die_with_parent, **options)
+    config = load(directory / CONFIG_FILE)
+    if config.tls_enabled:
+        ensure_certificates(config)  # Certificates may be missing or about to expire.
+    cluster = LocalCluster(directory, die_with_parent=die_with_parent)
     shared = cluster.config.shared
-    if not _fits(config, about):
+    if not _matches_options(config, options):
         raise ClusterError(
-            f"{directory} holds a cluster of {len(cluster.members)} nodes with engine {shared.engine}, application "
-            f"{shared.application} and profile {config.profile}. For another one, name a new folder with --dir"
+            f"{directory} contains a cluster of {len(cluster.members)} nodes with engine {shared.engine}, application "
+            f"{shared.application} and profile {config.profile}. Use --dir to create a different cluster"
         )
-    cluster.begin_if_new()
+    cluster.initialize_if_new()
     return cluster
 
 
-class _Stopped(BaseException):
-    """Somebody wants us to stop."""
+class _ShutdownRequested(BaseException):
+    """A signal requested shutdown."""
 
 
-def _show_served(cluster: LocalCluster, console: Console) -> None:
-    """Wait until clients are served, by all nodes or at least by a majority, and show the nodes."""
-    cluster.wait_ready(may_fail=(len(cluster.members) - 1) // 2)
+def _print_when_available(cluster: LocalCluster, console: Console) -> None:
+    """Wait until the cluster is available, tolerating a minority of failed nodes, and print the node table."""
+    cluster.wait_ready(max_failures=(len(cluster.members) - 1) // 2)
     _warn_of_failures(cluster, console)
-    console.print(cluster_screen(cluster.config.shared.cluster, cluster.wait_served(), _states(cluster)))
+    console.print(render_cluster_status(cluster.config.shared.cluster, cluster.wait_available(), _get_states(cluster)))
 
 
 def _warn_of_failures(cluster: LocalCluster, console: Console) -> None:
-    """On stderr; on a terminal through `console`, which then draws its table below."""
+    """Warn about nodes that exited with an error. On a terminal, use `console` to keep its live table intact."""
     for text in cluster.take_failures():
-        where = console if console.is_terminal else Console(stderr=True, markup=False, highlight=False)
-        where.print(Text(f"warning: {text}", "yellow"), soft_wrap=True)
+        destination = console if console.is_terminal else Console(stderr=True, markup=False, highlight=False)
+        destination.print(Text(f"warning: {text}", "yellow"), soft_wrap=True)
 
 
-def _run(cluster: LocalCluster, directory: Path, console: Console, *, is_watched: bool) -> None:
-    """Show the nodes, or what they say, until somebody stops us, and stop them in order; or until another command takes
-    them down."""
+def _supervise(cluster: LocalCluster, directory: Path, console: Console, *, show_trace: bool) -> None:
+    """Display the node table or message trace until a signal arrives or another command stops the cluster."""
 
-    def stop(_number: int, _frame: FrameType | None) -> NoReturn:
-        raise _Stopped
+    def stop(_signum: int, _frame: FrameType | None) -> NoReturn:
+        raise _ShutdownRequested
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, stop)
+    for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(signum, stop)
     name = cluster.config.shared.cluster
-    hints = _hints(cluster, directory, "")
-    stories, screen = Stories(cluster.apis), Screen(cluster.members, console=console)
+    hints = _build_hints(cluster, directory, "")
+    traces, screen = TraceMerger(cluster.apis), TracePrinter(cluster.members, console=console)
     try:
-        if is_watched or not console.is_terminal:
-            _show_served(cluster, console)
+        if show_trace or not console.is_terminal:
+            _print_when_available(cluster, console)
             console.print(hints)
         with Live(console=console, auto_refresh=False, transient=True) as live:
-            while cluster.is_runner():
-                cluster.start_wanted()
+            while cluster.is_supervisor():
+                cluster.start_requested()
                 _warn_of_failures(cluster, console)
-                if is_watched:
-                    screen.show(stories.look())
+                if show_trace:
+                    screen.show(traces.poll())
                 elif console.is_terminal:
-                    nodes = cluster_screen(name, cluster.statuses(), _states(cluster))
+                    nodes = render_cluster_status(name, cluster.statuses(), _get_states(cluster))
                     live.update(Group(nodes, hints), refresh=True)
-                time.sleep(REFRESH_S)
-        console.print(Text("another command has taken the nodes down", "dim"))
-    except _Stopped:
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, signal.SIG_DFL)  # a second ctrl-C ends us, and with us the nodes
+                time.sleep(REFRESH_INTERVAL_S)
+        console.print(Text("the cluster was stopped by another command", "dim"))
+    except _ShutdownRequested:
+        for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            signal.signal(signum, signal.SIG_DFL)  # A second Ctrl-C kills this process and its nodes.
         console.print(Text("stopping ...", "dim"))
-        late = cluster.stop(*cluster.ours())
-        console.print(Text(f"killed: nodes {_listed(late)}" if late else "all nodes have stopped", "dim"))
+        killed = cluster.stop(*cluster.owned_nodes())
+        console.print(Text(f"killed: nodes {_format_nodes(killed)}" if killed else "all nodes have stopped", "dim"))
 
 
 @cli.command()
 @directory_option
 def status(directory: Path) -> None:
-    """Show the nodes and their processes. The exit code is 4 when no client is served."""
+    """Show the status of each node.
+
+    The exit code is 4 if the cluster is unavailable.
+    """
     cluster = LocalCluster(directory)
     statuses = cluster.statuses()
     Console(markup=False, highlight=False).print(
-        cluster_screen(cluster.config.shared.cluster, statuses, _states(cluster))
+        render_cluster_status(cluster.config.shared.cluster, statuses, _get_states(cluster))
     )
-    raise SystemExit(EXIT_OK if is_served(statuses.values()) else EXIT_UNKNOWN)
+    raise SystemExit(EXIT_OK if is_available(statuses.values()) else EXIT_UNKNOWN)
 
 
 @cli.command()
 @click.argument("nodes", nargs=-1, required=True, metavar="ID|leader|all …")
 @directory_option
 def kill(nodes: tuple[str, ...], directory: Path) -> None:
-    """Kill nodes with kill -9, like a crash."""
+    """Crash nodes with SIGKILL."""
     cluster = LocalCluster(directory)
-    _said("killed", cluster.kill(*_meant(cluster, nodes)))
-    _say_how_to_undo("restart", directory)
+    _print_result("killed", cluster.kill(*_resolve_nodes(cluster, nodes)))
+    _print_undo_hint("restart", directory)
 
 
 @cli.command()
 @click.argument("nodes", nargs=-1, required=True, metavar="ID|leader|all …")
 @directory_option
-def freeze(nodes: tuple[str, ...], directory: Path) -> None:
-    """Stop nodes without closing their connections. `thaw` ends it."""
+def pause(nodes: tuple[str, ...], directory: Path) -> None:
+    """Suspend nodes with SIGSTOP.
+
+    Their connections stay open. Use `resume` to undo this.
+    """
     cluster = LocalCluster(directory)
-    _said("frozen", cluster.freeze(*_meant(cluster, nodes)))
-    _say_how_to_undo("thaw", directory)
+    _print_result("paused", cluster.pause(*_resolve_nodes(cluster, nodes)))
+    _print_undo_hint("resume", directory)
 
 
 @cli.command()
 @click.argument("nodes", nargs=-1, metavar="[ID|all] …")
 @directory_option
-def thaw(nodes: tuple[str, ...], directory: Path) -> None:
-    """Let frozen nodes go on: all, or those that are named."""
+def resume(nodes: tuple[str, ...], directory: Path) -> None:
+    """Resume paused nodes (all by default)."""
     cluster = LocalCluster(directory)
-    frozen = [node for node in _meant(cluster, nodes or ("all",)) if cluster.state(node) == FROZEN]
-    _said("thawed", cluster.thaw(*frozen))
+    paused = [node for node in _resolve_nodes(cluster, nodes or ("all",)) if cluster.state(node) == PAUSED]
+    _print_result("resumed", cluster.resume(*paused))
 
 
 @cli.command()
 @click.argument("nodes", nargs=-1, metavar="[ID|leader|all] …")
 @directory_option
-@click.option("--kill", "is_crash", is_flag=True, help="Use kill -9 instead of a clean stop.")
+@click.option("--kill", "is_crash", is_flag=True, help="Use kill -9 instead of a graceful shutdown.")
 def restart(nodes: tuple[str, ...], directory: Path, is_crash: bool) -> None:
-    """Start the dead nodes, or restart those that are named."""
-    cluster = LocalCluster(directory, dies_with_us=False)
-    meant = _meant(cluster, nodes or ("all",))
-    dead = [node for node in meant if cluster.state(node) == GONE]
-    living = [node for node in meant if node not in dead] if nodes else []
-    if not dead and not living:
-        click.echo("no node is dead; name those that are to be stopped and started again")
+    """Restart the given nodes, or start all stopped nodes."""
+    cluster = LocalCluster(directory, die_with_parent=False)
+    selected = _resolve_nodes(cluster, nodes or ("all",))
+    dead = [node for node in selected if cluster.state(node) == EXITED]
+    running = [node for node in selected if node not in dead] if nodes else []
+    if not dead and not running:
+        click.echo("no node is down; specify the nodes to restart")
     if dead:
         _start(cluster, dead)
-    for node in living:
+    for node in running:
         cluster.kill(node) if is_crash else cluster.stop(node)
         _start(cluster, [node])
 
 
 def _start(cluster: LocalCluster, nodes: list[NodeId]) -> None:
-    """Start nodes, and wait until they serve; unless too few run for that."""
+    """Start nodes, and wait until they are ready if a quorum is running."""
     cluster.request_start(*nodes)
     for node in nodes:
         _wait_started(cluster, node)
-    needed = len(cluster.members) // 2 + 1
-    is_majority = list(_states(cluster).values()).count(RUNNING) >= needed
-    if is_majority:
+    quorum = len(cluster.members) // 2 + 1
+    has_quorum = list(_get_states(cluster).values()).count(RUNNING) >= quorum
+    if has_quorum:
         cluster.wait_ready(*nodes)
     for node in nodes:
-        click.echo(f"node {node} runs again")
-    if not is_majority:
-        click.echo(f"clients are answered again when {needed} of the {len(cluster.members)} nodes run", err=True)
+        click.echo(f"node {node} restarted")
+    if not has_quorum:
+        click.echo(
+            f"the cluster is unavailable until {quorum} of the {len(cluster.members)} nodes are running", err=True
+        )
 
 
 def _wait_started(cluster: LocalCluster, node: NodeId) -> None:
-    """The runner starts it, if there is one."""
+    """Wait for the node's process to appear, since a supervisor starts it asynchronously."""
     for _ in range(100):
-        if cluster.state(node) != GONE:
+        if cluster.state(node) != EXITED:
             return
         time.sleep(0.05)
-    raise ClusterError(f"node {node} was not started by the paxoscluster in the foreground")
+    raise ClusterError(f"the foreground paxoscluster process did not start node {node}")
 
 
 @cli.command()
 @directory_option
 def down(directory: Path) -> None:
-    """Stop all nodes. Their data stays."""
+    """Stop all nodes and keep their data."""
     cluster = LocalCluster(directory)
-    hit = cluster.alive()
-    late = cluster.stop(*cluster.members)
-    cluster.disown()  # only now: nodes die with the program in the foreground, and were to stop in order
-    if not hit:
-        click.echo("no node runs")
+    running = cluster.alive()
+    killed = cluster.stop(*cluster.members)
+    cluster.disown()  # Do this last: the supervisor exits in response, which would kill any running nodes.
+    if not running:
+        click.echo("no nodes are running")
         return
-    if len(late) < len(hit):
-        _said("stopped", [node for node in hit if node not in late])
-    if late:
-        _said("killed, because they did not stop:", late)
-    _say_how_to_undo("up", directory)
+    if len(killed) < len(running):
+        _print_result("stopped", [node for node in running if node not in killed])
+    if killed:
+        _print_result("killed after the shutdown timeout", killed)
+    _print_undo_hint("up", directory)
 
 
-# Inside.
+# Helpers
 
 
-def _meant(cluster: LocalCluster, words: tuple[str, ...]) -> list[NodeId]:
-    """The nodes that ids, "leader" and "all" mean."""
+def _resolve_nodes(cluster: LocalCluster, selectors: tuple[str, ...]) -> list[NodeId]:
+    """Resolve node IDs, "leader" and "all" to a list of distinct nodes."""
     nodes: list[NodeId] = []
-    for word in words:
-        if word == "all":
+    for selector in selectors:
+        if selector == "all":
             nodes += cluster.members
-        elif word == "leader" and cluster.config.shared.engine in LEADERLESS:
+        elif selector == "leader" and cluster.config.shared.engine in LEADERLESS_ENGINES:
             ids = ", ".join(map(str, cluster.members))
-            raise click.UsageError(f"With engine {cluster.config.shared.engine} nobody leads; name a node: {ids}.")
-        elif word == "leader":
+            raise click.UsageError(f"Engine {cluster.config.shared.engine} has no leader; specify a node: {ids}.")
+        elif selector == "leader":
             if not cluster.alive():
-                raise ClusterError(f"no node runs; to start them, type: paxoscluster up --dir {cluster.directory}")
+                raise ClusterError(
+                    f"no nodes are running; to start them, run: paxoscluster up --dir {cluster.directory}"
+                )
             nodes.append(cluster.leader(5.0))
-        elif word.isdecimal() and int(word) in cluster.members:
-            nodes.append(NodeId(int(word)))
+        elif selector.isdecimal() and int(selector) in cluster.members:
+            nodes.append(NodeId(int(selector)))
         else:
             ids = ", ".join(map(str, cluster.members))
-            raise click.UsageError(f"There is no node {word!r}; there are {ids}, leader and all.")
+            raise click.UsageError(f"Unknown node {selector!r}; choose from {ids}, leader or all.")
     return list(dict.fromkeys(nodes))
 
 
-def _states(cluster: LocalCluster) -> dict[NodeId, str]:
+def _get_states(cluster: LocalCluster) -> dict[NodeId, str]:
     return {node: cluster.state(node) for node in cluster.members}
 
 
-def _said(what: str, nodes: list[NodeId]) -> None:
+def _print_result(action: str, nodes: list[NodeId]) -> None:
     if not nodes:
-        fail(f"no node was {what}", EXIT_FAILED)
-    click.echo(f"{what}: node{'s' * (len(nodes) > 1)} {_listed(nodes)}")
+        fail(f"no node was {action}", EXIT_FAILED)
+    click.echo(f"{action}: node{'s' * (len(nodes) > 1)} {_format_nodes(nodes)}")
 
 
-def _say_how_to_undo(command: str, directory: Path) -> None:
-    """Only to people: a script or a bench that kills a node needs no advice."""
+def _print_undo_hint(command: str, directory: Path) -> None:
+    """Print the command that undoes an action, if stderr is a terminal."""
     if sys.stderr.isatty():
-        where = "" if directory == Path(LOCAL_DIRECTORY) else f" --dir {directory}"
-        click.echo(f"To undo this: paxoscluster {command}{where}", err=True)
+        dir_option = "" if directory == Path(LOCAL_DIRECTORY) else f" --dir {directory}"
+        click.echo(f"To undo this: paxoscluster {command}{dir_option}", err=True)
 
 
-def _listed(nodes: list[NodeId]) -> str:
+def _format_nodes(nodes: list[NodeId]) -> str:
     return ", ".join(map(str, nodes))
 
 
-def _hints(cluster: LocalCluster, directory: Path, stop: str) -> Text:
-    """What to type next. `stop` is the command that stops the cluster, "" for ctrl-C."""
+def _build_hints(cluster: LocalCluster, directory: Path, stop_command: str) -> Text:
+    """Suggest commands to run next. `stop_command` is the subcommand that stops the cluster, or "" for Ctrl-C."""
     shared = cluster.config.shared
-    victim = cluster.members[0] if shared.engine in LEADERLESS else "leader"
-    is_found = directory == Path(LOCAL_DIRECTORY)
-    where = "" if is_found else f" --dir {directory}"
-    config = "" if is_found else f" --config {directory / CONFIG}"
-    places = [Path(LOCAL_DIRECTORY), Path(LOCAL_DIRECTORY).with_name(shared.application)]  # clients find these
+    target = cluster.members[0] if shared.engine in LEADERLESS_ENGINES else "leader"
+    is_default = directory == Path(LOCAL_DIRECTORY)
+    dir_option = "" if is_default else f" --dir {directory}"
+    config = "" if is_default else f" --config {directory / CONFIG_FILE}"
+    # Clients discover these directories automatically.
+    discoverable = [Path(LOCAL_DIRECTORY), Path(LOCAL_DIRECTORY).with_name(shared.application)]
     live = f"http://{cluster.apis[cluster.members[0]].address}/live"
-    if cluster.config.is_encrypted and not cluster.config.has_open_pages:
-        live = f"paxosctl live{config}"
+    if cluster.config.tls_enabled and not cluster.config.http_anonymous_read:
+        live = f"paxosctl ui{config}"
     lines = (
-        f"{live}   (watch it in a browser)",
-        f"paxoscluster page{where}   (there you can break it, too)",
-        f"{APPLICATIONS[shared.application].program}{'' if directory in places else config}",
-        f"paxosctl watch{config}   (what the nodes say to each other)",
-        f"paxoscluster kill {victim}{where}   (restart brings a node back)",
-        f"paxoscluster {stop}{where}" if stop else "ctrl-C stops it",
+        f"{live}   (live view in a browser)",
+        f"paxoscluster ui{dir_option}   (web UI with fault injection)",
+        f"{APPLICATIONS[shared.application].program}{'' if directory in discoverable else config}",
+        f"paxosctl watch{config}   (trace peer messages)",
+        f"paxoscluster kill {target}{dir_option}   (undo with restart)",
+        f"paxoscluster {stop_command}{dir_option}" if stop_command else "Press Ctrl-C to stop",
     )
     return Text("\n".join(f" {line}" for line in lines), "dim")

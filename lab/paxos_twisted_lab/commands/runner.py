@@ -1,4 +1,4 @@
-"""How commands tell a story: make its world, play it, write and print the report, end with the verdict."""
+"""Shared code for experiment commands: create a backend, run the script, report the results and exit."""
 
 import contextlib
 import json
@@ -12,27 +12,27 @@ from typing import Any, Final, NoReturn, TypeVar
 import click
 from rich.console import Console
 
-from paxos_twisted.admin.consistency_check import Check, Verdict
+from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.cli.command_line import EXIT_OK, EXIT_UNKNOWN, EXIT_VIOLATION
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
-from paxos_twisted_lab.backend import World
+from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.commands.command_line import f_option
-from paxos_twisted_lab.experiment import Play, Show, perform
-from paxos_twisted_lab.live_backend import Interrupted
-from paxos_twisted_lab.local.backend import Processes
+from paxos_twisted_lab.experiment import Experiment, Reporter, run_script
+from paxos_twisted_lab.live_backend import ExperimentInterruptedError
+from paxos_twisted_lab.local.backend import LocalBackend
 from paxos_twisted_lab.local.cluster import LocalCluster
-from paxos_twisted_lab.machines.backend import Machines, prepare_machines
-from paxos_twisted_lab.report.files import write
-from paxos_twisted_lab.report.model import Run
-from paxos_twisted_lab.report.terminal import Screen, ending
-from paxos_twisted_lab.simulator.backend import Simulated
-from paxos_twisted_lab.simulator.invariants import Violation
+from paxos_twisted_lab.machines.backend import RemoteBackend, prepare_hosts
+from paxos_twisted_lab.report.files import write_report
+from paxos_twisted_lab.report.model import Report
+from paxos_twisted_lab.report.terminal import StepReporter, render_summary
+from paxos_twisted_lab.simulator.backend import SimulatedBackend
+from paxos_twisted_lab.simulator.invariants import InvariantError
 
-EXIT_OF_VERDICT: Final = {Verdict.OK: EXIT_OK, Verdict.UNKNOWN: EXIT_UNKNOWN}
-"""Else `EXIT_VIOLATION`."""
+EXIT_CODE_BY_VERDICT: Final = {Verdict.OK: EXIT_OK, Verdict.UNKNOWN: EXIT_UNKNOWN}
+"""Exit codes by verdict. Any other verdict maps to `EXIT_VIOLATION`."""
 
-TELL_THEIR_OWN_END: Final = ("demo", "chat-tests")
-"""Other stories end with a word about their report."""
+WITHOUT_REPORT_HINT: Final = ("demo", "chat-tests")
+"""Experiments whose output omits the hint about `--report`."""
 
 PROCESSES: Final = "processes"
 SIMULATED: Final = "simulated"
@@ -40,167 +40,179 @@ SIMULATED: Final = "simulated"
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-def story_options(command: Command) -> Command:
-    """What every story can be told."""
+def experiment_options(command: Command) -> Command:
+    """Add the options that are common to the experiment commands."""
     for option in (
         click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True),
         click.option(
             "--report",
             type=click.Path(file_okay=False, path_type=Path),
-            help="Write a page with plots here.",
+            help="Write an HTML report to this directory.",
         ),
         click.option(
             "--dir",
             "directory",
             type=click.Path(file_okay=False, path_type=Path),
-            help="Keep all files here.",
+            help="Keep logs and data in this directory.",
         ),
-        click.option("--seed", type=int, envvar="PAXOS_SEED", help="Seed of faults and requests."),
+        click.option("--seed", type=int, envvar="PAXOS_SEED", help="Random seed for faults and requests."),
         f_option,
     ):
         command = option(command)
     return command
 
 
-world_option: Final = click.option(
-    "--world",
+backend_option: Final = click.option(
+    "--backend",
     type=click.Choice([PROCESSES, SIMULATED]),
     default=PROCESSES,
     show_default=True,
-    help="Real processes, or a simulation in virtual time.",
+    help="Run real processes, or simulate the cluster in virtual time.",
 )
 
 
-def needs_processes(why: str) -> Callable[[Command], Command]:
-    """The option --world of a story that runs only on processes: it says why."""
+def require_processes(reason: str) -> Callable[[Command], Command]:
+    """Return a hidden `--backend` option that rejects the simulator, citing `reason`."""
 
-    def check(_context: click.Context, _option: click.Parameter, world: str | None) -> None:
-        if world == SIMULATED:
+    def check(_context: click.Context, _option: click.Parameter, backend: str | None) -> None:
+        if backend == SIMULATED:
             raise click.UsageError(
-                f"--world: this story cannot be simulated: {why}. Try: paxoscluster soak --world simulated"
+                f"--backend: this experiment cannot be simulated because {reason}. Try: paxoscluster soak "
+                "--backend simulated"
             )
 
     return click.option(
-        "--world", type=click.Choice([PROCESSES, SIMULATED]), hidden=True, expose_value=False, callback=check
+        "--backend", type=click.Choice([PROCESSES, SIMULATED]), hidden=True, expose_value=False, callback=check
     )
 
 
 inventory_option: Final = click.option(
     "--inventory",
     type=click.Path(exists=True, path_type=Path),
-    help="Use the cluster that ansible/deploy.yml has made on these machines.",
+    help="Use the cluster that ansible/deploy.yml deployed to this inventory.",
 )
 
 
-def screen(out: Console) -> Screen:
-    """Every step on `out`; what moves, on stderr."""
-    return Screen(out, Console(stderr=True, markup=False))
+def make_step_reporter(console: Console) -> StepReporter:
+    """Create a reporter that prints steps to `console` and spinners to stderr."""
+    return StepReporter(console, Console(stderr=True, markup=False))
 
 
-def tell(
+def run_and_exit(
     name: str,
     title: str,
-    story: Callable[[Play], Awaitable[None]],
-    show: Show | None = None,
+    script: Callable[[Experiment], Awaitable[None]],
+    reporter: Reporter | None = None,
     console: Console | None = None,
     *,
     report: Path | None,
     output: str,
-    **about: Any,
+    **options: Any,
 ) -> NoReturn:
-    """`told`, then `end`."""
+    """Run an experiment, print its report, and exit with the code for its verdict."""
     out = console or Console(markup=False, highlight=False, quiet=output == "json")
-    show = show or screen(out)
-    end(told(name, title, story, show, **about), out, report, output, is_brief=show.is_detailed)
+    reporter = reporter or make_step_reporter(out)
+    report_and_exit(
+        run_experiment(name, title, script, reporter, **options), out, report, output, is_brief=reporter.is_detailed
+    )
 
 
-def told(
+def run_experiment(
     name: str,
     title: str,
-    story: Callable[[Play], Awaitable[None]],
-    show: Show,
+    script: Callable[[Experiment], Awaitable[None]],
+    reporter: Reporter,
     *,
     seed: int | None,
     directory: Path | None,
-    **about: Any,
-) -> Run:
-    """Play a story in a world that is made for it, see `made`. What is known of a bad end is kept."""
+    **options: Any,
+) -> Report:
+    """Run a script on a backend from `open_backend`, keeping the files if it fails or is inconclusive."""
     seed = secrets.randbelow(2**31) if seed is None else seed
-    with folder_for(name, directory) as (folder, keep), made(folder, seed, name, **about) as world:
-        play = Play(world, name, title, seed, show)
+    with (
+        working_directory(name, directory) as (output_dir, keep),
+        open_backend(output_dir, seed, name, **options) as backend,
+    ):
+        experiment = Experiment(backend, name, title, seed, reporter)
         try:
-            run = world.play(lambda: perform(play, story))
-        except Interrupted:
-            Console(stderr=True, markup=False).print(ending(play.finish().scenarios[0], is_interrupted=True))
+            result = backend.run(lambda: run_script(experiment, script))
+        except ExperimentInterruptedError:
+            Console(stderr=True, markup=False).print(
+                render_summary(experiment.finish().scenarios[0], is_interrupted=True)
+            )
             raise
-        except Violation as error:
-            play.note([Check("every invariant holds at every moment", Verdict.VIOLATION, str(error))])
-            run = play.finish()
-        is_bad = run.verdict not in (Verdict.OK, Verdict.MISSED)
-        if is_bad:
+        except InvariantError as error:
+            experiment.add_checks([CheckResult("the simulator's invariants hold", Verdict.VIOLATION, str(error))])
+            result = experiment.finish()
+        has_failed = result.verdict not in (Verdict.OK, Verdict.MISSED)
+        if has_failed:
             keep()
-        if is_bad or directory is not None:
-            write(run, folder)
-            run.scenarios[0].raw = {"Report, history, logs and data": str(folder)}
-    return run
+        if has_failed or directory is not None:
+            write_report(result, output_dir)
+            result.scenarios[0].artifacts = {"Report, history, logs and data": str(output_dir)}
+    return result
 
 
-def end(run: Run, out: Console, report: Path | None, output: str, *, is_brief: bool = False) -> NoReturn:
-    """Write the report, print it, and end the program. `is_brief`: most of it was shown already."""
+def report_and_exit(
+    result: Report, console: Console, report: Path | None, output: str, *, is_brief: bool = False
+) -> NoReturn:
+    """Write and print the report, then exit. If `is_brief` is set, print only the verdict of passing scenarios."""
     if report is not None:
-        write(run, report)
+        write_report(result, report)
     if output == "json":
-        click.echo(json.dumps(run.as_json(), indent=2, ensure_ascii=False))
+        click.echo(json.dumps(result.as_json(), indent=2, ensure_ascii=False))
     else:
-        for scene in run.scenarios:
-            out.print(ending(scene, is_brief=is_brief and scene.verdict is Verdict.OK))
+        for scenario in result.scenarios:
+            console.print(render_summary(scenario, is_brief=is_brief and scenario.verdict is Verdict.OK))
         if report is not None:
-            out.print(f"Open the report in a browser: {report / 'index.html'}", soft_wrap=True)
-        elif run.name not in TELL_THEIR_OWN_END:
-            out.print("For a page with plots, add: --report FOLDER", style="dim")
-    raise SystemExit(EXIT_OF_VERDICT.get(run.verdict, EXIT_VIOLATION))
+            console.print(f"Open the report in a browser: {report / 'index.html'}", soft_wrap=True)
+        elif result.name not in WITHOUT_REPORT_HINT:
+            console.print("For an HTML report with plots, add: --report DIRECTORY", style="dim")
+    raise SystemExit(EXIT_CODE_BY_VERDICT.get(result.verdict, EXIT_VIOLATION))
 
 
 @contextlib.contextmanager
-def made(
-    folder: Path,
+def open_backend(
+    output_dir: Path,
     seed: int,
     name: str,
     prepare: Callable[[LocalCluster], object] = lambda cluster: None,
     *,
-    world: str = PROCESSES,
+    backend: str = PROCESSES,
     inventory: Path | None = None,
     f: int,
-    **about: Any,
-) -> Iterator[World]:
-    """A new cluster in `folder`, see `LocalCluster.create`. None of its processes is left in the end. Or that of an
-    inventory, as it is."""
+    **options: Any,
+) -> Iterator[Backend]:
+    """Yield a backend for an inventory, a simulation or a new local cluster, and clean it up afterward."""
     if inventory is not None:
-        if world == SIMULATED:
-            raise click.UsageError("--inventory names real machines, and --world simulated does not: leave one out")
+        if backend == SIMULATED:
+            raise click.UsageError("--inventory cannot be combined with --backend simulated")
         with tempfile.TemporaryDirectory(prefix="paxos-failover-") as work_dir:
-            prepare_machines(inventory, Path(work_dir))
-            with Machines(Path(work_dir), folder) as machines:
-                yield machines
+            prepare_hosts(inventory, Path(work_dir))
+            with RemoteBackend(Path(work_dir), output_dir) as remote_backend:
+                yield remote_backend
         return
-    if world == SIMULATED:
-        yield Simulated(seed, folder, f=f, cluster=name, **about)
+    if backend == SIMULATED:
+        yield SimulatedBackend(seed, output_dir, f=f, cluster=name, **options)
         return
-    with LocalCluster.create(folder, f, name=name, **about) as cluster:
+    with LocalCluster.create(output_dir, f, name=name, **options) as cluster:
         prepare(cluster)
-        yield Processes(cluster)
+        yield LocalBackend(cluster)
 
 
 @contextlib.contextmanager
-def folder_for(name: str, directory: Path | None) -> Iterator[tuple[Path, Callable[[], object]]]:
-    """The folder that was named; or one that is gone afterwards, unless the function that comes with it was called."""
-    folder = directory if directory is not None else Path(tempfile.mkdtemp(prefix=f"paxos-{name}-"))
-    folder.mkdir(parents=True, exist_ok=True)
-    kept = [folder] if directory is not None else []
+def working_directory(name: str, directory: Path | None) -> Iterator[tuple[Path, Callable[[], object]]]:
+    """Yield a working directory and a function that marks it to be kept.
+
+    If `directory` is None, a temporary directory is created. It is deleted on exit unless the function was called.
+    """
+    output_dir = directory if directory is not None else Path(tempfile.mkdtemp(prefix=f"paxos-{name}-"))
+    output_dir.mkdir(parents=True, exist_ok=True)
+    retained = [output_dir] if directory is not None else []
     try:
-        yield folder, lambda: kept.append(folder)
-    except Interrupted:
+        yield output_dir, lambda: retained.append(output_dir)
+    except ExperimentInterruptedError:
         raise SystemExit(EXIT_INTERRUPTED) from None
     finally:
-        if not kept:
-            shutil.rmtree(folder, ignore_errors=True)
+        if not retained:
+            shutil.rmtree(output_dir, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""`paxoscluster page`: the page server, in the foreground."""
+"""`paxoscluster ui`: the web UI server."""
 
 import secrets
 from pathlib import Path
@@ -10,43 +10,49 @@ from twisted.internet.error import CannotListenError
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.commands.command_line import directory_option
-from paxos_twisted_lab.webui.bank import BankPart
-from paxos_twisted_lab.webui.cluster import ClusterPart
-from paxos_twisted_lab.webui.lessons import GAMES, LESSONS, load
-from paxos_twisted_lab.webui.play import part
-from paxos_twisted_lab.webui.server import Part, make_page_site
+from paxos_twisted_lab.webui.bank import BankView
+from paxos_twisted_lab.webui.cluster import ClusterView
+from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, load_lessons
+from paxos_twisted_lab.webui.play import make_lesson_view
+from paxos_twisted_lab.webui.server import View, make_site
 
-PORT: Final = 7090
+DEFAULT_PORT: Final = 7090
 
 
 @click.command()
 @click.option(
     "--lessons",
-    "folders",
+    "lesson_dirs",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     multiple=True,
-    help="A folder with more lessons.",
+    help="Directory of additional lessons.",
 )
-@click.option("--port", type=click.IntRange(0, 65_535), default=PORT, show_default=True, help="0: any free one.")
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65_535),
+    default=DEFAULT_PORT,
+    show_default=True,
+    help="Port to listen on, or 0 for any free port.",
+)
 @directory_option
-def page(folders: tuple[Path, ...], port: int, directory: Path) -> None:
-    """Watch, use and break the cluster in a browser.
+def ui(lesson_dirs: tuple[Path, ...], port: int, directory: Path) -> None:
+    """Serve a web UI for observing and testing the cluster.
 
-    The lessons, and a game against the engine, need no cluster.
+    The lessons and the game do not require a running cluster.
     """
     try:
-        parts: dict[str, Part] = {
-            "cluster": ClusterPart(directory),
-            "bank": BankPart(directory),
-            "lessons": part(load((LESSONS, *folders))),
-            "play": part(load([GAMES])),
+        sections: dict[str, View] = {
+            "cluster": ClusterView(directory),
+            "bank": BankView(directory),
+            "lessons": make_lesson_view(load_lessons((LESSONS_DIR, *lesson_dirs))),
+            "play": make_lesson_view(load_lessons([GAMES_DIR])),
         }
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     reactor, key = monotonic_reactor(), secrets.token_urlsafe(12)
     try:
-        listening = reactor.listenTCP(port, make_page_site(parts, key), interface="127.0.0.1")
+        listener = reactor.listenTCP(port, make_site(sections, key), interface="127.0.0.1")
     except CannotListenError as error:
         raise ClusterError(f"port {port} is in use; choose another one with --port") from error
-    click.echo(f"http://127.0.0.1:{listening.getHost().port}/#{key}   (ctrl-C stops it)")
+    click.echo(f"http://127.0.0.1:{listener.getHost().port}/#{key}   (press Ctrl-C to stop)")
     reactor.run()

@@ -1,1 +1,1 @@
-"""What can be seen on a cluster of this machine: the demo, failovers, the soak, the experiments of our sources."""
+"""Built-in experiment scripts: the demo, failover and soak tests, and the course assignments."""

@@ -1,33 +1,36 @@
-"""The chat's experiments: all is well, primaries die, slots are skipped, messages are lost.
+"""Chat experiments: normal operation, leader crashes, skipped slots and message loss.
 
-Every node writes what it applies into a log of its own; in the end these logs are compared, slot by slot.
+Each node writes the commands that it applies to a log file. At the end, the logs are compared slot by slot.
 """
 
 from collections.abc import Sequence
 from typing import Any, Final
 
 from paxos_twisted.admin.admin_client import NodeStatus
-from paxos_twisted.admin.consistency_check import Check, Verdict
+from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.common.types import Slot
 from paxos_twisted.observability.applied_log import read_applied
-from paxos_twisted_lab.experiment import ASK_S, Play
+from paxos_twisted_lab.experiment import STATUS_POLL_INTERVAL_S, Experiment
 from paxos_twisted_lab.local.cluster import LocalCluster
 
-VOTES_S: Final = 1.0
-"""When nobody was answered for so long, all clients wait, and what they have asked for was voted on."""
+STALL_TIME_S: Final = 1.0
+"""Time without replies after which all clients are assumed to be blocked, with their commands accepted."""
 
 EXPERIMENTS: Final[dict[str, dict[str, Any]]] = {
     **{f"1 normal operation, f = {f}": {"f": f} for f in (1, 2, 3)},
-    "2 the primary dies": {"kills": 1},
-    "3 the primary dies f times, f = 2": {"f": 2, "kills": 2},
+    "2 the primary crashes": {"kills": 1},
+    "3 the primary crashes f times, f = 2": {"f": 2, "kills": 2},
     "4 skipped slots become no-ops": {"kills": 1, "skip_slots": (4, 7, 8)},
-    **{f"5 {percent} % of all messages are lost": {"loss": percent / 100, "read_s": 0.4} for percent in (1, 5, 10, 20)},
+    **{
+        f"5 {percent} % of all messages are lost": {"loss": percent / 100, "read_timeout_s": 0.4}
+        for percent in (1, 5, 10, 20)
+    },
 }
-"""Those of the text: what is other than usual."""
+"""The assignment's experiments, as a mapping from title to non-default options."""
 
 
 def prepare(cluster: LocalCluster, loss: float = 0.0, skip_slots: Sequence[int] = ()) -> None:
-    """Let nodes write their logs, lose a share of all messages, and the first leader leave slots out."""
+    """Configure the nodes to log applied commands and drop messages, and the first leader to skip slots."""
     for node in cluster.members:
         cluster.options[node] = ["--applied-log", str(cluster.directory / "logs" / f"applied-{node}.jsonl")]
         cluster.options[node] += ["--loss", f"{loss:g}"] if loss else []
@@ -36,71 +39,82 @@ def prepare(cluster: LocalCluster, loss: float = 0.0, skip_slots: Sequence[int] 
 
 
 async def chat(
-    play: Play,
+    experiment: Experiment,
     clients: int = 3,
     messages: int = 20,
     kills: int = 0,
     skip_slots: Sequence[int] = (),
     loss: float = 0.0,
-    read_s: float | None = None,
+    read_timeout_s: float | None = None,
 ) -> None:
-    """Clients talk, one message behind the other, while the primary dies `kills` times, spread over the run. `read_s`:
-    their patience with one node."""
-    first = max(play.world.config.members)  # the first server becomes master by itself
-    load = await play.begin(clients, keys=1, first=first, requests=messages, loss=loss, read_s=read_s)
+    """Run sequential chat clients, kill the leader `kills` times during the run, and compare the logs."""
+    initial_leader = max(experiment.backend.config.members)  # `prepare` configures this node to skip slots.
+    load = await experiment.start(
+        clients, keys=1, initial_leader=initial_leader, requests=messages, loss=loss, read_timeout_s=read_timeout_s
+    )
     for number in range(1, kills + 1):
         if skip_slots:
-            await _until_stuck(play, min(skip_slots))
-        else:  # by what was said, not by the clock: the run is not over before the last one dies
-            await play.until(lambda share=number / (kills + 1): load.answered >= share * clients * messages)  # type: ignore[misc]
-        await play.strike("kill leader")
-    await play.until(lambda: load.is_done)
-    await play.prove()
-    found = await _same_logs(play, skip_slots)
-    play.note(found)
-    for check in found:
-        play.show.done(check.name, check.text)
+            await _wait_until_stalled(experiment, min(skip_slots))
+        else:  # Schedule kills by progress instead of time, so that all occur before the load ends.
+            await experiment.wait_until(
+                lambda fraction=number / (kills + 1): load.completed >= fraction * clients * messages  # type: ignore[misc]
+            )
+        await experiment.inject("kill-leader")
+    await experiment.wait_until(lambda: load.is_done)
+    await experiment.verify()
+    checks = await _compare_logs(experiment, skip_slots)
+    experiment.add_checks(checks)
+    for check in checks:
+        experiment.reporter.on_step(check.name, check.text)
 
 
-def clients_needed(skip_slots: Sequence[int]) -> int:
-    """Clients that must wait for an answer at the same time so that something is voted for above all skipped slots:
-    each has one message under way, and nothing behind the first hole is answered."""
+def count_required_clients(skip_slots: Sequence[int]) -> int:
+    """Return the number of clients needed to get a command accepted after the last skipped slot.
+
+    Each client has one request in flight, and no request after the first gap receives a reply.
+    """
     return max(skip_slots) - min(skip_slots) + 2 - len(set(skip_slots))
 
 
-async def _until_stuck(play: Play, hole: int) -> None:
-    """Until nothing behind the first hole is answered, and every client waits."""
-    answered, applied = -1, -1
-    while answered != play.load.answered or applied != hole - 1:
-        answered = play.load.answered
-        await play.pause(VOTES_S)
-        statuses = (await play.world.status()).values()
+async def _wait_until_stalled(experiment: Experiment, first_gap: int) -> None:
+    """Wait until all slots before `first_gap` are applied and the clients have stalled."""
+    completed, applied = -1, -1
+    while completed != experiment.load.completed or applied != first_gap - 1:
+        completed = experiment.load.completed
+        await experiment.sleep(STALL_TIME_S)
+        statuses = (await experiment.backend.fetch_statuses()).values()
         applied = max(status.applied for status in statuses if isinstance(status, NodeStatus))
 
 
-async def _same_logs(play: Play, skip_slots: Sequence[int]) -> list[Check]:
-    """Whether every log has no gaps and says the same, those of the dead as far as they go."""
-    statuses = await play.world.status()
+async def _compare_logs(experiment: Experiment, skip_slots: Sequence[int]) -> list[CheckResult]:
+    """Check that the logs are identical and have no gaps. A crashed node's log must be a prefix of the others."""
+    statuses = await experiment.backend.fetch_statuses()
     alive = [node for node, status in statuses.items() if isinstance(status, NodeStatus)]
-    folder = play.world.folder / "logs"
-    while True:  # a log may lag a little behind its node
-        logs = {node: read_applied(folder / f"applied-{node}.jsonl") for node in statuses}
+    log_dir = experiment.backend.directory / "logs"
+    while True:  # A log file can lag slightly behind its node.
+        logs = {node: read_applied(log_dir / f"applied-{node}.jsonl") for node in statuses}
         longest = max(logs.values(), key=len)
-        if all(len(logs[node]) == len(longest) for node in alive) or play.seconds > 600:
+        if all(len(logs[node]) == len(longest) for node in alive) or experiment.elapsed_s > 600:
             break
-        await play.pause(ASK_S)
-    wrong = [
-        f"node {node} says something else about slot {slot}"
+        await experiment.sleep(STATUS_POLL_INTERVAL_S)
+    mismatches = [
+        f"node {node} differs at slot {slot}"
         for node, log in logs.items()
         for slot in range(len(log))
         if log.get(Slot(slot)) != longest.get(Slot(slot))
     ]
-    lines = f"{len(longest)} lines on nodes {', '.join(map(str, alive))}; see {folder}"
+    summary = f"{len(longest)} lines on nodes {', '.join(map(str, alive))}; see {log_dir}"
     checks = [
-        Check("the logs of all replicas agree", Verdict.VIOLATION if wrong else Verdict.OK, "; ".join(wrong) or lines)
+        CheckResult(
+            "the logs of all replicas agree",
+            Verdict.VIOLATION if mismatches else Verdict.OK,
+            "; ".join(mismatches) or summary,
+        )
     ]
     if skip_slots:
-        full = [slot for slot in skip_slots if longest.get(Slot(slot), {}).get("op", "") is not None]
-        text = ", ".join(map(str, full or skip_slots))
-        checks.append(Check("skipped slots hold no-ops", Verdict.VIOLATION if full else Verdict.OK, f"slots {text}"))
+        occupied = [slot for slot in skip_slots if longest.get(Slot(slot), {}).get("op", "") is not None]
+        text = ", ".join(map(str, occupied or skip_slots))
+        checks.append(
+            CheckResult("skipped slots contain no-ops", Verdict.VIOLATION if occupied else Verdict.OK, f"slots {text}")
+        )
     return checks

@@ -1,132 +1,163 @@
-"""The crash tests: one bad situation after the other, each under load, mended and judged. `ansible/failover_test.yml`
-plays them on machines."""
+"""The failover scenarios that `ansible/failover_test.yml` runs against deployed hosts."""
 
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from paxos_twisted_lab.backend import Cannot
-from paxos_twisted_lab.checkers import answered_all, explained, led_as_expected, took_one_slot
-from paxos_twisted_lab.experiment import Play
-from paxos_twisted_lab.machines.backend import Machines
+from paxos_twisted_lab.backend import UnsupportedFaultError
+from paxos_twisted_lab.checkers import check_all_completed, check_breakdowns, check_leader_changes, check_one_slot_each
+from paxos_twisted_lab.experiment import Experiment
+from paxos_twisted_lab.machines.backend import RemoteBackend
 
-AT: Final = 400
-"""A fault comes when so many commands have been answered, not at a time: they may be fast."""
+FAULT_AFTER_REPLIES: Final = 400
+"""Number of replies after which a fault is injected. Using a count makes this independent of host speed."""
 
-REQUESTS: Final = 500
-"""Of each client in the benchmarks of the bank's text."""
+REQUESTS_PER_CLIENT: Final = 500
+"""Number of requests per client in the bank assignment's benchmarks."""
 
-SILENCE: Final = -1
-"""Clients may wait until the others suspect the leader."""
+DETECTOR_BOUND: Final = -1
+"""Sentinel outage limit that stands for the failure detector timeout plus `FAILOVER_MARGIN_MS`."""
 
-FOUND_MS: Final = 300
-"""And so much longer, until they have found the next one."""
+FAILOVER_MARGIN_MS: Final = 300
+"""Time allowed for the election and client reconnection after a failure is detected."""
 
-ANY: Final = 99
+UNLIMITED_CHANGES: Final = 99
 
-WORDS: Final = {
+ROLE_NAMES: Final = {
     "epaxos": {"leader": "serving replica", "follower": "replica"},
     "primary-backup": {"leader": "primary", "follower": "backup"},
 }
-"""What leaders and followers are called elsewhere."""
+"""Engine-specific terms for leaders and followers."""
 
 
-class Situation(NamedTuple):
-    """What happens, and what is promised."""
+class ScenarioSpec(NamedTuple):
+    """A failover scenario and its expected outcome."""
 
     title: str
-    harm: str = ""
-    """In the words of the catalogue; empty: nothing breaks."""
-    changes: tuple[int, int] = (0, 0)
-    """How often leadership may move: at least, at most."""
-    wait_ms: int | None = None
-    """How long clients may wait at most; SILENCE. A deaf leader has no such promise: it goes on talking while it takes
-    itself for the leader, and its clients find out by their own timeouts."""
+    fault: str = ""
+    """Name of the fault in the catalog, or "" for a run without faults."""
+    leader_changes: tuple[int, int] = (0, 0)
+    """Minimum and maximum number of leader changes."""
+    outage_limit_ms: int | None = None
+    """Maximum client outage, `DETECTOR_BOUND`, or None for no limit.
+
+    An inbound partition has no limit: the leader keeps sending heartbeats, so clients depend on their own timeouts.
+    """
     hold_s: float = 3.0
-    """It lasts so much longer than clients notice."""
-    times: int = 1
-    at: int = AT
+    """Time for which the fault stays active after the clients have recovered."""
+    fault_count: int = 1
+    after_replies: int = FAULT_AFTER_REPLIES
     load: Mapping[str, Any] = {"clients": 4, "think_s": 0.013}
 
 
-ONE: Final = {"clients": 1, "requests": REQUESTS}
+SINGLE_CLIENT_LOAD: Final = {"clients": 1, "requests": REQUESTS_PER_CLIENT}
 
-SITUATIONS: Final[Mapping[str, Situation]] = {
-    "one-client": Situation("One client, 500 commands, nothing breaks", load=ONE),
-    "three-clients": Situation("Clients on three machines, 500 commands each", load={"clients": 1, "requests": 0}),
-    "lossy-clients": Situation(
-        "Clients lose one message in fifty, and repeat what was not answered",
+SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
+    "one-client": ScenarioSpec("One client, 500 commands, no faults", load=SINGLE_CLIENT_LOAD),
+    "three-clients": ScenarioSpec("Clients on three hosts, 500 commands each", load={"clients": 1, "requests": 0}),
+    "lossy-clients": ScenarioSpec(
+        "Clients lose 2% of messages and retry",
         load={"clients": 16, "requests": 60, "loss": 0.02},
     ),
-    "leader-killed": Situation("The leader's process is killed", "kill leader", (1, 1), 150),
-    "leader-killed-lab": Situation(
-        "One client, 500 commands one after the other; the leader's process is killed at the 250th",
-        *("kill leader", (1, 1), 150),
-        at=250,
-        load=ONE,
+    "leader-killed": ScenarioSpec("The leader's process is killed", "kill-leader", (1, 1), 150),
+    "leader-killed-lab": ScenarioSpec(
+        "One client, 500 sequential commands; the leader's process is killed after 250",
+        *("kill-leader", (1, 1), 150),
+        after_replies=250,
+        load=SINGLE_CLIENT_LOAD,
     ),
-    "follower-killed": Situation("A follower's process is killed", "kill follower"),
-    "leader-frozen": Situation("The leader's process freezes, and goes on later", "freeze leader", (1, 1), SILENCE),
-    "leader-cut-off": Situation("The leader is cut off, both ways", "cut off leader", (1, 1), SILENCE),
-    "leader-deaf": Situation("The leader hears nobody, but others could hear it", "deaf leader", (1, 1)),
-    "leader-mute": Situation("Nobody hears the leader, but it hears the others", "mute leader", (1, 1), SILENCE),
-    "follower-cut-off": Situation("A follower is cut off, both ways", "cut off follower"),
-    "packet-loss": Situation("One packet in twenty is lost, everywhere", "lose packets", (0, 1)),
-    "slow-links": Situation("Every message between nodes takes 20 to 30 ms", "slow links"),
-    "disk-full": Situation("The leader's disk is full", "fill disk", (1, 1)),
-    "all-killed": Situation("All processes are killed at the same time", "kill all", (0, ANY)),
-    "leaders-killed-in-a-row": Situation(
-        "One leader after the other is killed, as many as the cluster survives", "kill leader", (2, 2), times=2
+    "follower-killed": ScenarioSpec("A follower's process is killed", "kill-follower"),
+    "leader-paused": ScenarioSpec(
+        "The leader's process is paused, then resumed", "pause-leader", (1, 1), DETECTOR_BOUND
     ),
-    "power-cut": Situation("The leader's machine loses its power", "cut power", (1, 1), SILENCE),
+    "leader-partitioned": ScenarioSpec(
+        "The leader is partitioned in both directions", "partition-leader", (1, 1), DETECTOR_BOUND
+    ),
+    "leader-partitioned-inbound": ScenarioSpec(
+        "The leader's inbound traffic is dropped", "partition-leader-inbound", (1, 1)
+    ),
+    "leader-partitioned-outbound": ScenarioSpec(
+        "The leader's outbound traffic is dropped", "partition-leader-outbound", (1, 1), DETECTOR_BOUND
+    ),
+    "follower-partitioned": ScenarioSpec("A follower is partitioned in both directions", "partition-follower"),
+    "packet-loss": ScenarioSpec("All nodes lose 5% of packets", "packet-loss", (0, 1)),
+    "slow-links": ScenarioSpec("Every message between nodes takes 20 to 30 ms", "slow-links"),
+    "disk-full": ScenarioSpec("The leader's disk is full", "disk-full-leader", (1, 1)),
+    "all-killed": ScenarioSpec("All processes are killed at the same time", "kill-all", (0, UNLIMITED_CHANGES)),
+    "leaders-killed-in-a-row": ScenarioSpec(
+        "The leader is killed, and then its successor", "kill-leader", (2, 2), fault_count=2
+    ),
+    "power-loss": ScenarioSpec("The leader's host loses power", "power-loss", (1, 1), DETECTOR_BOUND),
 }
 """The scenarios by name, in execution order. Power loss comes last because it breaks Ansible's SSH connections."""
 
 
-def titled(one: Situation, engine: str) -> str:
-    """The title in the words of an engine."""
-    title = one.title
-    for word, other in WORDS.get(engine, {}).items():
-        title = title.replace(word, other)
+def format_title(spec: ScenarioSpec, engine: str) -> str:
+    """Return the scenario's title in the engine's terminology."""
+    title = spec.title
+    for role, replacement in ROLE_NAMES.get(engine, {}).items():
+        title = title.replace(role, replacement)
     return title
 
 
-async def crash_test(play: Play, one: Situation) -> None:
-    """Load, break, mend, judge."""
-    config = play.world.config
-    load = await play.begin(**one.load)
-    strikes = []
-    for number in range(one.times if one.harm else 0):
-        at = one.at * (number + 1)
-        await play.until(lambda at=at: load.answered >= at)  # type: ignore[misc]
-        strikes.append(await play.strike(one.harm, until_served=True))
-    if strikes:
-        await play.pause(one.hold_s)
-    for strike in strikes:
-        await play.mend(strike)
+async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
+    """Run a scenario: apply load, inject and heal its faults, and check the results."""
+    config = experiment.backend.config
+    load = await experiment.start(**spec.load)
+    impacts = []
+    for index in range(spec.fault_count if spec.fault else 0):
+        threshold = spec.after_replies * (index + 1)
+        await experiment.wait_until(lambda threshold=threshold: load.completed >= threshold)  # type: ignore[misc]
+        impacts.append(await experiment.inject(spec.fault, until_served=True))
+    if impacts:
+        await experiment.sleep(spec.hold_s)
+    for impact in impacts:
+        await experiment.heal(impact)
     if load.requests == 0:
-        await _load_of_others(play)
+        await _run_remote_load(experiment)
     if load.requests is not None:
-        await play.until(lambda: load.is_done)
-    if not one.harm and not one.load.get("loss"):
-        play.note([took_one_slot(play.before, await play.quiet(), load.answered - load.reads)])
-    await play.prove()
-    await load.rest()
-    if not play.is_leaderless:
-        least, most = one.changes
-        struck = {node for strike in strikes for node in strike.blow.fault.nodes}
-        # There a node with the highest id takes leadership back when it returns.
-        most += config.profile == "lab"
-        play.note([led_as_expected(play.before, await play.quiet(), struck, least, most)])
-    if one.wait_ms is not None:
-        silence_ms = config.settings.delay_ms + FOUND_MS
-        play.expect(worst_ms=silence_ms if one.wait_ms == SILENCE else one.wait_ms)
-    play.note(explained(play.finish().scenarios[0]))
+        await experiment.wait_until(lambda: load.is_done)
+    if not spec.fault and not spec.load.get("loss"):
+        experiment.add_checks(
+            [
+                check_one_slot_each(
+                    experiment.initial_statuses, await experiment.wait_quiescent(), load.completed - load.reads
+                )
+            ]
+        )
+    await experiment.verify()
+    await load.pause()
+    if not experiment.is_leaderless:
+        min_changes, max_changes = spec.leader_changes
+        faulted = {node for impact in impacts for node in impact.injected.fault.nodes}
+        # With monarchical election, the node with the highest ID reclaims leadership when it returns.
+        max_changes += config.profile == "lab"
+        experiment.add_checks(
+            [
+                check_leader_changes(
+                    experiment.initial_statuses, await experiment.wait_quiescent(), faulted, min_changes, max_changes
+                )
+            ]
+        )
+    if spec.outage_limit_ms is not None:
+        detector_bound_ms = config.settings.delay_ms + FAILOVER_MARGIN_MS
+        experiment.expect(
+            worst_ms=detector_bound_ms if spec.outage_limit_ms == DETECTOR_BOUND else spec.outage_limit_ms
+        )
+    experiment.add_checks(check_breakdowns(experiment.finish().scenarios[0]))
 
 
-async def _load_of_others(play: Play) -> None:
-    """The clients are on the machines, and only the last readings are ours."""
-    if not isinstance(play.world, Machines):
-        raise Cannot("all clients of this world are on one machine")
-    load = play.load
-    load.join(*await play.world.guests(REQUESTS, play.rng.getrandbits(16)))
-    play.note([answered_all(load.answered, len(load.guests) * REQUESTS, load.refused, load.unknown)])
+async def _run_remote_load(experiment: Experiment) -> None:
+    """Run a client on each host and merge the histories. The local client performs only the final reads."""
+    if not isinstance(experiment.backend, RemoteBackend):
+        raise UnsupportedFaultError("this backend cannot run clients on separate hosts")
+    load = experiment.load
+    load.merge_remote_history(
+        *await experiment.backend.run_remote_clients(REQUESTS_PER_CLIENT, experiment.rng.getrandbits(16))
+    )
+    experiment.add_checks(
+        [
+            check_all_completed(
+                load.completed, len(load.remote_timelines) * REQUESTS_PER_CLIENT, load.rejected, load.unknown
+            )
+        ]
+    )

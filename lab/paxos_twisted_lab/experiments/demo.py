@@ -1,15 +1,14 @@
-"""The demo: a bank that survives the death of its leader."""
+"""The demo experiment: a bank that survives a leader crash."""
 
-from paxos_twisted_lab.experiment import Play
+from paxos_twisted_lab.experiment import Experiment
 
 
-async def demo(play: Play, clients: int = 3, requests: int = 500, kill_at: int = 750) -> None:
-    """Clients make their requests, and the leader dies in the middle of it. Afterwards it is proved from the outside
-    that nothing was lost or done twice: without the dead node, and when it has come back."""
-    load = await play.begin(clients=clients, requests=requests)
-    await play.until(lambda: load.answered >= kill_at)
-    death = await play.strike("kill leader")
-    await play.until(lambda: load.is_done)
-    await play.prove()
-    await play.mend(death)
-    await play.prove("After the node has come back")
+async def demo(experiment: Experiment, clients: int = 3, requests: int = 500, kill_at: int = 750) -> None:
+    """Kill the leader under load, and verify the cluster both before and after the node restarts."""
+    load = await experiment.start(clients=clients, requests=requests)
+    await experiment.wait_until(lambda: load.completed >= kill_at)
+    crash = await experiment.inject("kill-leader")
+    await experiment.wait_until(lambda: load.is_done)
+    await experiment.verify()
+    await experiment.heal(crash)
+    await experiment.verify("After the node has restarted")

@@ -1,35 +1,35 @@
-"""How long clients wait when something happens to a node: the same fault again and again, under load."""
+"""The failover experiment, which repeats one fault under load and measures the client outages."""
 
 from typing import Final
 
-from paxos_twisted_lab.experiment import Play
+from paxos_twisted_lab.experiment import Experiment
 
-KINDS: Final = {
-    "kill": "kill leader",
-    "freeze": "freeze leader",
-    "stop": "restart leader",
-    "restart": "restart follower",
-    "kill-follower": "kill follower",
+FAILOVER_FAULTS: Final = {
+    "kill": "kill-leader",
+    "pause": "pause-leader",
+    "stop": "restart-leader",
+    "restart": "restart-follower",
+    "kill-follower": "kill-follower",
 }
-"""Names on the command line, and the faults that they mean."""
+"""Catalog fault names by the value of the `--fault` option."""
 
-PAUSE_S: Final = (0.2, 0.4)
-"""Between two faults: long enough for the clients to be in full swing, never the same phase of a heartbeat."""
+FAULT_INTERVAL_S: Final = (0.2, 0.4)
+"""Range of the delay between faults. It lets the clients recover and randomizes the heartbeat phase."""
 
 
-async def failover(play: Play, kind: str = "kill", times: int = 20, clients: int = 3) -> None:
-    """Measure, and compare with what we promise."""
-    name = KINDS[kind]
-    if play.is_leaderless:  # the victim is any replica, and its clients have to move on
+async def failover(experiment: Experiment, fault: str = "kill", runs: int = 20, clients: int = 3) -> None:
+    """Inject and heal a fault `runs` times, and check the outages against their limits."""
+    name = FAILOVER_FAULTS[fault]
+    if experiment.is_leaderless:  # Target a random replica, whose clients must fail over.
         name = name.replace("leader", "replica").replace("follower", "replica")
-    await play.begin(clients=clients)
-    for _ in range(times):
-        await play.pause(play.rng.uniform(*PAUSE_S))
-        await play.mend(await play.strike(name))
-    await play.prove()
-    if kind in ("kill", "stop"):
-        play.expect(median_ms=100, worst_ms=300, changes=times)
-    elif kind == "freeze":
-        play.expect(worst_ms=3 * play.world.config.settings.delay_ms, changes=times)
+    await experiment.start(clients=clients)
+    for _ in range(runs):
+        await experiment.sleep(experiment.rng.uniform(*FAULT_INTERVAL_S))
+        await experiment.heal(await experiment.inject(name))
+    await experiment.verify()
+    if fault in ("kill", "stop"):
+        experiment.expect(median_ms=100, worst_ms=300, changes=runs)
+    elif fault == "pause":
+        experiment.expect(worst_ms=3 * experiment.backend.config.settings.delay_ms, changes=runs)
     else:
-        play.expect(changes=0)
+        experiment.expect(changes=0)

@@ -1,49 +1,60 @@
-"""The soak: the life of a cluster in an hour. Whatever happens to machines, disks and versions in years happens here in
-random order, under load, and after every few rounds comes the proof of innocence."""
+"""The soak test: random host, disk and upgrade faults under load, with periodic correctness checks."""
 
 from collections.abc import Sequence
 from itertools import count
 from typing import Final
 
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.experiment import Play
-from paxos_twisted_lab.faults import Fault, harm
-from paxos_twisted_lab.local.backend import Processes
-from paxos_twisted_lab.local.overlapping_faults import Mishaps
+from paxos_twisted_lab.experiment import Experiment
+from paxos_twisted_lab.faults import Fault, get_fault_spec
+from paxos_twisted_lab.local.backend import LocalBackend
+from paxos_twisted_lab.local.overlapping_faults import OverlapScheduler
 
-CONFIG: Final = "snapshot_every: 1000\n"
-"""Often, so that snapshots, truncation and state transfer are under fire too."""
+CONFIG: Final = "snapshot_interval_slots: 1000\n"
+"""Configuration with frequent snapshots, so that faults also exercise compaction and state transfer."""
 
-BACKUP_CHANCE: Final = 1 / 8
-"""After a fault: that a backup is taken and restored."""
+BACKUP_PROBABILITY: Final = 1 / 8
+"""Probability of verifying a backup after each fault."""
 
 
 async def soak(
-    play: Play,
+    experiment: Experiment,
     rounds: int | None = 100,
     seconds: float | None = None,
     window: int = 4,
-    kinds: Sequence[str] = (),
+    fault_names: Sequence[str] = (),
     overlap: float = 0.0,
 ) -> None:
-    """Harm the cluster `rounds` times, or until `seconds` are over, and prove after each `window` of them that nothing
-    was lost, doubled or out of order; now and then also that a backup is good. `kinds`: only these faults. `overlap`:
-    the share of changes, upgrades and backups into which a second fault falls, with processes of this machine."""
-    for kind in kinds:
-        if why := play.world.cannot(Fault(harm(play.world.config.shared.engine, kind).kind, ())):
-            raise ClusterError(f"{kind}: {why}")
-    mishaps = Mishaps(overlap, int(play.run.facts["seed"]))
-    if isinstance(play.world, Processes):
-        play.world.mishaps = mishaps
-    # Few accounts, so that clients get into each other's way.
-    await play.begin(clients=6, keys=24, outstanding=3, think_s=0.006)
-    for number in count(1):
-        await play.mend(await play.strike(play.rng.choice(kinds) if kinds else play.draw()))
-        if play.rng.random() < BACKUP_CHANCE:
-            await play.restore()
-        play.note(mishaps.checks())
-        is_over = number == rounds or (seconds is not None and play.seconds >= seconds)
-        if is_over or number % window == 0:
-            await play.prove(forget=not is_over)
-        if is_over:
+    """Inject and heal random faults until the round limit or the time limit is reached.
+
+    Args:
+        experiment: The experiment to drive.
+        rounds: The maximum number of faults, or None for no limit.
+        seconds: The time limit, or None for no limit.
+        window: The number of faults between correctness checks.
+        fault_names: The faults to choose from. If empty, choose from the catalog by weight.
+        overlap: The fraction of membership changes, upgrades and backups that overlap with another fault. Only the
+            local backend supports this.
+    """
+    for name in fault_names:
+        if reason := experiment.backend.unsupported_reason(
+            Fault(get_fault_spec(experiment.backend.config.shared.engine, name).kind, ())
+        ):
+            raise ClusterError(f"{name}: {reason}")
+    scheduler = OverlapScheduler(overlap, int(experiment.report.environment["seed"]))
+    if isinstance(experiment.backend, LocalBackend):
+        experiment.backend.overlap_scheduler = scheduler
+    # Use few keys to create contention.
+    await experiment.start(clients=6, keys=24, outstanding=3, think_s=0.006)
+    for round_number in count(1):
+        await experiment.heal(
+            await experiment.inject(experiment.rng.choice(fault_names) if fault_names else experiment.choose_fault())
+        )
+        if experiment.rng.random() < BACKUP_PROBABILITY:
+            await experiment.verify_backup()
+        experiment.add_checks(scheduler.checks())
+        is_last = round_number == rounds or (seconds is not None and experiment.elapsed_s >= seconds)
+        if is_last or round_number % window == 0:
+            await experiment.verify(discard=not is_last)
+        if is_last:
             break

@@ -1,1 +1,1 @@
-"""paxoscluster: a whole cluster on this machine, for demos, soaks and tests."""
+"""Clusters of local processes, for demos and tests."""

@@ -1,4 +1,4 @@
-"""A world of processes on this machine: a `LocalCluster` under Twisted's reactor. What blocks runs in a thread."""
+"""The experiment backend for a `LocalCluster`. Blocking calls run in the reactor's thread pool."""
 
 import platform
 from collections.abc import Callable, Mapping, Sequence
@@ -15,217 +15,236 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import NodeApi, NodeStatus
+from paxos_twisted.admin.admin_client import AdminClient, NodeStatus
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.backend import ClusterError, Value
 from paxos_twisted_lab.faults import (
-    CLOCK,
-    CUT,
-    FREEZE,
-    FULL,
-    HANDOVER,
+    CLOCK_SKEW,
+    DISK_FULL,
+    DISK_LOSS,
     KILL,
-    LEAVE,
-    LOSE,
-    MESSAGES,
+    LEADER_TRANSFER,
+    MESSAGE_FAULT,
+    PARTITION,
+    PAUSE,
+    REMOVE_MEMBERS,
     STOP,
     UPGRADE,
-    VERSION,
-    Blow,
+    VERSION_CHANGE,
     Fault,
+    InjectedFault,
 )
-from paxos_twisted_lab.live_backend import Live
+from paxos_twisted_lab.live_backend import LiveBackend
 from paxos_twisted_lab.local import maintenance
-from paxos_twisted_lab.local.cluster import GONE, RUNNING, LocalCluster
-from paxos_twisted_lab.local.overlapping_faults import Mishap, Mishaps
+from paxos_twisted_lab.local.cluster import EXITED, RUNNING, LocalCluster
+from paxos_twisted_lab.local.overlapping_faults import OverlappingFault, OverlapScheduler
 
-READY_S: Final = 60.0
-"""A node that was started must be ready by then."""
+READY_TIMEOUT_S: Final = 60.0
+"""Maximum time for a started node to become ready."""
 
-SIGNALS: Final = {KILL: SIGKILL, STOP: SIGTERM, FREEZE: SIGSTOP, LOSE: SIGKILL}
-HARMS: Final = (CLOCK, FULL)
+SIGNALS: Final = {KILL: SIGKILL, STOP: SIGTERM, PAUSE: SIGSTOP, DISK_LOSS: SIGKILL}
+STARTUP_FAULTS: Final = (CLOCK_SKEW, DISK_FULL)
 
 
-class Processes(Live):
-    """See `paxos_twisted_lab.backend.World`. Whoever has made the cluster ends its processes."""
+class LocalBackend(LiveBackend):
+    """A `paxos_twisted_lab.backend.Backend` for local processes. The caller is responsible for stopping them."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         super().__init__(cluster.config, cluster.directory)
         self.cluster = cluster
-        self.mishaps = Mishaps()
-        """What falls into an operator's commands."""
+        self.overlap_scheduler = OverlapScheduler()
+        """The source of faults to inject during admin commands."""
         self._upgrades = 0
-        """So far. Each node is that many versions ahead, or one more."""
+        """Number of cluster upgrades so far. Each node is this many versions ahead, or one more."""
 
-    async def up(self, *nodes: NodeId) -> None:
-        """See `World`."""
-        self.cluster.request_start(*nodes)  # not in a thread: nodes die with the thread that has started them
-        await deferToThread(self.cluster.wait_ready, *nodes, timeout_s=READY_S)
+    async def start_nodes(self, *nodes: NodeId) -> None:
+        self.cluster.request_start(*nodes)  # Stay in the main thread, because nodes die with their parent thread.
+        await deferToThread(self.cluster.wait_ready, *nodes, timeout_s=READY_TIMEOUT_S)
 
-    async def status(self) -> Statuses:
-        """See `World`."""
+    async def fetch_statuses(self) -> Statuses:
         return await deferToThread(self.cluster.statuses)
 
-    def cannot(self, fault: Fault) -> str:
-        """See `World`."""
-        known = (*SIGNALS, *HARMS, CUT, MESSAGES, HANDOVER, LEAVE, VERSION, UPGRADE)
-        return "" if fault.kind in known else f"processes of this machine know no fault {fault.kind!r}"
+    def unsupported_reason(self, fault: Fault) -> str:
+        supported = (
+            *SIGNALS,
+            *STARTUP_FAULTS,
+            PARTITION,
+            MESSAGE_FAULT,
+            LEADER_TRANSFER,
+            REMOVE_MEMBERS,
+            VERSION_CHANGE,
+            UPGRADE,
+        )
+        return "" if fault.kind in supported else f"the processes backend does not support the fault {fault.kind!r}"
 
-    async def strike(self, fault: Fault) -> Blow:
-        """See `World`."""
-        await self.remember()
-        begun_ns = self.now_ns()
+    async def inject(self, fault: Fault) -> InjectedFault:
+        await self.save_recordings()
+        start_ns = self.now_ns()
         if fault.kind in SIGNALS:
             for index, node in enumerate(fault.nodes):
-                if index == 1 and fault.options.get("apart_s"):
-                    await deferLater(self.clock, fault.options["apart_s"])
+                if index == 1 and fault.options.get("stagger_s"):
+                    await deferLater(self.clock, fault.options["stagger_s"])
                 process = self.cluster.process(node)
                 assert process is not None
                 process.send(SIGNALS[fault.kind])
-            blow = Blow(fault, begun_ns, self.now_ns())
-            if fault.kind != FREEZE:
-                await deferToThread(self._wait_gone, fault.nodes)
-            return blow
-        if fault.kind == LEAVE:
-            await self._operate("remove", partial(maintenance.remove, self.cluster, fault.nodes))
+            injected = InjectedFault(fault, start_ns, self.now_ns())
+            if fault.kind != PAUSE:
+                await deferToThread(self._wait_exited, fault.nodes)
+            return injected
+        if fault.kind == REMOVE_MEMBERS:
+            await self._run_admin_command("remove", partial(maintenance.remove_members, self.cluster, fault.nodes))
             await deferToThread(self.cluster.stop, *fault.nodes)
-            return Blow(fault, begun_ns, self.now_ns())
-        if fault.kind in HARMS:
+            return InjectedFault(fault, start_ns, self.now_ns())
+        if fault.kind in STARTUP_FAULTS:
             for node in fault.nodes:
                 await self._restart(node, fault.kind)
-        elif fault.kind == VERSION:
+        elif fault.kind == VERSION_CHANGE:
             for node in fault.nodes:
-                self.cluster.ahead[node] += 1 if self.cluster.ahead[node] == self._upgrades else -1
+                self.cluster.versions_ahead[node] += 1 if self.cluster.versions_ahead[node] == self._upgrades else -1
                 await self._restart(node)
         elif fault.kind == UPGRADE:
             self._upgrades += 1
-            for node in reversed(fault.nodes):  # the leader last
-                if self.cluster.ahead[node] < self._upgrades:
-                    self.cluster.ahead[node] = self._upgrades
+            for node in reversed(fault.nodes):  # Upgrade the leader last.
+                if self.cluster.versions_ahead[node] < self._upgrades:
+                    self.cluster.versions_ahead[node] = self._upgrades
                     await self._restart(node)
-            await self._operate("upgrade", partial(maintenance.upgrade, self.cluster))
+            await self._run_admin_command("upgrade", partial(maintenance.finalize_upgrade, self.cluster))
             await deferToThread(maintenance.wait_upgraded, self.cluster)
         else:
-            await deferToThread(self.order, fault)
-        return Blow(fault, begun_ns, self.now_ns())
+            await deferToThread(self.send_fault_request, fault)
+        return InjectedFault(fault, start_ns, self.now_ns())
 
-    async def mend(self, blow: Blow) -> None:
-        """See `World`."""
-        blow.mended_ns = self.now_ns()
-        if blow.fault.kind in (CUT, MESSAGES):
-            await deferToThread(partial(self.order, blow.fault, is_over=True))
-        elif blow.fault.kind in (LOSE, LEAVE):
-            for node in blow.fault.nodes:
-                await deferToThread(maintenance.empty, self.cluster, node)
-            self.cluster.start(*blow.fault.nodes)
-            await deferToThread(maintenance.wait_answering, self.cluster)
-            await self._operate("add", partial(maintenance.join, self.cluster))
-            await self.up()
-        elif blow.fault.kind in HARMS:
-            for node in blow.fault.nodes:
+    async def heal(self, injected: InjectedFault) -> None:
+        injected.healed_ns = self.now_ns()
+        if injected.fault.kind in (PARTITION, MESSAGE_FAULT):
+            await deferToThread(partial(self.send_fault_request, injected.fault, heal=True))
+        elif injected.fault.kind in (DISK_LOSS, REMOVE_MEMBERS):
+            for node in injected.fault.nodes:
+                await deferToThread(maintenance.wipe_data, self.cluster, node)
+            self.cluster.start(*injected.fault.nodes)
+            await deferToThread(maintenance.wait_responsive, self.cluster)
+            await self._run_admin_command("add", partial(maintenance.add_members, self.cluster))
+            await self.start_nodes()
+        elif injected.fault.kind in STARTUP_FAULTS:
+            for node in injected.fault.nodes:
                 await self._restart(node)
-            await self.up()
-        elif blow.fault.kind in SIGNALS:
-            self.cluster.thaw(*blow.fault.nodes)
-            await self.up(*blow.fault.nodes)
+            await self.start_nodes()
+        elif injected.fault.kind in SIGNALS:
+            self.cluster.resume(*injected.fault.nodes)
+            await self.start_nodes(*injected.fault.nodes)
 
-    async def restored(self) -> tuple[str, str]:
-        """See `World`."""
-        with TemporaryDirectory(prefix="second-", dir=self.folder) as name:
-            file, ahead = Path(name) / "first.backup", self._upgrades
-            digest = await self._operate("backup", partial(maintenance.back_up, self.config.path, file, ahead=ahead))
-            await self.up()
-            return digest, await deferToThread(maintenance.restore, self.config, file, ahead)
+    async def back_up_and_restore(self) -> tuple[str, str]:
+        with TemporaryDirectory(prefix="second-", dir=self.directory) as name:
+            file, versions_ahead = Path(name) / "first.backup", self._upgrades
+            digest = await self._run_admin_command(
+                "backup", partial(maintenance.back_up, self.config.path, file, versions_ahead=versions_ahead)
+            )
+            await self.start_nodes()
+            return digest, await deferToThread(maintenance.restore, self.config, file, versions_ahead)
 
-    def facts(self) -> Mapping[str, str]:
-        """See `World`."""
+    def describe_environment(self) -> Mapping[str, str]:
         return {
             "paxos-twisted": __version__,
             "engine": self.config.shared.engine,
             "application": self.config.shared.application,
             "Python": platform.python_version(),
             "Twisted": twisted.__version__,
-            "machine": f"{platform.system()} {platform.release()}, {platform.machine()}; all nodes and clients on it",
+            "host": f"{platform.system()} {platform.release()}, {platform.machine()}; runs all nodes and clients",
             "nodes": f"{len(self.config.members)}, each a process with its own disk",
         }
 
-    def running(self) -> Sequence[NodeApi]:
-        """Those that move."""
+    def responsive_apis(self) -> Sequence[AdminClient]:
+        """Return the admin clients of the nodes that are running and not paused."""
         return [self.apis[node] for node in self.config.members if self.cluster.state(node) == RUNNING]
 
-    async def _operate(self, name: str, command: Callable[[], Value]) -> Value:
-        """Run an operator's command, while all nodes answer. If a fault falls into it, it may fail once."""
-        mishap = self.mishaps.draw(name, self.config.members)
+    async def _run_admin_command(self, name: str, command: Callable[[], Value]) -> Value:
+        """Run an admin command, possibly during a fault. If it fails under a fault, retry it once after healing."""
+        overlap = self.overlap_scheduler.choose(name, self.config.members)
 
-        async def timed() -> Value:
-            since_ns = self.now_ns()
+        async def run_timed() -> Value:
+            start_ns = self.now_ns()
             result: Value = await deferToThread(command)
-            self.mishaps.on_done(name, (self.now_ns() - since_ns) / 1e9)
+            self.overlap_scheduler.on_done(name, (self.now_ns() - start_ns) / 1e9)
             return result
 
-        if mishap is None:
-            return await timed()
-        fault = mishap.fault
-        if fault.kind in HARMS:  # they come with a restart, which takes longer than the command
-            await self._start_again(fault.nodes[0], fault.kind)
-        first = Deferred.fromCoroutine(timed())
+        if overlap is None:
+            return await run_timed()
+        fault = overlap.fault
+        # These faults need a restart, which takes longer than the command, so inject them first.
+        if fault.kind in STARTUP_FAULTS:
+            await self._respawn(fault.nodes[0], fault.kind)
+        first_attempt = Deferred.fromCoroutine(run_timed())
         try:
-            await self._suffer(mishap)
+            await self._run_overlapping_fault(overlap)
         except BaseException:
-            first.addErrback(lambda _: None)
+            first_attempt.addErrback(lambda _: None)
             raise
         with suppress(ClusterError):
-            return await first
-        self.mishaps.repeated += 1
-        if name in ("backup", "upgrade"):  # all are members; the other commands wait by themselves
-            await self.up()
+            return await first_attempt
+        self.overlap_scheduler.retried += 1
+        if name in ("backup", "upgrade"):  # All nodes are members here. The other commands do their own waiting.
+            await self.start_nodes()
         try:
-            return await timed()
+            return await run_timed()
         except ClusterError as error:
-            raise ClusterError(f"{fault.kind} at node {fault.nodes[0]} is over, and yet: {error}") from error
+            raise ClusterError(
+                f"command still fails after healing {fault.kind} on node {fault.nodes[0]}: {error}"
+            ) from error
 
-    async def _suffer(self, mishap: Mishap) -> None:
-        """Wait for its moment, let it last, and end it. A node that learns or has left is never ready: it answers."""
-        fault, (node,), kind = mishap.fault, mishap.fault.nodes, mishap.fault.kind
-        await deferLater(self.clock, mishap.after_s)
-        if kind == CUT:
+    async def _run_overlapping_fault(self, overlap: OverlappingFault) -> None:
+        """Inject a fault after its delay, and heal it after its duration.
+
+        Learners and removed nodes never become ready, so a restarted node only has to respond.
+        """
+        fault, (node,), kind = overlap.fault, overlap.fault.nodes, overlap.fault.kind
+        await deferLater(self.clock, overlap.delay_s)
+        if kind == PARTITION:
             try:
-                await deferToThread(self.order, fault)
-            except ClusterError:  # it is no member just now, and takes no such order
-                kind = FREEZE
+                await deferToThread(self.send_fault_request, fault)
+            except ClusterError:  # A node that is not currently a member rejects fault rules.
+                kind = PAUSE
         if kind in SIGNALS:
             process = self.cluster.process(node)
             assert process is not None
             process.send(SIGNALS[kind])
-        await deferLater(self.clock, mishap.hold_s)
-        if kind == FREEZE:
-            self.cluster.thaw(node)
+        await deferLater(self.clock, overlap.duration_s)
+        if kind == PAUSE:
+            self.cluster.resume(node)
             return
-        if kind == CUT:
-            with suppress(ClusterError):  # then a restart ends it
-                await deferToThread(partial(self.order, fault, is_over=True))
+        if kind == PARTITION:
+            with suppress(ClusterError):  # On failure, the restart below clears the rules.
+                await deferToThread(partial(self.send_fault_request, fault, heal=True))
                 return
-        await self._start_again(node)
+        await self._respawn(node)
 
-    async def _start_again(self, node: NodeId, harm: str = "") -> None:
+    async def _respawn(self, node: NodeId, fault_kind: str = "") -> None:
         await deferToThread(self.cluster.stop, node)
-        self.cluster.harms[node] = harm
+        self.cluster.startup_faults[node] = fault_kind
         self.cluster.start(node)
-        await deferToThread(maintenance.wait_answering, self.cluster, node)
+        await deferToThread(maintenance.wait_responsive, self.cluster, node)
 
-    async def _restart(self, node: NodeId, harm: str = "") -> None:
-        """Start a node anew, with something wrong or nothing, and wait until that shows."""
-        await self._start_again(node, harm)
-        if harm == FULL:
-            await deferToThread(self.cluster.until, partial(self._is_full, node), READY_S, f"node {node} has room")
+    async def _restart(self, node: NodeId, fault_kind: str = "") -> None:
+        """Restart a node with an optional fault, and wait until it is ready or reports the full disk."""
+        await self._respawn(node, fault_kind)
+        if fault_kind == DISK_FULL:
+            await deferToThread(
+                self.cluster.wait_until,
+                partial(self._is_disk_full, node),
+                READY_TIMEOUT_S,
+                f"node {node} does not report a full disk",
+            )
         else:
-            await deferToThread(self.cluster.wait_ready, node, timeout_s=READY_S)
+            await deferToThread(self.cluster.wait_ready, node, timeout_s=READY_TIMEOUT_S)
 
-    def _is_full(self, node: NodeId) -> bool:
+    def _is_disk_full(self, node: NodeId) -> bool:
         status = self.cluster.statuses()[node]
         return isinstance(status, NodeStatus) and status.disk.state == "full"
 
-    def _wait_gone(self, nodes: Sequence[NodeId]) -> None:
+    def _wait_exited(self, nodes: Sequence[NodeId]) -> None:
         for node in nodes:
-            self.cluster.until(lambda node=node: self.cluster.state(node) == GONE, 10.0, f"node {node} has not ended")  # type: ignore[misc]
+            self.cluster.wait_until(
+                lambda node=node: self.cluster.state(node) == EXITED,  # type: ignore[misc]
+                10.0,
+                f"node {node} has not exited",
+            )

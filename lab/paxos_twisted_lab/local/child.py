@@ -1,7 +1,9 @@
-"""`python -m paxos_twisted_lab.local.child PARENT MODULE ARGUMENT…`: run a module that dies when its parent does.
+"""Launcher that ties a module's lifetime to its parent process.
 
-It receives SIGKILL when the parent ends, also when the parent was killed itself or when we are frozen. No cluster
-of a demo or a test is left behind, whatever happens.
+    python -m paxos_twisted_lab.local.child PARENT MODULE ARGUMENT…
+
+The process receives SIGKILL when its parent exits, even if the parent was killed or the process is suspended. Demos and
+tests therefore never leave nodes running.
 """
 
 import runpy
@@ -11,7 +13,7 @@ from paxos_twisted.common.portability import die_with_parent
 
 
 def main() -> None:
-    """Tie this process to its parent, then become the module."""
+    """Arrange to die with the parent, then run the module as `__main__`."""
     die_with_parent(int(sys.argv[1]))
     sys.argv = sys.argv[2:]
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

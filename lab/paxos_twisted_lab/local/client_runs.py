@@ -1,4 +1,4 @@
-"""Client programs as processes of their own, as people start them, and what they print."""
+"""Client programs that run as subprocesses with captured output."""
 
 import subprocess
 import sys
@@ -10,25 +10,25 @@ from typing import Any, Final, Self
 
 import msgspec
 
-END_S: Final = 10.0
-"""A client that is asked to end gets so long."""
+STOP_TIMEOUT_S: Final = 10.0
+"""Time that a client gets to exit after SIGTERM before it is killed."""
 
 
-class ClientRun:
-    """One running client program. As a context manager it leaves no process behind."""
+class ClientProcess:
+    """A client subprocess. When used as a context manager, it is killed on exit."""
 
     def __init__(self, program: str, arguments: Sequence[str], config: Path, output: Path) -> None:
-        """`program` is chatclient, auctionclient …; what it prints goes to `output` and `output`.err.
+        """Start a client such as "chatclient", with stdout in `output` and stderr in `output` plus ".err".
 
         Raises:
-            OSError: it cannot be started.
+            OSError: The process could not be started.
         """
         self.output = output
         self.errors = output.with_name(output.name + ".err")
-        start = f"from paxos_twisted_client.cli.{program} import main; main()"
+        script = f"from paxos_twisted_client.cli.{program} import main; main()"
         with output.open("wb") as out, self.errors.open("wb") as err:
             self._process = subprocess.Popen(
-                [sys.executable, "-c", start, *arguments, "--config", str(config)],
+                [sys.executable, "-c", script, *arguments, "--config", str(config)],
                 stdin=subprocess.DEVNULL,
                 stdout=out,
                 stderr=err,
@@ -38,7 +38,7 @@ class ClientRun:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._process.poll() is None:
             self._process.kill()
@@ -46,30 +46,30 @@ class ClientRun:
 
     @property
     def is_running(self) -> bool:
-        """It has not ended."""
+        """Whether the process is still running."""
         return self._process.poll() is None
 
     def wait(self, timeout_s: float) -> int | None:
-        """Wait for its end. Returns the exit code, or None when it has not ended in time."""
+        """Wait for the process to exit. Return its exit code, or None on timeout."""
         try:
             return self._process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             return None
 
     def stop(self) -> None:
-        """Ask it to end, and wait."""
+        """Terminate the process, and kill it if it does not exit in time."""
         self._process.terminate()
-        if self.wait(END_S) is None:
+        if self.wait(STOP_TIMEOUT_S) is None:
             self._process.kill()
             self._process.wait()
 
     def lines(self) -> list[dict[str, Any]]:
-        """The JSON lines that it has printed so far."""
-        whole = self.output.read_bytes().split(b"\n")[:-1]
-        return [msgspec.json.decode(line, type=dict[str, Any]) for line in whole if line.strip()]
+        """Parse the complete JSON lines that the client has written to stdout."""
+        complete_lines = self.output.read_bytes().split(b"\n")[:-1]
+        return [msgspec.json.decode(line, type=dict[str, Any]) for line in complete_lines if line.strip()]
 
     def wait_lines(self, count: int, timeout_s: float) -> bool:
-        """Wait until it has printed so many lines, or has ended. Returns whether it has printed them."""
+        """Wait for `count` lines of output. Return False if the client exits or the timeout expires first."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             if len(self.lines()) >= count:

@@ -1,10 +1,12 @@
-"""A cluster on this machine: real processes, real disks, one directory.
+"""A cluster of local node processes whose files all live in one directory.
 
-DIR/cluster.yml                 configuration, made by `create`
-DIR/certs/                      who is who: `paxos_twisted.security.identity`
-DIR/data/1 …                    data directories
-DIR/logs/node-1.log …           what the nodes print
-DIR/processes.json              which processes are ours
+The directory layout is::
+
+    cluster.yml          configuration, written by `LocalCluster.create`
+    certs/               certificates and keys (see `paxos_twisted.security.identity`)
+    data/1, …            data directories
+    logs/node-1.log, …   node output
+    processes.json       the cluster's processes
 """
 
 import os
@@ -23,73 +25,72 @@ from paxos_twisted.admin.admin_client import (
     TIMEOUT_S,
     NodeError,
     NodeStatus,
-    NodeUnreachable,
-    all_statuses,
-    apis_of,
-    who_leads,
+    NodeUnreachableError,
+    fetch_statuses,
+    find_leader,
+    make_admin_clients,
 )
-from paxos_twisted.admin.consistency_check import is_served
+from paxos_twisted.admin.consistency_check import is_available
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.certificates import make_certificates
+from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import load, make_config
-from paxos_twisted.security.identity import FOLDER as CERTS
-from paxos_twisted.storage.directory import begin
+from paxos_twisted.security.identity import CERT_DIR_NAME as CERTS
+from paxos_twisted.storage.directory import bootstrap
 from paxos_twisted.storage.directory import create as create_data_directory
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.local.load_factor import crowd
-from paxos_twisted_lab.local.ports import are_free, free_ports
-from paxos_twisted_lab.local.processes import FROZEN, GONE, RUNNING, Process, identify, spawn
-from paxos_twisted_lab.local.state_file import Memory, recall, remembering
+from paxos_twisted_lab.local.load_factor import load_factor
+from paxos_twisted_lab.local.ports import allocate_ports, are_free
+from paxos_twisted_lab.local.processes import EXITED, PAUSED, RUNNING, Process, identify, spawn
+from paxos_twisted_lab.local.state_file import ClusterState, read_state, update_state
 
-CONFIG: Final = "cluster.yml"
+CONFIG_FILE: Final = "cluster.yml"
 
-READY_S: Final = 30.0
-"""A node is ready within a second of its start; a busy machine gets this long."""
+READY_TIMEOUT_S: Final = 30.0
+"""Default readiness timeout. A node normally becomes ready within a second."""
 
-STOP_S: Final = 10.0
-"""A clean stop takes a fraction of a second; then the process is killed."""
+STOP_TIMEOUT_S: Final = 10.0
+"""Time allowed for a graceful shutdown before the process is killed."""
 
-POLL_S: Final = 0.05
-"""Between two looks. One look at three nodes costs some 20 ms of processor time, mostly for TLS."""
+POLL_INTERVAL_S: Final = 0.05
+"""Minimum polling interval. Polling three nodes costs about 20 ms of CPU time, mostly for TLS."""
 
 LOG_LINES_SHOWN: Final = 8
 
-OPEN_PAGES: Final = "pages: open  # browsers and curl may look. Remove this before other machines reach the nodes\n"
+ANONYMOUS_READ_CONFIG: Final = "http_anonymous_read: true  # Remove this before exposing the nodes to other hosts.\n"
 
 
 class LocalCluster:
-    """The nodes of one directory. As a context manager it leaves no process behind.
+    """A manager for the nodes in a cluster directory. As a context manager, it kills the nodes it started on exit.
 
-    Calls block, a few milliseconds unless they say that they wait. Nodes that die with us (the default) must be started
-    by a thread that lives as long as they do: the main thread.
+    All methods block. By default, nodes die with the thread that started them, so start them from the main thread.
     """
 
-    def __init__(self, directory: str | os.PathLike[str], *, dies_with_us: bool = True) -> None:
-        """Open a directory that `create` has made.
+    def __init__(self, directory: str | os.PathLike[str], *, die_with_parent: bool = True) -> None:
+        """Open an existing cluster directory.
 
         Raises:
-            ClusterError: there is no cluster.
-            ConfigError: its configuration cannot be used.
+            ClusterError: The directory does not contain a cluster.
+            ConfigError: The configuration is invalid.
         """
         self.directory = Path(directory).absolute()
-        self.config_path = self.directory / CONFIG
+        self.config_path = self.directory / CONFIG_FILE
         if not self.config_path.exists():
             raise ClusterError(
-                f"there is no cluster in {self.directory}; start one: paxoscluster up; or name its folder: --dir"
+                f"no cluster found in {self.directory}; run `paxoscluster up`, or select another directory with --dir"
             )
         self.config = load(self.config_path)
         self.members = self.config.members
-        self.apis = apis_of(self.config)
-        self._dies_with_us = dies_with_us
+        self.apis = make_admin_clients(self.config)
+        self._die_with_parent = die_with_parent
         self._children: dict[NodeId, subprocess.Popen[bytes]] = {}
         self._failed: list[NodeId] = []
         self.options: dict[NodeId, list[str]] = {}
-        """Further options of nodes, from their next start on."""
-        self.harms: dict[NodeId, str] = {}
-        """What is wrong with them from then on, see `paxos_twisted_lab.local.faulty_node`."""
-        self.ahead: dict[NodeId, int] = dict.fromkeys(self.members, 0)
-        """By how many versions they pretend to be newer from then on."""
+        """Extra command-line options for each node, applied at its next start."""
+        self.startup_faults: dict[NodeId, str] = {}
+        """The fault to inject into each node at its next start. See `paxos_twisted_lab.local.faulty_node`."""
+        self.versions_ahead: dict[NodeId, int] = dict.fromkeys(self.members, 0)
+        """Number of future versions that each node emulates from its next start."""
 
     @classmethod
     def create(
@@ -103,363 +104,382 @@ class LocalCluster:
         name: str = "local",
         base_port: int | None = None,
         nodes: int | None = None,
-        more: str = "",
-        dies_with_us: bool = True,
+        extra_config: str = "",
+        die_with_parent: bool = True,
     ) -> Self:
-        """Make the configuration and the data directories of a new cluster of 2f+1 nodes. Nothing is started. When
-        something goes wrong, nothing of it is left.
+        """Create the configuration, certificates and data directories of a new cluster without starting it.
+
+        On failure, the files created so far are removed.
 
         Args:
-            nodes: how many, instead of 2f+1; see `make_config`.
-            engine, application: by name; which there are, the registries say.
-            base_port: take ports from here on if they are free; otherwise, and by default, any that are.
-            more: further lines of the configuration.
+            directory: The cluster directory.
+            f: The number of failures to tolerate. The cluster has 2f+1 nodes.
+            engine: The name of the consensus engine.
+            application: The name of the application.
+            profile: The configuration profile.
+            name: The cluster name.
+            base_port: The start of the preferred port range. If it is None or in use, free ports are allocated.
+            nodes: The number of nodes, which overrides `f`.
+            extra_config: YAML to append to the configuration.
+            die_with_parent: Whether the nodes are killed when this process exits.
 
         Raises:
-            ClusterError: there is a cluster in this directory already, or the directory cannot be written.
-            ConfigError, ValueError: the configuration would not be usable.
-            OSError: there are no free ports.
+            ClusterError: The directory already contains a cluster or is not writable.
+            ConfigError: The resulting configuration is invalid.
+            ValueError: An argument is invalid.
+            OSError: Not enough ports are free.
         """
-        folder = Path(directory).absolute()
-        path = folder / CONFIG
+        root = Path(directory).absolute()
+        path = root / CONFIG_FILE
         if path.exists():
-            raise ClusterError(f"{path} exists: there is a cluster in this directory already")
+            raise ClusterError(f"cannot create a cluster: {path} already exists")
         text = make_config(
             f,
             cluster=name,
             engine=engine,
             application=application,
             profile=profile,
-            ports=_ports(2 * f + 1 if nodes is None else nodes, base_port),
+            ports=_choose_ports(2 * f + 1 if nodes is None else nodes, base_port),
             nodes=nodes,
-            more=more if "pages:" in more else OPEN_PAGES + more,
+            extra_config=extra_config
+            if "http_anonymous_read:" in extra_config
+            else ANONYMOUS_READ_CONFIG + extra_config,
         )
         try:
             with ExitStack() as undo:
-                _write_all(folder, text, undo)
-                if not (folder / CERTS).exists():
-                    undo.callback(shutil.rmtree, folder / CERTS, ignore_errors=True)
+                _write_config(root, text, undo)
+                if not (root / CERTS).exists():
+                    undo.callback(shutil.rmtree, root / CERTS, ignore_errors=True)
                 config = load(path)
-                if config.is_encrypted:
-                    make_certificates(config)
-                cluster = cls(folder, dies_with_us=dies_with_us)
-                cluster._make_data(undo)
+                if config.tls_enabled:
+                    ensure_certificates(config)
+                cluster = cls(root, die_with_parent=die_with_parent)
+                cluster._create_data_dirs(undo)
                 undo.pop_all()
         except (OSError, sqlite3.Error, StoreError) as error:
-            why = getattr(error, "strerror", None) or error
-            raise ClusterError(f"no cluster can be made in {folder}: {why}") from error
+            reason = getattr(error, "strerror", None) or error
+            raise ClusterError(f"cannot create a cluster in {root}: {reason}") from error
         return cluster
 
-    def begin_if_new(self) -> None:
-        """Make the data directories of a cluster that has nothing but a configuration: `paxosctl config make` wrote it.
-        Where one node has data, or was ever started here, those that have none have lost it."""
+    def initialize_if_new(self) -> None:
+        """Create the data directories if the cluster has only a configuration, as after `paxosctl config generate`.
+
+        If any node has data or was ever started, a missing directory means data loss and is not recreated.
+        """
         if not any(node.data_dir.exists() or self.process(node.id) for node in self.config.nodes):
             with ExitStack() as undo:
-                self._make_data(undo)
+                self._create_data_dirs(undo)
                 undo.pop_all()
 
-    def _make_data(self, undo: ExitStack) -> None:
-        made: dict[NodeId, tuple[Path, str]] = {}
+    def _create_data_dirs(self, undo: ExitStack) -> None:
+        created: dict[NodeId, tuple[Path, str]] = {}
         for node in self.config.nodes:
-            if not node.data_dir.exists():  # else it is not ours to remove
+            if not node.data_dir.exists():  # Never remove a directory that already existed.
                 undo.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
-            identity = create_data_directory(node.data_dir, self.config.shared.cluster, node.id)
-            made[node.id] = node.data_dir, identity
-        begin(made, self.config.shared.cluster)
+            storage_id = create_data_directory(node.data_dir, self.config.shared.cluster, node.id)
+            created[node.id] = node.data_dir, storage_id
+        bootstrap(created, self.config.shared.cluster)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.kill_all()
 
-    # What is there
+    # Queries
 
     def process(self, node: NodeId) -> Process | None:
-        """The newest process of a node; it may have ended. None: it was never started."""
-        return recall(self.directory).nodes.get(node)
+        """Return the node's most recent process, which may have exited, or None if it was never started."""
+        return read_state(self.directory).nodes.get(node)
 
     def state(self, node: NodeId) -> str:
-        """GONE, RUNNING or FROZEN."""
+        """Return the state of the node's process: `EXITED`, `RUNNING` or `PAUSED`."""
         self._reap(node)
         process = self.process(node)
-        return GONE if process is None else process.state
+        return EXITED if process is None else process.state
 
     def alive(self) -> list[NodeId]:
-        """Nodes whose process is there, frozen or not."""
-        return [node for node in self.members if self.state(node) != GONE]
+        """Return the nodes whose processes are running or paused."""
+        return [node for node in self.members if self.state(node) != EXITED]
 
-    def runner(self) -> Process | None:
-        """Another living program in the foreground to which the nodes belong."""
-        runner = recall(self.directory).runner
-        if runner is None or runner.state == GONE or runner.pid == os.getpid():
+    def supervisor(self) -> Process | None:
+        """Return the foreground process that supervises the nodes, or None if there is none other than this one."""
+        supervisor = read_state(self.directory).supervisor
+        if supervisor is None or supervisor.state == EXITED or supervisor.pid == os.getpid():
             return None
-        return runner
+        return supervisor
 
-    def log(self, node: NodeId) -> Path:
-        """What the node has printed."""
+    def log_path(self, node: NodeId) -> Path:
+        """Return the path of the node's log file."""
         return self.directory / "logs" / f"node-{node}.log"
 
     def statuses(self) -> dict[NodeId, NodeStatus | NodeError]:
-        """What every node says of itself. Those whose process is gone or frozen are not asked."""
+        """Return each node's status or error. Exited and paused nodes are reported as unreachable without a request."""
         for api in self.apis.values():
-            api.timeout_s = TIMEOUT_S * crowd()
+            api.timeout_s = TIMEOUT_S * load_factor()
         states = {node: self.state(node) for node in self.members}
-        told = all_statuses({node: self.apis[node] for node, state in states.items() if state == RUNNING})
-        silent = {node: NodeUnreachable(f"its process is {state}") for node, state in states.items()}
-        return {node: told.get(node, silent[node]) for node in self.members}
+        responses = fetch_statuses({node: self.apis[node] for node, state in states.items() if state == RUNNING})
+        errors = {node: NodeUnreachableError(f"process {state}") for node, state in states.items()}
+        return {node: responses.get(node, errors[node]) for node in self.members}
 
-    def leader(self, timeout_s: float = READY_S, *, other_than: NodeId | None = None) -> NodeId:
-        """Wait until a node says that it leads (another one than `other_than`), and return it.
+    def leader(self, timeout_s: float = READY_TIMEOUT_S, *, other_than: NodeId | None = None) -> NodeId:
+        """Wait until a node other than `other_than` is the leader, and return its ID.
 
         Raises:
-            ClusterError: none did in time.
+            ClusterError: The timeout expired.
         """
-        found: NodeId | None = None
+        leader: NodeId | None = None
 
-        def is_found() -> bool:
-            nonlocal found
-            found = who_leads(self.statuses().values())
-            return found is not None and found != other_than
+        def has_leader() -> bool:
+            nonlocal leader
+            leader = find_leader(self.statuses().values())
+            return leader is not None and leader != other_than
 
-        self.until(is_found, timeout_s, "no node leads")
-        assert found is not None
-        return found
+        self.wait_until(has_leader, timeout_s, "no leader")
+        assert leader is not None
+        return leader
 
-    def wait_served(self, timeout_s: float = READY_S) -> dict[NodeId, NodeStatus | NodeError]:
-        """Wait until clients are served: a node leads, or, where there are no leaders, one is ready.
+    def wait_available(self, timeout_s: float = READY_TIMEOUT_S) -> dict[NodeId, NodeStatus | NodeError]:
+        """Wait until the cluster has a leader or, for a leaderless engine, a ready node.
 
         Returns:
-            What the nodes said of themselves at that moment. A little later, on a busy machine, another one may lead.
+            The statuses that satisfied the condition. On a busy host, the leader may have changed since.
 
         Raises:
-            ClusterError: not in time.
+            ClusterError: The timeout expired.
         """
-        found: dict[NodeId, NodeStatus | NodeError] = {}
+        statuses: dict[NodeId, NodeStatus | NodeError] = {}
 
-        def is_done() -> bool:
-            nonlocal found
-            found = self.statuses()
-            return is_served(found.values())
+        def poll() -> bool:
+            nonlocal statuses
+            statuses = self.statuses()
+            return is_available(statuses.values())
 
-        self.until(is_done, timeout_s, "no node serves")
-        return found
+        self.wait_until(poll, timeout_s, "the cluster is still unavailable")
+        return statuses
 
-    # What can be done
+    # Process control
 
     def start(self, *nodes: NodeId) -> None:
-        """Start nodes (all, if none is named). Does not wait until they are ready; those that run are left alone.
+        """Start the given nodes (all by default) unless they are running. Do not wait for readiness.
 
         Raises:
-            OSError: a process cannot be started, or not be remembered because the disk is full. Then none runs.
+            OSError: A process could not be spawned, or the state file could not be written. Any processes started by
+                this call are killed.
         """
-        before = self._children.copy()
+        previous_children = self._children.copy()
         try:
-            with remembering(self.directory) as memory:
-                self._start(memory, nodes or self.members)
-                memory.runner = identify(os.getpid()) if self._dies_with_us else None
+            with update_state(self.directory) as state:
+                self._start(state, nodes or self.members)
+                state.supervisor = identify(os.getpid()) if self._die_with_parent else None
         except OSError:
             for node, child in self._children.items():
-                if before.get(node) is not child:
-                    child.kill()  # nobody would ever stop it
+                if previous_children.get(node) is not child:
+                    child.kill()  # Other commands could not stop a process that is missing from the state file.
                     child.wait()
             raise
 
-    def wait_ready(self, *nodes: NodeId, timeout_s: float = READY_S, may_fail: int = 0) -> None:
-        """Wait until nodes (all, if none is named) serve.
+    def wait_ready(self, *nodes: NodeId, timeout_s: float = READY_TIMEOUT_S, max_failures: int = 0) -> None:
+        """Wait until nodes are ready.
 
         Args:
-            may_fail: so many may have ended, or not be ready in time.
+            *nodes: The nodes to wait for. The default is all nodes.
+            timeout_s: The timeout on an idle host.
+            max_failures: The number of nodes that may exit or time out.
 
         Raises:
-            ClusterError: more than that have ended, or are not ready in time; with the end of their logs.
+            ClusterError: More than `max_failures` nodes failed. The message includes log excerpts.
         """
         waiting = list(nodes or self.members)
-        why: dict[NodeId, str] = {}
-        ended: list[NodeId] = []
+        reasons: dict[NodeId, str] = {}
+        exited: list[NodeId] = []
 
-        def is_over() -> bool:
+        def poll() -> bool:
             for node in list(waiting):
-                reason = self.apis[node].not_ready()
+                reason = self.apis[node].readiness_error()
                 if reason is None:
                     waiting.remove(node)
-                elif self.state(node) == GONE and node not in recall(self.directory).wanted:
+                elif self.state(node) == EXITED and node not in read_state(self.directory).start_requests:
                     waiting.remove(node)
-                    ended.append(node)
+                    exited.append(node)
                 else:
-                    why[node] = reason
-            return len(ended) > may_fail or not waiting
+                    reasons[node] = reason
+            return len(exited) > max_failures or not waiting
 
         try:
-            self.until(is_over, timeout_s, "not ready")
+            self.wait_until(poll, timeout_s, "not ready")
         except ClusterError as error:
-            if len(ended) + len(waiting) <= may_fail:
+            if len(exited) + len(waiting) <= max_failures:
                 return
             node = waiting[0]
-            text = f"node {node} is not ready after {timeout_s:g} s: {why.get(node)}\n{self.log_end(node)}"
-            raise ClusterError("\n".join([text, *map(self._how_ended, ended)])) from error
-        if len(ended) > may_fail:
-            raise ClusterError("\n".join(map(self._how_ended, ended)))
+            text = f"node {node} is not ready after {timeout_s:g} s: {reasons.get(node)}\n{self.read_log_tail(node)}"
+            raise ClusterError("\n".join([text, *map(self._describe_exit, exited)])) from error
+        if len(exited) > max_failures:
+            raise ClusterError("\n".join(map(self._describe_exit, exited)))
 
     def take_failures(self) -> list[str]:
-        """How nodes that we have started have ended by themselves, since this was asked last; with the end of their
-        logs."""
+        """Return a message with a log excerpt for each child that exited with an error since the last call."""
         for node in self.members:
-            if self.state(node) == GONE:  # its first thread has ended, and the others are about to
-                self._wait_gone(node, STOP_S)
+            if self.state(node) == EXITED:  # The main thread has exited, but other threads may still be running.
+                self._wait_exited(node, STOP_TIMEOUT_S)
         failed, self._failed = self._failed, []
-        return [self._how_ended(node) for node in failed]
+        return [self._describe_exit(node) for node in failed]
 
     def kill(self, *nodes: NodeId) -> list[NodeId]:
-        """kill -9, all at the same moment; waits until they are gone. Returns those that were there."""
-        hit = self._signal(nodes, SIGKILL)
-        for node in nodes:  # also those that had ended already: their parent has to take note
-            self._wait_gone(node, STOP_S)
-        return hit
+        """Send SIGKILL to the nodes, wait for them to exit, and return those that were alive."""
+        signaled = self._signal(nodes, SIGKILL)
+        for node in nodes:  # Also reap nodes that had already exited.
+            self._wait_exited(node, STOP_TIMEOUT_S)
+        return signaled
 
     def kill_all(self) -> None:
-        """kill -9 to every node that we have started; frozen ones too."""
-        self.kill(*self.ours())
+        """Kill every node that this object started, including paused ones."""
+        self.kill(*self.owned_nodes())
 
-    def freeze(self, *nodes: NodeId) -> list[NodeId]:
-        """Stop nodes in their tracks (SIGSTOP): their sockets stay open, nobody answers. Returns those hit."""
+    def pause(self, *nodes: NodeId) -> list[NodeId]:
+        """Suspend nodes with SIGSTOP, leaving their sockets open. Return the nodes that were signaled."""
         return self._signal(nodes, SIGSTOP)
 
-    def thaw(self, *nodes: NodeId) -> list[NodeId]:
-        """Let frozen nodes go on (SIGCONT)."""
+    def resume(self, *nodes: NodeId) -> list[NodeId]:
+        """Resume nodes with SIGCONT. Return the nodes that were signaled."""
         return self._signal(nodes, SIGCONT)
 
-    def stop(self, *nodes: NodeId, timeout_s: float = STOP_S) -> list[NodeId]:
-        """Ask nodes to stop (SIGTERM): they hand over, finish what is under way, and end. Waits; a node that has not
-        ended after `timeout_s` is killed. Returns those that had to be killed."""
-        hit = self._signal(nodes, SIGTERM)
+    def stop(self, *nodes: NodeId, timeout_s: float = STOP_TIMEOUT_S) -> list[NodeId]:
+        """Shut nodes down gracefully with SIGTERM. Kill and return any that have not exited after `timeout_s`."""
+        signaled = self._signal(nodes, SIGTERM)
         self._signal(nodes, SIGCONT)
         deadline = time.monotonic() + timeout_s
-        late = [node for node in hit if not self._wait_gone(node, max(0.0, deadline - time.monotonic()))]
-        self.kill(*late)
-        return late
+        timed_out = [node for node in signaled if not self._wait_exited(node, max(0.0, deadline - time.monotonic()))]
+        self.kill(*timed_out)
+        return timed_out
 
     def restart(self, node: NodeId) -> None:
-        """Stop a node and start it again. Does not wait until it is ready."""
+        """Stop a node and start it again, without waiting for readiness."""
         self.stop(node)
         self.start(node)
 
-    def ours(self) -> list[NodeId]:
-        """Nodes whose newest process was started by this very object, and not by another command."""
-        known = recall(self.directory).nodes
-        # A child that was not waited for keeps its number, so nobody else can have it.
-        return [node for node, child in self._children.copy().items() if node in known and known[node].pid == child.pid]
+    def owned_nodes(self) -> list[NodeId]:
+        """Return the nodes whose most recent process was started by this object."""
+        processes = read_state(self.directory).nodes
+        # Comparing PIDs is safe, because the PID of an unreaped child cannot be reused.
+        return [
+            node
+            for node, child in self._children.copy().items()
+            if node in processes and processes[node].pid == child.pid
+        ]
 
-    def is_runner(self) -> bool:
-        """Whether the nodes still belong to this program: nobody has taken them down since, or started them anew."""
-        return recall(self.directory).runner == identify(os.getpid())
+    def is_supervisor(self) -> bool:
+        """Return whether the state file still names this process as the supervisor."""
+        return read_state(self.directory).supervisor == identify(os.getpid())
 
     def disown(self) -> None:
-        """Let the nodes belong to nobody. The program in the foreground that has started them takes note, and ends."""
-        with remembering(self.directory) as memory:
-            memory.runner = None
-            memory.wanted = []
+        """Clear the supervisor in the state file, which causes that process to exit."""
+        with update_state(self.directory) as state:
+            state.supervisor = None
+            state.start_requests = []
 
-    def start_wanted(self) -> None:
-        """Start what another command has asked for, see `request_start`."""
-        if recall(self.directory).wanted:
-            with remembering(self.directory) as memory:
-                if memory.runner == identify(os.getpid()):
-                    self._start(memory, map(NodeId, memory.wanted))
+    def start_requested(self) -> None:
+        """Start the nodes that other commands have queued with `request_start`."""
+        if read_state(self.directory).start_requests:
+            with update_state(self.directory) as state:
+                if state.supervisor == identify(os.getpid()):
+                    self._start(state, map(NodeId, state.start_requests))
 
     def request_start(self, *nodes: NodeId) -> None:
-        """Start nodes (all, if none is named): by the runner, if there is one, because they are to end with it; else by
-        ourselves."""
-        if self.runner() is None:
+        """Start the given nodes (all by default), through the supervisor if there is one so that they exit with it."""
+        if self.supervisor() is None:
             self.start(*nodes)
             return
-        with remembering(self.directory) as memory:
-            memory.wanted += nodes or self.members
+        with update_state(self.directory) as state:
+            state.start_requests += nodes or self.members
 
-    def log_end(self, node: NodeId) -> str:
-        """The last lines that a node has printed, indented."""
+    def read_log_tail(self, node: NodeId) -> str:
+        """Return the last lines of the node's log, indented for use in an error message."""
         try:
-            lines = self.log(node).read_text(encoding="utf-8", errors="replace").splitlines()
+            lines = self.log_path(node).read_text(encoding="utf-8", errors="replace").splitlines()
         except OSError:
             lines = []
-        shown = lines[-LOG_LINES_SHOWN:] or ["(it has printed nothing)"]
-        return "\n".join(f"    {line}" for line in shown) + f"\n    (all of it: {self.log(node)})"
+        tail = lines[-LOG_LINES_SHOWN:] or ["(the log is empty)"]
+        return "\n".join(f"    {line}" for line in tail) + f"\n    (full log: {self.log_path(node)})"
 
-    # Inside
+    # Helpers
 
-    def _start(self, memory: Memory, nodes: Iterable[NodeId]) -> None:
+    def _start(self, state: ClusterState, nodes: Iterable[NodeId]) -> None:
         for node in nodes:
-            memory.wanted = [other for other in memory.wanted if other != node]
+            state.start_requests = [other for other in state.start_requests if other != node]
             self._reap(node)
-            known = memory.nodes.get(node)
-            if known is not None and known.state != GONE:
+            previous = state.nodes.get(node)
+            if previous is not None and previous.state != EXITED:
                 continue
-            if known is not None:
-                known.wait(STOP_S)  # its ports and its data directory are free
-            harm, ahead = self.harms.get(node, ""), self.ahead.get(node, 0)
+            if previous is not None:
+                previous.wait(STOP_TIMEOUT_S)  # Wait for it to release its ports and data directory.
+            fault_kind, versions_ahead = self.startup_faults.get(node, ""), self.versions_ahead.get(node, 0)
             program = (
-                ["paxos_twisted_lab.local.faulty_node", str(ahead), harm] if harm or ahead else ["paxos_twisted.server"]
+                ["paxos_twisted_lab.local.faulty_node", str(versions_ahead), fault_kind]
+                if fault_kind or versions_ahead
+                else ["paxos_twisted.server"]
             )
             arguments = [*program, "--config", str(self.config_path), "--node-id", str(node)]
             arguments += self.options.get(node, [])
-            self.log(node).parent.mkdir(exist_ok=True)  # the data may have come from a backup
-            child, process = spawn(arguments, self.log(node), dies_with_us=self._dies_with_us)
+            # A cluster restored from a backup has no log directory yet.
+            self.log_path(node).parent.mkdir(exist_ok=True)
+            child, process = spawn(arguments, self.log_path(node), die_with_parent=self._die_with_parent)
             self._children[node] = child
-            memory.nodes[node] = process
+            state.nodes[node] = process
 
-    def _signal(self, nodes: Iterable[NodeId], number: Signals) -> list[NodeId]:
-        known = recall(self.directory).nodes
-        return [node for node in nodes if node in known and known[node].send(number)]
+    def _signal(self, nodes: Iterable[NodeId], signum: Signals) -> list[NodeId]:
+        processes = read_state(self.directory).nodes
+        return [node for node in nodes if node in processes and processes[node].send(signum)]
 
-    def _wait_gone(self, node: NodeId, timeout_s: float) -> bool:
+    def _wait_exited(self, node: NodeId, timeout_s: float) -> bool:
         process = self.process(node)
-        is_gone = process is None or process.wait(timeout_s * crowd())
+        has_exited = process is None or process.wait(timeout_s * load_factor())
         self._reap(node)
-        return is_gone
+        return has_exited
 
     def _reap(self, node: NodeId) -> None:
-        """Take note of a child's end, so that nothing of it is left in the table of processes."""
+        """Reap the node's process if it has exited, and record a failure if it exited with an error."""
         child = self._children.get(node)
         if child is not None and child.poll() is not None:
             del self._children[node]
-            if child.returncode > 0:  # neither stopped in order nor killed
+            if child.returncode > 0:  # Zero is a clean exit, and negative codes are signals.
                 self._failed.append(node)
 
-    def _how_ended(self, node: NodeId) -> str:
-        return f"node {node} has ended:\n{self.log_end(node)}"
+    def _describe_exit(self, node: NodeId) -> str:
+        return f"node {node} exited:\n{self.read_log_tail(node)}"
 
-    def until(self, is_done: Callable[[], bool], timeout_s: float, trouble: str) -> None:
-        """Wait until something is so. `timeout_s` is for an idle machine.
+    def wait_until(self, condition: Callable[[], bool], timeout_s: float, error_message: str) -> None:
+        """Poll until `condition` returns True. The timeout is scaled by the host's load factor.
 
         Raises:
-            ClusterError: it is not, in time; with `trouble`.
+            ClusterError: The timeout expired. The message starts with `error_message`.
         """
-        started = asked = time.monotonic()
-        while not is_done():
+        started = polled_at = time.monotonic()
+        while not condition():
             now = time.monotonic()
-            if now - started >= timeout_s * crowd():
-                raise ClusterError(f"{trouble} after {timeout_s:g} s (logs: {self.directory / 'logs'})")
-            time.sleep(max(POLL_S, now - asked))  # whoever is asked has other things to do
-            asked = time.monotonic()
+            if now - started >= timeout_s * load_factor():
+                raise ClusterError(f"{error_message} after {timeout_s:g} s (logs: {self.directory / 'logs'})")
+            time.sleep(max(POLL_INTERVAL_S, now - polled_at))  # Back off if the nodes are slow to respond.
+            polled_at = time.monotonic()
 
 
-def _write_all(folder: Path, config: str, undo: ExitStack) -> None:
-    """Write what a new cluster has beside its data directories. `undo` gets to know how each file is removed."""
-    (folder / "data").mkdir(parents=True, exist_ok=True)
-    undo.callback((folder / CONFIG).unlink, missing_ok=True)
-    (folder / CONFIG).write_text(config, encoding="utf-8")
+def _write_config(root: Path, config: str, undo: ExitStack) -> None:
+    """Create the parent of the data directories and write the configuration, registering its removal in `undo`."""
+    (root / "data").mkdir(parents=True, exist_ok=True)
+    undo.callback((root / CONFIG_FILE).unlink, missing_ok=True)
+    (root / CONFIG_FILE).write_text(config, encoding="utf-8")
 
 
-def _ports(count: int, base_port: int | None) -> list[tuple[int, int]]:
-    """(port, HTTP port) of each node."""
+def _choose_ports(count: int, base_port: int | None) -> list[tuple[int, int]]:
+    """Return a `(port, HTTP port)` pair for each node."""
     if base_port is not None:
         pairs = [(base_port + i, base_port + 100 + i) for i in range(1, count + 1)]
         if are_free([port for pair in pairs for port in pair]):
             return pairs
-    ports = free_ports(2 * count)
+    ports = allocate_ports(2 * count)
     return list(zip(ports[:count], ports[count:], strict=True))
 
 
-__all__ = ["FROZEN", "GONE", "RUNNING", "ClusterError", "LocalCluster"]
+__all__ = ["EXITED", "PAUSED", "RUNNING", "ClusterError", "LocalCluster"]

@@ -1,5 +1,9 @@
-"""`python -m paxos_twisted_lab.local.faulty_node AHEAD HARM ARGUMENT…`: a node that is so many versions ahead, or has
-something wrong about it. HARM may be empty."""
+"""Launcher for a node that emulates a future version or has an injected fault.
+
+    python -m paxos_twisted_lab.local.faulty_node VERSIONS_AHEAD FAULT ARGUMENT…
+
+FAULT is a key of `INJECTORS`, or an empty string for no fault.
+"""
 
 import runpy
 import sys
@@ -7,51 +11,55 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from paxos_twisted_lab.faults import CLOCK, FULL
-from paxos_twisted_lab.next_version import pretend
+from paxos_twisted_lab.faults import CLOCK_SKEW, DISK_FULL
+from paxos_twisted_lab.next_version import emulate_future_version
 
-AHEAD_S: Final = 3600
+CLOCK_SKEW_S: Final = 3600
 
-SLOW: Final = "slow"
-SLOW_MS: Final = 25
-
-
-def _clock() -> None:
-    """The date is an hour ahead."""
-    date, date_ns = time.time, time.time_ns
-    time.time = lambda: date() + AHEAD_S
-    time.time_ns = lambda: date_ns() + AHEAD_S * 10**9
+SLOW_DISK: Final = "slow"
+WRITE_DELAY_MS: Final = 25
 
 
-def _full() -> None:
-    """There is no room on the disk."""
+def _inject_clock_skew() -> None:
+    """Move the wall clock forward by `CLOCK_SKEW_S`."""
+    real_time, real_time_ns = time.time, time.time_ns
+    time.time = lambda: real_time() + CLOCK_SKEW_S
+    time.time_ns = lambda: real_time_ns() + CLOCK_SKEW_S * 10**9
+
+
+def _inject_disk_full() -> None:
+    """Make the disk report no free space."""
     from paxos_twisted.storage import directory  # noqa: PLC0415
 
-    directory.free_bytes_at = lambda path: 0
+    directory.get_free_bytes = lambda path: 0
 
 
-def _slow() -> None:
-    """Each write to the log takes SLOW_MS longer."""
+def _inject_slow_disk() -> None:
+    """Delay each log write by `WRITE_DELAY_MS`."""
     from paxos_twisted.storage.sqlite_store import SqliteStore  # noqa: PLC0415
 
     write = SqliteStore._write
 
-    def slowly(self: SqliteStore, transaction: Any) -> None:
-        time.sleep(SLOW_MS / 1000)
+    def delayed_write(self: SqliteStore, transaction: Any) -> None:
+        time.sleep(WRITE_DELAY_MS / 1000)
         write(self, transaction)
 
-    SqliteStore._write = slowly  # type: ignore[method-assign]
+    SqliteStore._write = delayed_write  # type: ignore[method-assign]
 
 
-HARMS: Final[Mapping[str, Callable[[], None]]] = {CLOCK: _clock, FULL: _full, SLOW: _slow}
+INJECTORS: Final[Mapping[str, Callable[[], None]]] = {
+    CLOCK_SKEW: _inject_clock_skew,
+    DISK_FULL: _inject_disk_full,
+    SLOW_DISK: _inject_slow_disk,
+}
 
 
 def main() -> None:
-    """Do the harm, then become the node."""
-    if ahead := int(sys.argv.pop(1)):
-        pretend(ahead)
-    if harm := sys.argv.pop(1):
-        HARMS[harm]()
+    """Apply the requested patches, then run the node."""
+    if versions_ahead := int(sys.argv.pop(1)):
+        emulate_future_version(versions_ahead)
+    if fault_kind := sys.argv.pop(1):
+        INJECTORS[fault_kind]()
     runpy.run_module("paxos_twisted.server", run_name="__main__", alter_sys=True)
 
 

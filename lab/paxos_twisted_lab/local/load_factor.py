@@ -1,9 +1,9 @@
-"""How long things take on a machine that does something else, too."""
+"""Scaling of timeouts on a busy host."""
 
 import os
 
 
-def crowd() -> float:
-    """How many times longer than on an idle machine, roughly: processes that want to run, by processors. At least 1."""
+def load_factor() -> float:
+    """Estimate the slowdown relative to an idle host, as the load average per CPU but at least 1."""
     load, *_ = os.getloadavg()
     return max(1.0, load / (os.cpu_count() or 1))

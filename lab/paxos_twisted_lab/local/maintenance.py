@@ -1,4 +1,4 @@
-"""What operators do to a cluster in the course of its life, on this machine: replace nodes, upgrade, restore."""
+"""Maintenance operations on a local cluster: membership changes, upgrades, backups and restores."""
 
 import shutil
 import subprocess
@@ -15,157 +15,171 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.storage.directory import create
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.local.cluster import GONE, LocalCluster
-from paxos_twisted_lab.local.load_factor import crowd
+from paxos_twisted_lab.local.cluster import EXITED, LocalCluster
+from paxos_twisted_lab.local.load_factor import load_factor
 
-PATIENCE_S = 120.0
-"""On an idle machine."""
+OPERATION_TIMEOUT_S = 120.0
+"""Timeout for maintenance operations on an idle host."""
 
 
-def paxosctl(config: Path, *words: object, ahead: int = 0) -> str:
-    """Run a command to its end, as a program that is so many versions `ahead`, and return what it printed.
+def paxosctl(config: Path, *args: object, versions_ahead: int = 0) -> str:
+    """Run `paxosctl`, optionally emulating a future version, and return its stdout.
 
     Raises:
-        ClusterError: it failed.
+        ClusterError: The command failed or timed out.
     """
-    version = f"from paxos_twisted_lab.next_version import pretend; pretend({ahead}); " if ahead else ""
-    program = [sys.executable, "-c", f"{version}from paxos_twisted.cli.main import main; main()"]
-    program += [f"--config={config}", f"--timeout={TIMEOUT_S * crowd():.0f}s"]
-    patience_s = PATIENCE_S * crowd()
+    preamble = (
+        f"from paxos_twisted_lab import next_version; next_version.emulate_future_version({versions_ahead}); "
+        if versions_ahead
+        else ""
+    )
+    program = [sys.executable, "-c", f"{preamble}from paxos_twisted.cli.main import main; main()"]
+    program += [f"--config={config}", f"--timeout={TIMEOUT_S * load_factor():.0f}s"]
+    timeout_s = OPERATION_TIMEOUT_S * load_factor()
     try:
-        done = subprocess.run(
-            [*program, *map(str, words)], capture_output=True, text=True, timeout=patience_s, check=False
+        result = subprocess.run(
+            [*program, *map(str, args)], capture_output=True, text=True, timeout=timeout_s, check=False
         )
     except subprocess.TimeoutExpired as error:
-        raise ClusterError(f"paxosctl {words[0]} has not ended after {patience_s:g} s") from error
-    if done.returncode:
-        raise ClusterError(f"paxosctl {words[0]}: {done.stderr.strip()}")
-    return done.stdout
+        raise ClusterError(f"paxosctl {args[0]} timed out after {timeout_s:g} s") from error
+    if result.returncode:
+        raise ClusterError(f"paxosctl {args[0]}: {result.stderr.strip()}")
+    return result.stdout
 
 
-def remove(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
-    """Let the cluster go on without some nodes.
+def remove_members(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
+    """Remove nodes from the membership.
 
     Raises:
-        ClusterError: it does not.
+        ClusterError: The membership change failed.
     """
-    wanted = yaml.safe_load(cluster.config_path.read_text(encoding="utf-8"))
-    wanted["nodes"] = [one for one in wanted["nodes"] if one["id"] not in nodes]
+    config = yaml.safe_load(cluster.config_path.read_text(encoding="utf-8"))
+    config["nodes"] = [entry for entry in config["nodes"] if entry["id"] not in nodes]
     path = cluster.directory / "without.yml"
-    path.write_text(yaml.safe_dump(wanted), encoding="utf-8")
-    _members(path, "set")
+    path.write_text(yaml.safe_dump(config), encoding="utf-8")
+    _reconfigure(path, "member", "apply")
 
 
-def leave(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
-    """The same, and stop them."""
-    remove(cluster, nodes)
+def decommission(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
+    """Remove nodes from the membership and stop them."""
+    remove_members(cluster, nodes)
     cluster.stop(*nodes)
 
 
-def empty(cluster: LocalCluster, node: NodeId) -> None:
-    """Give a stopped node a new disk."""
+def wipe_data(cluster: LocalCluster, node: NodeId) -> None:
+    """Replace a stopped node's data directory with an empty one."""
     path = cluster.config.node(node).data_dir
     shutil.rmtree(path)
     create(path, cluster.config.shared.cluster, node)
 
 
-def wait_answering(cluster: LocalCluster, *nodes: NodeId) -> dict[int, str]:
-    """Wait until nodes (all, if none is named) answer, be they members or not. Returns their data directories' names.
+def wait_responsive(cluster: LocalCluster, *nodes: NodeId) -> dict[int, str]:
+    """Wait until the given nodes (all by default) respond, whether or not they are members.
+
+    Returns:
+        The storage ID of each node that responded.
 
     Raises:
-        ClusterError: they do not, or one has ended.
+        ClusterError: A node exited or did not respond in time.
     """
-    heard: dict[int, str] = {}
+    storage_ids: dict[int, str] = {}
 
-    def is_there() -> bool:
-        seen = [one for one in cluster.statuses().values() if isinstance(one, NodeStatus) and not one.is_starting]
-        heard.update({one.node: one.identity for one in seen})
-        silent = [node for node in nodes or cluster.members if node not in heard]
-        for node in silent:
-            if cluster.state(node) == GONE:
-                raise ClusterError(f"node {node} has ended:\n{cluster.log_end(node)}")
-        return not silent
+    def poll() -> bool:
+        statuses = [
+            status
+            for status in cluster.statuses().values()
+            if isinstance(status, NodeStatus) and not status.is_starting
+        ]
+        storage_ids.update({status.node: status.storage_id for status in statuses})
+        unresponsive = [node for node in nodes or cluster.members if node not in storage_ids]
+        for node in unresponsive:
+            if cluster.state(node) == EXITED:
+                raise ClusterError(f"node {node} exited:\n{cluster.read_log_tail(node)}")
+        return not unresponsive
 
-    cluster.until(is_there, PATIENCE_S, "a node does not answer")
-    return heard
+    cluster.wait_until(poll, OPERATION_TIMEOUT_S, "a node is not responding")
+    return storage_ids
 
 
-def join(cluster: LocalCluster) -> None:
-    """Let all nodes be members, once they answer.
+def add_members(cluster: LocalCluster) -> None:
+    """Wait until all configured nodes respond, and make them members.
 
     Raises:
-        ClusterError: they do not, or the cluster refuses them.
+        ClusterError: A node did not respond or was not added.
     """
-    identities = wait_answering(cluster)
-    told = _members(cluster.config_path, "set")
-    if missed := [node for node, identity in identities.items() if identity not in told]:
-        raise ClusterError(f"node {missed[0]} was not let in")  # one that is away just then stays what it was
+    storage_ids = wait_responsive(cluster)
+    output = _reconfigure(cluster.config_path, "member", "apply")
+    if missing := [node for node, storage_id in storage_ids.items() if storage_id not in output]:
+        # A node that is unreachable during the change keeps its old membership entry.
+        raise ClusterError(f"node {missing[0]} was not added")
 
 
-def upgrade(cluster: LocalCluster) -> None:
-    """Begin with what is new in the version that all nodes run.
+def finalize_upgrade(cluster: LocalCluster) -> None:
+    """Finalize an upgrade, which enables the newest format that all nodes support.
 
     Raises:
-        ClusterError: the cluster does not.
+        ClusterError: The command failed.
     """
-    _members(cluster.config_path, "upgrade")
+    _reconfigure(cluster.config_path, "upgrade", "finalize")
 
 
 def wait_upgraded(cluster: LocalCluster) -> None:
-    """Wait until all nodes use the newest format that they know.
+    """Wait until every node uses the newest format that it supports.
 
     Raises:
-        ClusterError: they do not.
+        ClusterError: The timeout expired.
     """
 
     def is_done() -> bool:
         return all(
-            isinstance(one, NodeStatus) and one.format == one.newest_format for one in cluster.statuses().values()
+            isinstance(status, NodeStatus) and status.format == status.newest_format
+            for status in cluster.statuses().values()
         )
 
-    cluster.until(is_done, PATIENCE_S, "a node still uses the old format")
+    cluster.wait_until(is_done, OPERATION_TIMEOUT_S, "a node still uses the old format")
 
 
-def _members(config: Path, action: str) -> str:
-    return paxosctl(config, "--output=json", "members", action, f"--wait={PATIENCE_S / 2 * crowd():.0f}s")
+def _reconfigure(config: Path, *command: str) -> str:
+    return paxosctl(config, "--output=json", *command, f"--wait={OPERATION_TIMEOUT_S / 2 * load_factor():.0f}s")
 
 
-def back_up(config: Path, file: Path, *words: str, ahead: int = 0) -> str:
-    """Take a backup now, and return its digest.
-
-    Raises:
-        ClusterError: there is none.
-    """
-    told = msgspec.json.decode(paxosctl(config, "--output", "json", "backup", file, *words, ahead=ahead))
-    return str(told["digest"])
-
-
-def restore(config: Config, file: Path, ahead: int = 0) -> str:
-    """The digest of the state of a second cluster that is made of a backup, in its folder, by programs that are so many
-    versions `ahead`.
+def back_up(config: Path, file: Path, *args: str, versions_ahead: int = 0) -> str:
+    """Take a backup and return its state digest.
 
     Raises:
-        ClusterError: it cannot be made.
+        ClusterError: The backup failed.
     """
-    shared, folder = config.shared, file.parent / "cluster"
-    with LocalCluster.create(folder, engine=shared.engine, application=shared.application, name="second") as second:
-        shutil.rmtree(folder / "data")
-        paxosctl(second.config_path, "restore", file, "all", ahead=ahead)
-        second.ahead = dict.fromkeys(second.members, ahead)
+    output = msgspec.json.decode(
+        paxosctl(config, "--output", "json", "backup", file, *args, versions_ahead=versions_ahead)
+    )
+    return str(output["digest"])
+
+
+def restore(config: Config, file: Path, versions_ahead: int = 0) -> str:
+    """Restore a backup into a temporary cluster next to `file`, and return that cluster's state digest.
+
+    Raises:
+        ClusterError: The restore failed, or the cluster did not start.
+    """
+    shared, directory = config.shared, file.parent / "cluster"
+    with LocalCluster.create(directory, engine=shared.engine, application=shared.application, name="second") as cluster:
+        shutil.rmtree(directory / "data")
+        paxosctl(cluster.config_path, "restore", file, "all", versions_ahead=versions_ahead)
+        cluster.versions_ahead = dict.fromkeys(cluster.members, versions_ahead)
         # Start only one node, so that the state cannot change. With a quorum, auctions would close.
-        second.start(second.members[0])
-        wait_answering(second, second.members[0])
-        digest = back_up(second.config_path, folder / "second.backup", "--stale", ahead=ahead)
-        second.start()
-        second.wait_ready()
+        cluster.start(cluster.members[0])
+        wait_responsive(cluster, cluster.members[0])
+        digest = back_up(cluster.config_path, directory / "second.backup", "--stale", versions_ahead=versions_ahead)
+        cluster.start()
+        cluster.wait_ready()
         return digest
 
 
-def restored(config: Config, directory: Path) -> tuple[str, str]:
-    """The digest of a backup that is taken now, and that of a second cluster that is made of it, in `directory`.
+def back_up_and_restore(config: Config, directory: Path) -> tuple[str, str]:
+    """Take a backup, restore it into a temporary cluster under `directory`, and return both state digests.
 
     Raises:
-        ClusterError: one of them cannot be made.
+        ClusterError: The backup or the restore failed.
     """
     with TemporaryDirectory(prefix="second-", dir=directory) as name:
         file = Path(name) / "first.backup"

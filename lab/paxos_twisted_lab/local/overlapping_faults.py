@@ -1,57 +1,60 @@
-"""Faults that fall into an operator's command: into a change of members, an upgrade or a backup."""
+"""Faults that are injected during a membership change, upgrade or backup."""
 
 from collections.abc import Sequence
 from random import Random
 from typing import Final, NamedTuple
 
-from paxos_twisted.admin.consistency_check import Check, Verdict
+from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_lab.faults import CLOCK, CUT, FREEZE, FULL, KILL, STOP, Fault
+from paxos_twisted_lab.faults import CLOCK_SKEW, DISK_FULL, KILL, PARTITION, PAUSE, STOP, Fault
 
-WEIGHTS: Final = {KILL: 5, STOP: 1, FREEZE: 2, CUT: 2, FULL: 2, CLOCK: 1}
-"""None of them loses a disk, and each ends by itself. So it may hit any node, even one without which no majority is
-left: one that stays, leaves or learns."""
+WEIGHTS: Final = {KILL: 5, STOP: 1, PAUSE: 2, PARTITION: 2, DISK_FULL: 2, CLOCK_SKEW: 1}
+"""Selection weights by fault kind.
 
-HOLD_S: Final = (0.05, 2.5)
+All of these faults are transient and preserve data, so they may target any node, even one that a quorum depends on.
+"""
+
+DURATION_RANGE_S: Final = (0.05, 2.5)
 
 
-class Mishap(NamedTuple):
-    """A fault, and when it strikes."""
+class OverlappingFault(NamedTuple):
+    """A fault that is scheduled relative to the start of an admin command."""
 
     fault: Fault
-    after_s: float
-    """Since the command began."""
-    hold_s: float
+    delay_s: float
+    """Time from the start of the command until the injection."""
+    duration_s: float
 
 
-class Mishaps:
-    """Draws them, for this `share` of all commands, and counts them."""
+class OverlapScheduler:
+    """A source of random faults for a given fraction of admin commands."""
 
-    def __init__(self, share: float = 0.0, seed: int = 0) -> None:
-        self.struck = 0
-        self.repeated = 0
-        """Commands that have failed under one, and were typed again."""
-        self._share = share
-        self._rng = Random(f"mishaps {seed}")  # the faults of a story stay the same, whatever the share
+    def __init__(self, fraction: float = 0.0, seed: int = 0) -> None:
+        self.injected = 0
+        self.retried = 0
+        """Number of commands that failed during a fault and were retried."""
+        self._fraction = fraction
+        # A separate generator keeps the main fault sequence independent of `fraction`.
+        self._rng = Random(f"mishaps {seed}")
         self._fastest_s: dict[str, float] = {}
 
-    def draw(self, command: str, nodes: Sequence[NodeId]) -> Mishap | None:
-        """What happens to one of these nodes during a command, if anything."""
+    def choose(self, command: str, nodes: Sequence[NodeId]) -> OverlappingFault | None:
+        """Choose a fault to inject into one of `nodes` during `command`, or return None for no fault."""
         rng = self._rng
-        if rng.random() >= self._share:
+        if rng.random() >= self._fraction:
             return None
-        self.struck += 1
+        self.injected += 1
         (kind,) = rng.choices(list(WEIGHTS), list(WEIGHTS.values()))
-        # In the first third of its time a program is only being loaded.
-        after_s = rng.uniform(1 / 3, 1) * self._fastest_s.get(command, 1.0)
-        return Mishap(Fault(kind, (rng.choice(nodes),)), after_s, rng.uniform(*HOLD_S))
+        # The first third of a command's run time is interpreter startup.
+        delay_s = rng.uniform(1 / 3, 1) * self._fastest_s.get(command, 1.0)
+        return OverlappingFault(Fault(kind, (rng.choice(nodes),)), delay_s, rng.uniform(*DURATION_RANGE_S))
 
-    def on_done(self, command: str, took_s: float) -> None:
-        """The next fault shall strike before such a command ends."""
-        self._fastest_s[command] = min(took_s, self._fastest_s.get(command, took_s))
+    def on_done(self, command: str, elapsed_s: float) -> None:
+        """Record a command's duration, so that later faults are injected before it finishes."""
+        self._fastest_s[command] = min(elapsed_s, self._fastest_s.get(command, elapsed_s))
 
-    def checks(self) -> list[Check]:
-        """For the report. A command that had failed twice would have ended the story."""
-        name = "changes, upgrades and backups get done in spite of faults"
-        seen = f"{self.struck} were hit, {self.repeated} of them had to be repeated"
-        return [Check(name, Verdict.OK, seen)] if self.struck else []
+    def checks(self) -> list[CheckResult]:
+        """Summarize the faults for the report. The check always passes, because a failed retry ends the experiment."""
+        name = "admin commands succeed despite concurrent faults"
+        detail = f"{self.injected} overlapped with a fault, {self.retried} retried"
+        return [CheckResult(name, Verdict.OK, detail)] if self.injected else []

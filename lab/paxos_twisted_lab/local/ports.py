@@ -1,4 +1,4 @@
-"""Ports for nodes on this machine."""
+"""Port allocation for local nodes."""
 
 import fcntl
 import os
@@ -10,84 +10,85 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from paxos_twisted.common.portability import read_first_ephemeral_port
-from paxos_twisted.common.user_dirs import own_folder
+from paxos_twisted.common.user_dirs import ensure_user_state_dir
 
-LOWEST: Final = 10_000
-"""Below are the ports of well-known programs."""
+PORT_MIN: Final = 10_000
+"""The lowest port to allocate. Lower ports are commonly used by other services."""
 
-LAST_GIVEN: Final = "last-port"
-"""The file in the user's own folder that says which port was given last."""
+CURSOR_FILE: Final = "last-port"
+"""Name of the file in the user's state directory that records the last allocated port."""
 
-DIGITS: Final = 5
-"""Of a port."""
+PORT_DIGITS: Final = 5
+"""Width of the port number in the cursor file."""
 
 
-def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Return ports on which nobody listens now, and which this user's programs were not given lately.
+def allocate_ports(count: int, host: str = "127.0.0.1") -> list[int]:
+    """Allocate ports that are free and were not recently allocated by any of this user's processes.
 
-    They are given in turn, whichever process asks: a port comes again after all others. So it stays its node's
-    before that one listens, and while it is down.
+    Ports are allocated round-robin across processes, so a port stays reserved before its node starts and while the node
+    is down.
 
-    They lie below the ports that the system gives to outgoing connections. From among those a dead node's port could be
-    taken by somebody's outgoing connection, and the node could not come back; or a client that dials a dead node could,
-    by chance, be connected to itself.
+    All ports are below the ephemeral range. Otherwise, an outgoing connection could take a stopped node's port and
+    prevent its restart, or a client that dials a stopped node could connect to itself.
 
     Raises:
-        OSError: there are not that many.
+        OSError: Not enough ports are free.
     """
-    stop = read_first_ephemeral_port()
-    if stop - LOWEST < 1000:
-        raise OSError(f"the system gives all ports from {stop} on to outgoing connections: no room for a cluster")
+    first_ephemeral = read_first_ephemeral_port()
+    if first_ephemeral - PORT_MIN < 1000:
+        raise OSError(f"the ephemeral port range starts at {first_ephemeral}, which leaves too few ports for a cluster")
     ports: list[int] = []
-    with _turn() as file, ExitStack() as held:
-        text = os.pread(file, DIGITS, 0)
-        last = int(text) if text.isdigit() else LOWEST + secrets.randbelow(stop - LOWEST)
-        for _ in range(LOWEST, stop):
+    with _lock_cursor_file() as fd, ExitStack() as listeners:
+        text = os.pread(fd, PORT_DIGITS, 0)
+        cursor = int(text) if text.isdigit() else PORT_MIN + secrets.randbelow(first_ephemeral - PORT_MIN)
+        for _ in range(PORT_MIN, first_ephemeral):
             if len(ports) == count:
                 break
-            last = last + 1 if LOWEST <= last < stop - 1 else LOWEST
-            listener = _bound(host, last)
+            cursor = cursor + 1 if PORT_MIN <= cursor < first_ephemeral - 1 else PORT_MIN
+            listener = _try_listen(host, cursor)
             if listener is not None:
-                held.enter_context(listener)
-                ports.append(last)
-        os.pwrite(file, f"{last:0{DIGITS}}".encode(), 0)
+                listeners.enter_context(listener)
+                ports.append(cursor)
+        os.pwrite(fd, f"{cursor:0{PORT_DIGITS}}".encode(), 0)
     if len(ports) < count:
-        raise OSError(f"no {count} free ports on {host}")
+        raise OSError(f"cannot find {count} free ports on {host}")
     return ports
 
 
 def are_free(ports: Sequence[int], host: str = "127.0.0.1") -> bool:
-    """Whether nobody listens on any of these ports now."""
-    with ExitStack() as held:
+    """Return whether all of the ports can be bound."""
+    with ExitStack() as listeners:
         for port in ports:
-            listener = _bound(host, port)
+            listener = _try_listen(host, port)
             if listener is None:
                 return False
-            held.enter_context(listener)
+            listeners.enter_context(listener)
     return True
 
 
 @contextmanager
-def _turn() -> Iterator[int]:
-    """LAST_GIVEN, open; others wait meanwhile. Who has no folder starts anywhere, and takes turns with nobody."""
+def _lock_cursor_file() -> Iterator[int]:
+    """Open and lock the cursor file. If it is unavailable, use an empty temporary file instead."""
     try:
-        file = os.open(own_folder() / LAST_GIVEN, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+        fd = os.open(
+            ensure_user_state_dir() / CURSOR_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600
+        )
     except OSError:
-        file, path = tempfile.mkstemp()
+        fd, path = tempfile.mkstemp()
         os.unlink(path)
     try:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        yield file
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        yield fd
     finally:
-        os.close(file)
+        os.close(fd)
 
 
-def _bound(host: str, port: int) -> socket.socket | None:
+def _try_listen(host: str, port: int) -> socket.socket | None:
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
         listener.bind((host, port))
-        listener.listen(1)  # two sockets may share a port with SO_REUSEADDR until one of them listens
+        listener.listen(1)  # With SO_REUSEADDR, a conflict may not be reported until `listen`.
     except OSError:
         listener.close()
         return None

@@ -20,13 +20,13 @@ import psutil
 
 from paxos_twisted.common.portability import read_boot_id
 
-GONE, RUNNING, FROZEN = "gone", "running", "frozen"
+EXITED, RUNNING, PAUSED = "exited", "running", "paused"
 
 _STATES: Final[dict[str, str]] = {
-    psutil.STATUS_ZOMBIE: GONE,
-    psutil.STATUS_DEAD: GONE,
-    psutil.STATUS_STOPPED: FROZEN,
-    psutil.STATUS_TRACING_STOP: FROZEN,
+    psutil.STATUS_ZOMBIE: EXITED,
+    psutil.STATUS_DEAD: EXITED,
+    psutil.STATUS_STOPPED: PAUSED,
+    psutil.STATUS_TRACING_STOP: PAUSED,
 }
 _EXIT_POLL_INTERVAL_S: Final = 0.005
 
@@ -36,24 +36,24 @@ class Process(msgspec.Struct, frozen=True):
 
     pid: int
     started: int
-    """psutil's hash of the process ID and start time. Unlike `create_time()`, it survives changes to the wall clock."""
+    """The psutil hash of the process ID and start time. Unlike `create_time()`, it survives wall-clock changes."""
     boot: str
     """The boot ID on Linux, where start times are relative to the boot. Empty elsewhere."""
 
     @property
     def state(self) -> str:
-        """GONE (including zombies), FROZEN (stopped by a signal) or RUNNING."""
+        """`EXITED` (including zombies), `PAUSED` (stopped by a signal) or `RUNNING`."""
         try:
             return _STATES.get(self._resolve().status(), RUNNING)
         except psutil.NoSuchProcess:
-            return GONE
+            return EXITED
 
-    def send(self, number: signal.Signals) -> bool:
+    def send(self, signum: signal.Signals) -> bool:
         """Send a signal to the process. Return False if it has already exited."""
-        if self.state == GONE:
+        if self.state == EXITED:
             return False
         try:
-            self._resolve().send_signal(number)
+            self._resolve().send_signal(signum)
         except psutil.NoSuchProcess:
             return False
         except psutil.AccessDenied as error:
@@ -68,7 +68,7 @@ class Process(msgspec.Struct, frozen=True):
         deadline = time.monotonic() + timeout_s
         with contextlib.suppress(psutil.NoSuchProcess):
             # Linux reports a zombie once the main thread has exited, while other threads may still hold files open.
-            while self.state != GONE or (psutil.LINUX and self._resolve().num_threads() > 1):
+            while self.state != EXITED or (psutil.LINUX and self._resolve().num_threads() > 1):
                 if time.monotonic() >= deadline:
                     return False
                 time.sleep(_EXIT_POLL_INTERVAL_S)
@@ -89,26 +89,28 @@ def identify(pid: int) -> Process | None:
         return None
 
 
-def spawn(arguments: Sequence[str], output: Path, *, dies_with_us: bool) -> "tuple[subprocess.Popen[bytes], Process]":
-    """Start a Python module as a process of its own session: a ctrl-C in our terminal does not reach it.
+def spawn(
+    arguments: Sequence[str], output: Path, *, die_with_parent: bool
+) -> "tuple[subprocess.Popen[bytes], Process]":
+    """Run a Python module in a new session, so that Ctrl-C in the terminal does not reach it.
 
     Args:
-        arguments: what follows `python -m`.
-        output: file to which stdout and stderr are appended.
-        dies_with_us: kill it when the calling process (on Linux, the calling thread) ends for any reason.
+        arguments: The arguments that follow `python -m`.
+        output: The file to which stdout and stderr are appended.
+        die_with_parent: Whether to kill the child when the calling process (on Linux, the calling thread) exits.
 
     Raises:
-        OSError: it cannot be started.
+        OSError: The process could not be started.
     """
-    launcher = ["paxos_twisted_lab.local.child", str(os.getpid())] if dies_with_us else []
+    launcher = ["paxos_twisted_lab.local.child", str(os.getpid())] if die_with_parent else []
     with output.open("ab") as file:
-        started = subprocess.Popen(
+        child = subprocess.Popen(
             [sys.executable, "-m", *launcher, *arguments],
             stdin=subprocess.DEVNULL,
             stdout=file,
             stderr=subprocess.STDOUT,
             start_new_session=True,
         )
-    process = identify(started.pid)
-    assert process is not None, "a child stays in the table of processes until somebody waits for it"
-    return started, process
+    process = identify(child.pid)
+    assert process is not None, "a child stays in the process table until it is reaped"
+    return child, process

@@ -1,4 +1,4 @@
-"""What a cluster remembers of its processes: a file in its directory, so that another command can stop them too."""
+"""The state file that records a local cluster's processes, so that separate commands can control them."""
 
 import fcntl
 import os
@@ -9,48 +9,48 @@ from typing import Final
 
 import msgspec
 
-from paxos_twisted.config.discovery import PROCESSES
+from paxos_twisted.config.discovery import PROCESSES_FILENAME
 from paxos_twisted_lab.local.processes import Process
 
-LOCK: Final = "processes.lock"
+LOCK_FILE: Final = "processes.lock"
 
 
-class Memory(msgspec.Struct):
-    """The file's content."""
+class ClusterState(msgspec.Struct):
+    """The contents of the state file."""
 
-    runner: Process | None = None
-    """The program in the foreground to which the nodes belong; None: they run by themselves."""
+    supervisor: Process | None = None
+    """The foreground process that owns the nodes, or None if they are detached."""
     nodes: dict[int, Process] = {}
-    """The newest process of each node that was started."""
-    wanted: list[int] = []
-    """Nodes that another command asks the runner to start: they must be its children."""
+    """The most recent process of each node that has been started."""
+    start_requests: list[int] = []
+    """Nodes that other commands have asked the supervisor to start as its children."""
 
 
-def recall(directory: Path) -> Memory:
-    """What is remembered. A missing or damaged file means that nothing is: then nothing will be stopped either."""
+def read_state(directory: Path) -> ClusterState:
+    """Read the state file. A missing or corrupt file yields an empty state, so no process will be signaled."""
     try:
-        return msgspec.json.decode((directory / PROCESSES).read_bytes(), type=Memory)
+        return msgspec.json.decode((directory / PROCESSES_FILENAME).read_bytes(), type=ClusterState)
     except (FileNotFoundError, msgspec.DecodeError):
-        return Memory()
+        return ClusterState()
 
 
 @contextmanager
-def remembering(directory: Path) -> Iterator[Memory]:
-    """Change what is remembered; other commands wait meanwhile. Written at the end, all or nothing.
+def update_state(directory: Path) -> Iterator[ClusterState]:
+    """Yield the state under an exclusive lock, and write it back atomically on exit.
 
     Raises:
-        OSError: it cannot be written; then all is as before.
+        OSError: The file could not be written. Its previous contents are preserved.
     """
-    lock = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    lock = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        memory = recall(directory)
-        yield memory
-        unfinished = directory / f"{PROCESSES}.new"
+        state = read_state(directory)
+        yield state
+        temp_path = directory / f"{PROCESSES_FILENAME}.new"
         try:
-            unfinished.write_bytes(msgspec.json.format(msgspec.json.encode(memory), indent=2) + b"\n")
-        except OSError as error:  # of a full disk it does not say where
-            raise OSError(error.errno, error.strerror, str(unfinished)) from error
-        unfinished.replace(directory / PROCESSES)
+            temp_path.write_bytes(msgspec.json.format(msgspec.json.encode(state), indent=2) + b"\n")
+        except OSError as error:  # Errors from a write, such as ENOSPC, do not include the path.
+            raise OSError(error.errno, error.strerror, str(temp_path)) from error
+        temp_path.replace(directory / PROCESSES_FILENAME)
     finally:
         os.close(lock)

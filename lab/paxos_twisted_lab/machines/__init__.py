@@ -1,1 +1,1 @@
-"""A world of machines: those of an inventory, where ansible/deploy.yml has put nodes."""
+"""The experiment backend for hosts deployed with `ansible/deploy.yml`."""

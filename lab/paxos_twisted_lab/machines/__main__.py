@@ -15,81 +15,107 @@ from pathlib import Path
 
 import click
 
-from paxos_twisted.admin.consistency_check import MARKS, Check, Verdict
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Verdict
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.experiment import Play, perform
-from paxos_twisted_lab.experiments.crash_tests import SILENCE, SITUATIONS, Situation, crash_test, titled
+from paxos_twisted_lab.experiment import Experiment, run_script
+from paxos_twisted_lab.experiments.crash_tests import (
+    DETECTOR_BOUND,
+    SCENARIOS,
+    ScenarioSpec,
+    format_title,
+    run_crash_test,
+)
 from paxos_twisted_lab.faults import STOP, Fault
-from paxos_twisted_lab.live_backend import Interrupted
-from paxos_twisted_lab.machines.backend import Machines
+from paxos_twisted_lab.live_backend import ExperimentInterruptedError
+from paxos_twisted_lab.machines.backend import RemoteBackend
 from paxos_twisted_lab.machines.publisher import MetricsPublisher
-from paxos_twisted_lab.report.files import write
-from paxos_twisted_lab.report.model import Run, Scenario
+from paxos_twisted_lab.report.files import write_report
+from paxos_twisted_lab.report.model import Report, ScenarioResult
 
 EXIT_CODES = {Verdict.VIOLATION: 3, Verdict.UNKNOWN: 4}
 RESULTS_FILE = "results.pickle"
 
 
-async def run_scenario(world: Machines, name: str) -> Run:
+async def run_scenario(backend: RemoteBackend, name: str) -> Report:
     """Run one scenario, heal its faults and print the verdict."""
-    situation = SITUATIONS[name]
-    publisher = MetricsPublisher(world.clock, world.plan.relay, world.plan.relay_token)
-    play = Play(world, name, titled(situation, world.config.shared.engine), secrets.randbelow(2**31), publisher)
-    if reason := lack(world, situation):
-        play.note([Check("it was run", Verdict.SKIPPED, reason)])
-        play.scene.verdict = Verdict.SKIPPED
+    spec = SCENARIOS[name]
+    publisher = MetricsPublisher(backend.clock, backend.agent_config.relay, backend.agent_config.relay_token)
+    experiment = Experiment(
+        backend, name, format_title(spec, backend.config.shared.engine), secrets.randbelow(2**31), publisher
+    )
+    if reason := get_skip_reason(backend, spec):
+        experiment.add_checks([CheckResult("the scenario ran", Verdict.SKIPPED, reason)])
+        experiment.scenario.verdict = Verdict.SKIPPED
     else:
-        if situation.wait_ms == SILENCE:  # Restart the nodes to reset timeouts that grew after false suspicions.
-            await world.mend(await world.strike(Fault(STOP, world.config.members)))
-        await play.quiet()
-        await perform(play, partial(crash_test, one=situation))
-        for strike in play.scene.strikes:
-            if strike.blow.mended_ns is None:
-                await world.mend(strike.blow)
+        if (
+            spec.outage_limit_ms == DETECTOR_BOUND
+        ):  # Restart the nodes to reset timeouts that grew after false suspicions.
+            await backend.heal(await backend.inject(Fault(STOP, backend.config.members)))
+        await experiment.wait_quiescent()
+        await run_script(experiment, partial(run_crash_test, spec=spec))
+        for impact in experiment.scenario.faults:
+            if impact.injected.healed_ns is None:
+                await backend.heal(impact.injected)
         await publisher.close()
-    tell(play.scene)
+    print_summary(experiment.scenario)
     if publisher.error:
         print(f"warning: the dashboards have no client metrics: {publisher.error}")
-    run_name = world.folder.name
-    return Run(run_name, f"Failover test: {run_name}", [play.scene], dict(world.facts()), play.run.settings)
+    run_name = backend.directory.name
+    return Report(
+        run_name,
+        f"Failover test: {run_name}",
+        [experiment.scenario],
+        dict(backend.describe_environment()),
+        experiment.report.settings,
+    )
 
 
-def lack(world: Machines, one: Situation) -> str:
-    """Why a situation cannot be played here; empty: it can."""
-    needed = 2 * one.times + 1
-    if one.times > 1 and len(world.config.members) < needed:
-        return f"the inventory has {len(world.config.members)} nodes, and it needs {needed}"
-    return world.cannot(Fault(faults.HARMS[one.harm].kind, ())) if one.harm else ""
+def get_skip_reason(backend: RemoteBackend, spec: ScenarioSpec) -> str:
+    """Return why the scenario cannot run on this backend, or "" if it can."""
+    required_nodes = 2 * spec.fault_count + 1
+    if spec.fault_count > 1 and len(backend.config.members) < required_nodes:
+        return f"the inventory has {len(backend.config.members)} nodes, but the scenario requires {required_nodes}"
+    return backend.unsupported_reason(Fault(faults.FAULTS[spec.fault].kind, ())) if spec.fault else ""
 
 
-def compare(scenes: Sequence[Scenario]) -> None:
-    """Several clients at once beside one alone, where nothing was broken in either."""
-    quiet = [one for one in scenes if not one.strikes and one.clients]
-    alone = next((one for one in quiet if len(one.clients) == 2), None)  # the last row is of all together
-    for one in quiet:
-        if alone is None or len(one.clients) == 2:
+def add_comparisons(scenarios: Sequence[ScenarioResult]) -> None:
+    """Add a latency comparison with the single-client baseline to each fault-free, multi-client scenario."""
+    fault_free = [scenario for scenario in scenarios if not scenario.faults and scenario.clients]
+    baseline = next(
+        (scenario for scenario in fault_free if len(scenario.clients) == 2), None
+    )  # One client row, plus the total.
+    for scenario in fault_free:
+        if baseline is None or len(scenario.clients) == 2:
             continue
-        rows, texts = one.clients[:-1], []
+        rows, texts = scenario.clients[:-1], []
         for key in ("mean", "median", "p99"):
-            before, now = alone.clients[0][key], sum(row[key] for row in rows) / len(rows)
-            texts.append(f"{key} {now:.2f} instead of {before:.2f} ms" + (f" (× {now / before:.2f})" if before else ""))
-        one.compared = f"Beside one client alone ({alone.name}), a client of {len(rows)}: {', '.join(texts)}."
+            baseline_ms, average_ms = baseline.clients[0][key], sum(row[key] for row in rows) / len(rows)
+            texts.append(
+                f"{key} {average_ms:.2f} vs. {baseline_ms:.2f} ms"
+                + (f" (× {average_ms / baseline_ms:.2f})" if baseline_ms else "")
+            )
+        scenario.comparison = (
+            f"Per-client latency with {len(rows)} clients, compared with {baseline.name}: {', '.join(texts)}."
+        )
 
 
-def tell(scene: Scenario) -> None:
-    """A line, and one for each property that does not hold."""
-    gap = "" if scene.gap_ms is None else f"{scene.gap_ms:6.0f} ms"
-    share = f", {scene.timeout_share:.0%} of it timeouts" if scene.timeout_share else ""
-    print(f"{MARKS[scene.verdict]} {scene.name:<26}{scene.verdict:<10}{gap}{share}".rstrip(), flush=True)
-    for check in scene.checks:
+def print_summary(scenario: ScenarioResult) -> None:
+    """Print a summary line, followed by each check that did not pass."""
+    gap = "" if scenario.gap_ms is None else f"{scenario.gap_ms:6.0f} ms"
+    share = f", {scenario.timeout_share:.0%} in timeouts" if scenario.timeout_share else ""
+    print(
+        f"{VERDICT_SYMBOLS[scenario.verdict]} {scenario.name:<29}{scenario.verdict:<10}{gap}{share}".rstrip(),
+        flush=True,
+    )
+    for check in scenario.checks:
         if check.verdict is not Verdict.OK:
-            print(f"    {MARKS[check.verdict]} {check.name}: {visible(check.text)}", flush=True)
+            print(f"    {VERDICT_SYMBOLS[check.verdict]} {check.name}: {escape_control_chars(check.text)}", flush=True)
 
 
-def load_results(work_dir: Path) -> Run | None:
+def load_results(work_dir: Path) -> Report | None:
     """Return the results of the scenarios that have completed, or None if there are none."""
     path = work_dir / RESULTS_FILE
     return pickle.loads(path.read_bytes()) if path.exists() else None
@@ -105,26 +131,26 @@ def main() -> None:
 def list_scenarios(selection: str) -> None:
     """Print the scenarios in SELECTION (comma-separated names, or "all") in execution order."""
     names = [name.strip() for name in selection.split(",")]
-    if unknown := [name for name in names if name not in (*SITUATIONS, "all")]:
-        print(f"Unknown scenario {', '.join(unknown)}. Choose from {', '.join(SITUATIONS)}, or all.")
+    if unknown := [name for name in names if name not in (*SCENARIOS, "all")]:
+        print(f"Unknown scenario {', '.join(unknown)}. Choose from {', '.join(SCENARIOS)}, or all.")
         sys.exit(2)
-    print("\n".join(name for name in SITUATIONS if name in names or "all" in names))
+    print("\n".join(name for name in SCENARIOS if name in names or "all" in names))
 
 
 @main.command()
 @click.argument("work_dir", type=Path)
 @click.argument("report_dir", type=Path)
-@click.argument("name", type=click.Choice(list(SITUATIONS)))
+@click.argument("name", type=click.Choice(list(SCENARIOS)))
 def run(work_dir: Path, report_dir: Path, name: str) -> None:
     """Run scenario NAME and record its result. Failed checks affect only the exit code of `report`."""
     report_dir.mkdir(parents=True, exist_ok=True)
     try:
-        with Machines(work_dir, report_dir) as world:
-            results = world.play(partial(run_scenario, world, name))
-    except Interrupted:
+        with RemoteBackend(work_dir, report_dir) as backend:
+            results = backend.run(partial(run_scenario, backend, name))
+    except ExperimentInterruptedError:
         sys.exit(EXIT_INTERRUPTED)
     except ClusterError as error:
-        print(visible(str(error)))
+        print(escape_control_chars(str(error)))
         sys.exit(EXIT_CODES[Verdict.UNKNOWN])
     if earlier := load_results(work_dir):
         results.scenarios[:0] = earlier.scenarios
@@ -142,13 +168,13 @@ def report(work_dir: Path, report_dir: Path, names: Sequence[str], *, strict: bo
     if results is None:
         print("No scenario completed, so there is no report.")
         sys.exit(EXIT_CODES[Verdict.UNKNOWN])
-    aborted = Check("the scenario completed", Verdict.UNKNOWN, "the test was aborted")
+    aborted = CheckResult("the scenario completed", Verdict.UNKNOWN, "the test was aborted")
     for name in names[len(results.scenarios) :]:
-        results.scenarios.append(Scenario(name, SITUATIONS[name].title, Verdict.UNKNOWN, [aborted]))
-    compare(results.scenarios)
-    write(results, report_dir)
+        results.scenarios.append(ScenarioResult(name, SCENARIOS[name].title, Verdict.UNKNOWN, [aborted]))
+    add_comparisons(results.scenarios)
+    write_report(results, report_dir)
     for scenario in results.scenarios:
-        tell(scenario)
+        print_summary(scenario)
     print(f"Report: {report_dir / 'index.html'}")
     if all(scenario.verdict is Verdict.SKIPPED for scenario in results.scenarios):
         print("Every scenario was skipped, so nothing was tested.")

@@ -1,8 +1,8 @@
-"""Breaks the machine that it runs on when it is told to. Only for crash tests; it runs as root.
+"""The fault injection agent, which runs as root on each host during failover tests.
 
-It takes one connection. The first line is the token, each further one an order in JSON, and each order gets a line as
-its answer. When the connection ends, so does the agent. Then, or whatever else has ended it, its unit calls
-`python -m paxos_twisted_lab.machines.agent mend`: so nothing stays broken when the machine with the story dies.
+The agent serves one authenticated connection. The first line is the token. Each later line is a JSON request, which
+gets a one-line reply. The agent exits when the connection closes. Whenever it exits, its systemd unit runs `python -m
+paxos_twisted_lab.machines.agent heal`, so faults are removed even if the controller crashes.
 """
 
 import hmac
@@ -24,163 +24,163 @@ from paxos_twisted.common.portability import tune_keepalive
 
 UNIT: Final = "paxosnode.service"
 CLIENT_CONFIG: Final = "/etc/paxos-twisted/cluster.yml"
-NO_RESTART: Final = Path(f"/run/systemd/system/{UNIT}.d/crash-test.conf")
-"""While this is there, systemd does not start a node that has died: else it would be back before anybody noticed."""
-TABLE: Final = "paxos_crash_test"
-DATA: Final = Path("/var/lib/paxosnode")
-FILLER: Final = DATA / "crash-test-filler"
+NO_RESTART_DROP_IN: Final = Path(f"/run/systemd/system/{UNIT}.d/crash-test.conf")
+"""A systemd drop-in that disables automatic restarts, so that a killed node stays down until it is healed."""
+NFT_TABLE: Final = "paxos_crash_test"
+DATA_DIR: Final = Path("/var/lib/paxosnode")
+FILLER_FILE: Final = DATA_DIR / "crash-test-filler"
 DATA_MB_MAX: Final = 4096
-"""A larger disk is not filled: that would be somebody's system disk."""
+"""Size of the largest file system that the agent may fill. A larger one is probably the system disk."""
 
-WAIT_S: Final = 600.0
-"""Somebody must connect by then."""
-SILENCE_S: Final = 5
-"""The other machine is asked so often whether it is still there, and is taken for dead after three times."""
-GONE_S: Final = 20.0
-"""A node that was told to stop has ended by then."""
+ACCEPT_TIMEOUT_S: Final = 600.0
+"""Maximum time to wait for the controller to connect."""
+KEEPALIVE_INTERVAL_S: Final = 5
+"""Authentication timeout and TCP keepalive interval. Three missed probes close the connection."""
+EXIT_TIMEOUT_S: Final = 20.0
+"""Maximum time to wait for a stopped or killed node to exit."""
 
-Lines = BufferedRWPair
+Stream = BufferedRWPair
 
 
 def serve(address: Address, token: str) -> None:
-    """Take orders until the connection ends."""
-    NO_RESTART.parent.mkdir(parents=True, exist_ok=True)
-    NO_RESTART.write_text("[Service]\nRestart=no\n")
+    """Accept one authenticated connection, and handle its requests until it closes."""
+    NO_RESTART_DROP_IN.parent.mkdir(parents=True, exist_ok=True)
+    NO_RESTART_DROP_IN.write_text("[Service]\nRestart=no\n")
     run("systemctl", "daemon-reload")
     family = socket.getaddrinfo(address.host, address.port)[0][0]
     with socket.create_server((address.host, address.port), family=family) as server:
         notify("READY=1")
-        server.settimeout(WAIT_S)
+        server.settimeout(ACCEPT_TIMEOUT_S)
         while True:
             connection, _ = server.accept()
-            connection.settimeout(SILENCE_S)
-            with connection, connection.makefile("rwb") as lines:
-                if is_ours(lines, token):
+            connection.settimeout(KEEPALIVE_INTERVAL_S)
+            with connection, connection.makefile("rwb") as stream:
+                if authenticate(stream, token):
                     server.close()
-                    watch(connection)
-                    answer(lines, about())
-                    obey(lines)
+                    enable_keepalive(connection)
+                    send_reply(stream, describe_host())
+                    handle_requests(stream)
                     return
 
 
-def is_ours(lines: Lines, token: str) -> bool:
-    """Whether the other side knows the token. Whoever says nothing does not."""
+def authenticate(stream: Stream, token: str) -> bool:
+    """Return whether the peer sends the correct token before the timeout."""
     try:
-        return hmac.compare_digest(lines.readline(len(token) + 2).strip(), token.encode())
+        return hmac.compare_digest(stream.readline(len(token) + 2).strip(), token.encode())
     except OSError:
         return False
 
 
-def watch(connection: socket.socket) -> None:
-    """Notice when the machine at the other end has died."""
+def enable_keepalive(connection: socket.socket) -> None:
+    """Replace the read timeout with TCP keepalives, to detect a dead controller."""
     connection.settimeout(None)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    tune_keepalive(connection, interval_s=SILENCE_S, probes=3)
+    tune_keepalive(connection, interval_s=KEEPALIVE_INTERVAL_S, probes=3)
 
 
-def obey(lines: Lines) -> None:
-    """One order after the other."""
-    for line in lines:
-        order = json.loads(line)
+def handle_requests(stream: Stream) -> None:
+    """Handle requests sequentially until the connection closes."""
+    for line in stream:
+        request = json.loads(line)
         try:
-            if order["do"] == "strike":
-                strike(order["kind"], order["options"])
-                answer(lines, {})
-                wait_gone(order["kind"])
-            elif order["do"] == "mend":
-                mend()
-                answer(lines, {})
+            if request["action"] == "inject":
+                inject(request["kind"], request["options"])
+                send_reply(stream, {})
+                wait_exited(request["kind"])
+            elif request["action"] == "heal":
+                heal()
+                send_reply(stream, {})
             else:
-                words = [sys.executable, "-m", "paxos_twisted_lab.machines.remote_client", CLIENT_CONFIG]
-                answer(lines, json.loads(run(*words, str(order["requests"]), str(order["seed"]))))
+                args = [sys.executable, "-m", "paxos_twisted_lab.machines.remote_client", CLIENT_CONFIG]
+                send_reply(stream, json.loads(run(*args, str(request["requests"]), str(request["seed"]))))
         except OSError as error:
-            answer(lines, {"error": str(error)})
+            send_reply(stream, {"error": str(error)})
 
 
-def answer(lines: Lines, value: Mapping[str, Any]) -> None:
-    """A line of JSON."""
-    lines.write(json.dumps(value).encode() + b"\n")
-    lines.flush()
+def send_reply(stream: Stream, value: Mapping[str, Any]) -> None:
+    """Send `value` as one line of JSON."""
+    stream.write(json.dumps(value).encode() + b"\n")
+    stream.flush()
 
 
-def about() -> dict[str, Any]:
-    """What this machine is, and whether its disk may be filled."""
-    size_mb = shutil.disk_usage(DATA).total >> 20
+def describe_host() -> dict[str, Any]:
+    """Describe this host, including whether its data disk is safe to fill."""
+    size_mb = shutil.disk_usage(DATA_DIR).total >> 20
     system = platform.freedesktop_os_release().get("PRETTY_NAME", platform.system())
     text = f"{system}, Linux {platform.release()}, {platform.machine()}, Python {platform.python_version()}"
-    return {"text": text, "has_small_disk": os.path.ismount(DATA) and size_mb <= DATA_MB_MAX}
+    return {"text": text, "has_small_disk": os.path.ismount(DATA_DIR) and size_mb <= DATA_MB_MAX}
 
 
-def strike(kind: str, options: Mapping[str, Any]) -> None:
-    """Break something, as fast as possible. The kinds are those of `paxos_twisted_lab.faults`."""
-    if kind in ("kill", "freeze"):
+def inject(kind: str, options: Mapping[str, Any]) -> None:
+    """Inject a fault without waiting for its effect. `paxos_twisted_lab.faults` defines the kinds."""
+    if kind in ("kill", "pause"):
         run("systemctl", "kill", f"--signal={'KILL' if kind == 'kill' else 'STOP'}", UNIT)
     elif kind == "stop":
         run("systemctl", "stop", "--no-block", UNIT)
-    elif kind == "full":
+    elif kind == "disk-full":
         fill_disk()
-    else:  # nothing but the ports of the cluster: ssh and we go on
-        ways = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("way", "both")]
-        run("nft", "--file", "-", text=rules(ways, options["ports"], int(options.get("lost", 1000))))
+    else:  # Filter only the cluster's ports, so that SSH and the agent stay reachable.
+        hooks = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("direction", "both")]
+        run("nft", "--file", "-", text=build_ruleset(hooks, options["ports"], int(options.get("lost", 1000))))
 
 
-def rules(ways: Sequence[str], ports: Sequence[int], lost: int) -> str:
-    """For nft: so many of a thousand packets do not pass."""
-    places = ", ".join(str(int(port)) for port in ports)
-    dice = f"numgen random mod 1000 < {lost} " if lost < 1000 else ""
-    lines = [f"table inet {TABLE} {{"]
-    for way in ways:
-        lines += [f"chain {way} {{", f"type filter hook {way} priority -300"]
-        lines += [f"tcp {end} {{ {places} }} {dice}drop" for end in ("dport", "sport")] + ["}"]
+def build_ruleset(hooks: Sequence[str], ports: Sequence[int], loss_per_mille: int) -> str:
+    """Build an nftables ruleset that drops `loss_per_mille` of every 1,000 packets on the given ports."""
+    port_list = ", ".join(str(int(port)) for port in ports)
+    sampling = f"numgen random mod 1000 < {loss_per_mille} " if loss_per_mille < 1000 else ""
+    lines = [f"table inet {NFT_TABLE} {{"]
+    for hook in hooks:
+        lines += [f"chain {hook} {{", f"type filter hook {hook} priority -300"]
+        lines += [f"tcp {port_field} {{ {port_list} }} {sampling}drop" for port_field in ("dport", "sport")] + ["}"]
     return "\n".join([*lines, "}"]) + "\n"
 
 
 def fill_disk() -> None:
-    """Take all that is left, and also what the node holds back for such a day."""
-    _take_the_rest()
-    for ballast in DATA.rglob("ballast"):
+    """Fill the data disk, including the space that the node reserves as ballast."""
+    _allocate_free_space()
+    for ballast in DATA_DIR.rglob("ballast"):
         ballast.unlink()
-    _take_the_rest()
+    _allocate_free_space()
 
 
-def _take_the_rest() -> None:
-    piece = shutil.disk_usage(DATA).free
-    with FILLER.open("ab") as file:
-        taken = file.tell()
-        while piece >= 1024:
+def _allocate_free_space() -> None:
+    chunk_size = shutil.disk_usage(DATA_DIR).free
+    with FILLER_FILE.open("ab") as file:
+        allocated = file.tell()
+        while chunk_size >= 1024:
             try:
-                os.posix_fallocate(file.fileno(), taken, piece)
-                taken += piece
+                os.posix_fallocate(file.fileno(), allocated, chunk_size)
+                allocated += chunk_size
             except OSError:
-                piece //= 2
+                chunk_size //= 2
 
 
-def wait_gone(kind: str) -> None:
-    """systemd starts no node that it takes for alive."""
-    deadline = time.monotonic() + GONE_S
+def wait_exited(kind: str) -> None:
+    """Wait until systemd reports a killed or stopped node as down. Until then, a start request has no effect."""
+    deadline = time.monotonic() + EXIT_TIMEOUT_S
     while kind in ("kill", "stop") and time.monotonic() < deadline:
         if run("systemctl", "is-active", UNIT, check=False).strip() in ("inactive", "failed"):
             return
         time.sleep(0.01)
 
 
-def mend() -> None:
-    """Undo whatever was done."""
-    run("nft", "delete", "table", "inet", TABLE, check=False)
-    FILLER.unlink(missing_ok=True)
+def heal() -> None:
+    """Remove all faults and start the node."""
+    run("nft", "delete", "table", "inet", NFT_TABLE, check=False)
+    FILLER_FILE.unlink(missing_ok=True)
     run("systemctl", "kill", "--signal=CONT", UNIT, check=False)
     run("systemctl", "start", "--no-block", UNIT, check=False)
 
 
-def leave() -> None:
-    """The same, and let systemd start dead nodes again."""
-    NO_RESTART.unlink(missing_ok=True)
+def clean_up() -> None:
+    """Re-enable automatic restarts and remove all faults."""
+    NO_RESTART_DROP_IN.unlink(missing_ok=True)
     run("systemctl", "daemon-reload")
-    mend()
+    heal()
 
 
 def notify(text: str) -> None:
-    """Tell the service manager."""
+    """Send a status notification to systemd, if `NOTIFY_SOCKET` is set."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if address:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
@@ -188,15 +188,15 @@ def notify(text: str) -> None:
 
 
 def run(*command: str, text: str | None = None, check: bool = True) -> str:
-    """Run a command and return what it printed."""
-    done = subprocess.run(command, input=text or "", capture_output=True, text=True, check=False)
-    if check and done.returncode:
-        raise OSError(f"{' '.join(command)} failed with {done.returncode}: {' '.join(done.stderr.split())}")
-    return done.stdout
+    """Run a command and return its stdout."""
+    result = subprocess.run(command, input=text or "", capture_output=True, text=True, check=False)
+    if check and result.returncode:
+        raise OSError(f"{' '.join(command)} exited with code {result.returncode}: {' '.join(result.stderr.split())}")
+    return result.stdout
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "mend":
-        leave()
+    if sys.argv[1] == "heal":
+        clean_up()
     else:
         serve(parse_address(sys.argv[1]), os.environ["PAXOS_AGENT_TOKEN"])

@@ -1,4 +1,4 @@
-"""A world of machines: the nodes of an inventory, and an agent on each machine that breaks it."""
+"""The experiment backend for an Ansible inventory, with a fault injection agent on each host."""
 
 import json
 import subprocess
@@ -15,256 +15,263 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 import paxos_twisted
-from paxos_twisted.admin.admin_client import NodeApi, NodeUnreachable, ask_all
-from paxos_twisted.admin.cluster_events import Clock, compare_clocks
+from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError, query_all
+from paxos_twisted.admin.cluster_events import ClockOffset, measure_clock_offset
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.common.address import connect, parse_address
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.faults import (
-    CUT,
-    FREEZE,
-    FULL,
-    HANDOVER,
+    DISK_FULL,
     KILL,
-    MESSAGES,
-    PACKETS,
-    POWER,
+    LEADER_TRANSFER,
+    MESSAGE_FAULT,
+    PACKET_LOSS,
+    PARTITION,
+    PAUSE,
+    POWER_LOSS,
     STOP,
-    Blow,
     Fault,
+    InjectedFault,
 )
-from paxos_twisted_lab.live_backend import Live
+from paxos_twisted_lab.live_backend import LiveBackend
 
-READY_S: Final = 90.0
-"""A machine has booted by then, and its node is ready."""
+READY_TIMEOUT_S: Final = 90.0
+"""Maximum time for a host to boot and for its node to become ready."""
 
-NODE_S: Final = 20.0
-"""Those that cannot answer are not asked, and a busy machine takes its time."""
+NODE_TIMEOUT_S: Final = 20.0
+"""Timeout for admin API requests. It can be generous, because nodes that are known to be down are skipped."""
 
-AGENT_S: Final = 60.0
-"""An agent has done what it was told by then."""
+AGENT_TIMEOUT_S: Final = 60.0
+"""Timeout for requests to an agent."""
 
-POLL_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 
-STILL: Final = (KILL, STOP, FREEZE, POWER)
-"""Who was hit by these does not answer."""
+UNRESPONSIVE_FAULTS: Final = (KILL, STOP, PAUSE, POWER_LOSS)
+"""Fault kinds that leave a node unable to respond."""
 
 
-class Plan(msgspec.Struct, forbid_unknown_fields=True):
-    """machines.json beside cluster.yml: what the role crash_test has prepared."""
+class AgentConfig(msgspec.Struct, forbid_unknown_fields=True):
+    """The contents of `machines.json`, which the `run_crash_test` Ansible role writes."""
 
     token: str
     agents: dict[NodeId, str]
-    """Where they listen."""
+    """The address of each node's agent."""
     hosts: dict[NodeId, str]
-    """Names in the inventory."""
+    """The inventory hostname of each node."""
     power_cut: list[str] = []
-    """A command of this machine that cuts the power of `{}`; empty: nothing can."""
+    """A local command that powers off the host substituted for `{}`, or an empty list if there is none."""
     power_on: list[str] = []
     relay: str = ""
     """The host:port of the metrics relay, or "" if there is none."""
     relay_token: str = ""
 
 
-class Machines(Live):
-    """See `paxos_twisted_lab.backend.World`. As a context manager it leaves nothing broken."""
+class RemoteBackend(LiveBackend):
+    """A `paxos_twisted_lab.backend.Backend` for remote hosts. As a context manager, it heals the hosts on exit."""
 
-    def __init__(self, work_dir: Path, folder: Path) -> None:
+    def __init__(self, work_dir: Path, directory: Path) -> None:
         """Connect to the agents.
 
         Args:
             work_dir: The private directory with `cluster.yml`, `machines.json` and the credentials.
-            folder: The directory for results. Users share it, so it must not contain or link to credentials.
+            directory: The directory for results. Users share it, so it must not contain or link to credentials.
 
         Raises:
-            ClusterError: one does not answer.
+            ClusterError: An agent is unreachable.
         """
-        super().__init__(load(work_dir / "cluster.yml"), folder, NODE_S)
-        self.plan = msgspec.json.decode((work_dir / "machines.json").read_bytes(), type=Plan)
-        self._agents = {node: _Agent(place, self.plan) for node, place in self.plan.agents.items()}
-        self._still: dict[NodeId, str] = {}
-        """Nodes that cannot answer, and why."""
-        ahead_ns = date_ns(0)
-        clocks = ask_all(self.apis.values(), lambda api: compare_clocks(api, ahead_ns))
-        known = {node: clock for node, clock in clocks.items() if isinstance(clock, Clock)}
-        self.ahead_ns = {node: clock.offset_ns for node, clock in known.items()}
-        self.uncertainty_ns = max((clock.uncertainty_ns for clock in known.values()), default=0)
+        super().__init__(load(work_dir / "cluster.yml"), directory, NODE_TIMEOUT_S)
+        self.agent_config = msgspec.json.decode((work_dir / "machines.json").read_bytes(), type=AgentConfig)
+        self._agents = {
+            node: _AgentClient(address, self.agent_config) for node, address in self.agent_config.agents.items()
+        }
+        self._unresponsive: dict[NodeId, str] = {}
+        """The active fault kind of each node that cannot respond."""
+        wall_offset_ns = to_wall_time_ns(0)
+        clocks = query_all(self.apis.values(), lambda api: measure_clock_offset(api, wall_offset_ns))
+        measured = {node: clock for node, clock in clocks.items() if isinstance(clock, ClockOffset)}
+        self.clock_offsets_ns = {node: clock.offset_ns for node, clock in measured.items()}
+        self.uncertainty_ns = max((clock.uncertainty_ns for clock in measured.values()), default=0)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        for node, why in self._still.items():
-            if why == POWER:
-                self._power(self.plan.power_on, node)
+        for node, fault_kind in self._unresponsive.items():
+            if fault_kind == POWER_LOSS:
+                self._run_power_command(self.agent_config.power_on, node)
         for agent in self._agents.values():
             agent.close()
 
-    async def up(self, *nodes: NodeId) -> None:
-        """See `World`."""
+    async def start_nodes(self, *nodes: NodeId) -> None:
         waiting = set(nodes or self.config.members)
-        why: dict[NodeId, str] = {}
-        deadline = time.monotonic() + READY_S * self.crowd()
+        reasons: dict[NodeId, str] = {}
+        deadline = time.monotonic() + READY_TIMEOUT_S * self.load_factor()
         while waiting:
-            asked = await deferToThread(ask_all, [self.apis[node] for node in waiting], lambda api: api.not_ready())
-            why = {node: str(reason) for node, reason in asked.items() if reason is not None}
-            waiting &= why.keys()
+            responses = await deferToThread(
+                query_all, [self.apis[node] for node in waiting], lambda api: api.readiness_error()
+            )
+            reasons = {node: str(reason) for node, reason in responses.items() if reason is not None}
+            waiting &= reasons.keys()
             if waiting and time.monotonic() > deadline:
-                raise ClusterError("; ".join(f"node {node} is not ready: {reason}" for node, reason in why.items()))
-            await deferLater(self.clock, POLL_S)
+                raise ClusterError("; ".join(f"node {node} is not ready: {reason}" for node, reason in reasons.items()))
+            await deferLater(self.clock, POLL_INTERVAL_S)
 
-    async def status(self) -> Statuses:
-        """See `World`."""
-        silent = {node: NodeUnreachable(f"its fault: {why}") for node, why in self._still.items()}
-        return {**await deferToThread(ask_all, self.running(), NodeApi.status), **silent}
+    async def fetch_statuses(self) -> Statuses:
+        errors = {
+            node: NodeUnreachableError(f"injected fault: {fault_kind}")
+            for node, fault_kind in self._unresponsive.items()
+        }
+        return {**await deferToThread(query_all, self.responsive_apis(), AdminClient.status), **errors}
 
-    def running(self) -> Sequence[NodeApi]:
-        """Those that no fault keeps from answering."""
-        return [api for node, api in self.apis.items() if node not in self._still]
+    def responsive_apis(self) -> Sequence[AdminClient]:
+        """Return the admin clients of the nodes that no fault has made unresponsive."""
+        return [api for node, api in self.apis.items() if node not in self._unresponsive]
 
-    def cannot(self, fault: Fault) -> str:
-        """See `World`."""
-        if fault.kind == POWER and not self.plan.power_cut:
-            return "crash_test_power_cut is not set (in the virtual lab, it requires root or passwordless sudo)"
-        if fault.kind == FULL and not all(agent.about["has_small_disk"] for agent in self._agents.values()):
-            return "not every node has a small disk of its own for its data, and no other is filled"
-        known = (*STILL, CUT, PACKETS, FULL, MESSAGES, HANDOVER)
-        return "" if fault.kind in known else f"machines know no fault {fault.kind!r}"
+    def unsupported_reason(self, fault: Fault) -> str:
+        if fault.kind == POWER_LOSS and not self.agent_config.power_cut:
+            return "crash_test_power_off_command is not set (in the virtual lab, it requires root or passwordless sudo)"
+        if fault.kind == DISK_FULL and not all(agent.host_info["has_small_disk"] for agent in self._agents.values()):
+            return "filling a disk requires a small, dedicated data file system on every node"
+        supported = (*UNRESPONSIVE_FAULTS, PARTITION, PACKET_LOSS, DISK_FULL, MESSAGE_FAULT, LEADER_TRANSFER)
+        return "" if fault.kind in supported else f"the remote backend does not support the fault {fault.kind!r}"
 
-    async def strike(self, fault: Fault) -> Blow:
-        """See `World`."""
-        await self.remember()
-        begun_ns = self.now_ns()
-        if fault.kind in (MESSAGES, HANDOVER):
-            await deferToThread(self.order, fault)
-        elif fault.kind == POWER:
+    async def inject(self, fault: Fault) -> InjectedFault:
+        await self.save_recordings()
+        start_ns = self.now_ns()
+        if fault.kind in (MESSAGE_FAULT, LEADER_TRANSFER):
+            await deferToThread(self.send_fault_request, fault)
+        elif fault.kind == POWER_LOSS:
             for node in fault.nodes:
-                await deferToThread(self._power, self.plan.power_cut, node)
+                await deferToThread(self._run_power_command, self.agent_config.power_cut, node)
         else:
             ports = sorted({node.address.port for node in self.config.nodes})
-            order = {"do": "strike", "kind": fault.kind, "options": {**fault.options, "ports": ports}}
-            first = fault.nodes[: 1 if fault.options.get("apart_s") else None]
-            await self._agents_do(dict.fromkeys(first, order))
-            if rest := fault.nodes[len(first) :]:
-                await deferLater(self.clock, fault.options["apart_s"])
-                await self._agents_do(dict.fromkeys(rest, order))
-        if fault.kind in STILL:
-            self._still |= dict.fromkeys(fault.nodes, fault.kind)
-        return Blow(fault, begun_ns, self.now_ns())
+            request = {"action": "inject", "kind": fault.kind, "options": {**fault.options, "ports": ports}}
+            first_nodes = fault.nodes[: 1 if fault.options.get("stagger_s") else None]
+            await self._call_agents(dict.fromkeys(first_nodes, request))
+            if remaining_nodes := fault.nodes[len(first_nodes) :]:
+                await deferLater(self.clock, fault.options["stagger_s"])
+                await self._call_agents(dict.fromkeys(remaining_nodes, request))
+        if fault.kind in UNRESPONSIVE_FAULTS:
+            self._unresponsive |= dict.fromkeys(fault.nodes, fault.kind)
+        return InjectedFault(fault, start_ns, self.now_ns())
 
-    async def mend(self, blow: Blow) -> None:
-        """See `World`."""
-        blow.mended_ns = self.now_ns()
-        nodes, kind = blow.fault.nodes, blow.fault.kind
-        if kind == MESSAGES:
-            await deferToThread(partial(self.order, blow.fault, is_over=True))
-        elif kind == POWER:
+    async def heal(self, injected: InjectedFault) -> None:
+        injected.healed_ns = self.now_ns()
+        nodes, kind = injected.fault.nodes, injected.fault.kind
+        if kind == MESSAGE_FAULT:
+            await deferToThread(partial(self.send_fault_request, injected.fault, heal=True))
+        elif kind == POWER_LOSS:
             for node in nodes:
-                await deferToThread(self._power, self.plan.power_on, node)
-        elif kind != HANDOVER:
-            await self._agents_do({node: {"do": "mend"} for node in nodes})
+                await deferToThread(self._run_power_command, self.agent_config.power_on, node)
+        elif kind != LEADER_TRANSFER:
+            await self._call_agents({node: {"action": "heal"} for node in nodes})
         for node in nodes:
-            self._still.pop(node, None)
-        await self.up(*nodes)
+            self._unresponsive.pop(node, None)
+        await self.start_nodes(*nodes)
 
-    async def guests(self, requests: int, seed: int) -> tuple[Path, int]:
-        """Let a client on each machine make so many requests, all at once. Returns a file with what they saw, by our
-        clock, and how many of the requests took no slot."""
-        path, reads = self.folder / "guests.jsonl", 0
-        orders = {node: {"do": "guest", "requests": requests, "seed": seed + node} for node in self._agents}
-        told = await self._agents_do(orders)
+    async def run_remote_clients(self, requests: int, seed: int) -> tuple[Path, int]:
+        """Run one client on each host concurrently, with `requests` requests each.
+
+        Returns:
+            The path of their combined history, with times on the local clock, and the number of reads that bypassed the
+            log.
+        """
+        path, reads = self.directory / "remote-history.jsonl", 0
+        agent_requests = {
+            node: {"action": "run-client", "requests": requests, "seed": seed + node} for node in self._agents
+        }
+        replies = await self._call_agents(agent_requests)
         with path.open("w", encoding="utf-8") as file:
-            for process, (node, one) in enumerate(told.items(), 1):
-                reads += one["reads"]
-                shift_ns = one["ahead_ns"] - self.ahead_ns.get(node, 0) - date_ns(0)
-                for line in map(json.loads, one["history"].splitlines()):
+            for process, (node, reply) in enumerate(replies.items(), 1):
+                reads += reply["reads"]
+                shift_ns = reply["ahead_ns"] - self.clock_offsets_ns.get(node, 0) - to_wall_time_ns(0)
+                for line in map(json.loads, reply["history"].splitlines()):
                     line |= {"process": process, "time": line["time"] + shift_ns}
                     file.write(json.dumps(line) + "\n")
         return path, reads
 
-    def facts(self) -> Mapping[str, str]:
-        """See `World`."""
+    def describe_environment(self) -> Mapping[str, str]:
         shared = self.config.shared
         return {
             "paxos-twisted": paxos_twisted.__version__,
             "engine": shared.engine,
             "application": shared.application,
-            **{self.plan.hosts[node]: agent.about["text"] for node, agent in self._agents.items()},
-            "nodes": f"{len(self.config.members)}, each on a machine of its own",
+            **{self.agent_config.hosts[node]: agent.host_info["text"] for node, agent in self._agents.items()},
+            "nodes": f"{len(self.config.members)}, each on its own host",
         }
 
-    async def _agents_do(self, orders: Mapping[NodeId, Mapping[str, Any]]) -> dict[NodeId, dict[str, Any]]:
-        """Give an order to several agents at the same time."""
-        answers = {node: deferToThread(self._agents[node].ask, order) for node, order in orders.items()}
-        return {node: await answer for node, answer in answers.items()}
+    async def _call_agents(self, agent_requests: Mapping[NodeId, Mapping[str, Any]]) -> dict[NodeId, dict[str, Any]]:
+        """Send requests to several agents concurrently, and return their replies."""
+        replies = {node: deferToThread(self._agents[node].call, request) for node, request in agent_requests.items()}
+        return {node: await reply for node, reply in replies.items()}
 
-    def _power(self, command: Sequence[str], node: NodeId) -> None:
-        words = [word.replace("{}", self.plan.hosts[node]) for word in command]
-        done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise ClusterError(f"{' '.join(words)}: {done.stderr.strip()}")
+    def _run_power_command(self, command: Sequence[str], node: NodeId) -> None:
+        args = [arg.replace("{}", self.agent_config.hosts[node]) for arg in command]
+        result = subprocess.run(args, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise ClusterError(f"{' '.join(args)}: {result.stderr.strip()}")
 
 
-def prepare_machines(inventory: Path, work_dir: Path) -> None:
+def prepare_hosts(inventory: Path, work_dir: Path) -> None:
     """Start the agents with Ansible, and write their addresses and the credentials to `work_dir`.
 
     Raises:
-        ClusterError: it cannot. Ansible has said why.
+        ClusterError: The playbook could not be run or failed. Its output goes to stderr.
     """
     playbooks = Path(paxos_twisted.__file__).parents[1] / "ansible"
-    words = ["ansible-playbook", "--inventory", str(inventory.absolute()), "failover_test.yml"]
+    args = ["ansible-playbook", "--inventory", str(inventory.absolute()), "failover_test.yml"]
     variables = {"crash_test_agents_dir": str(work_dir.absolute())}
     try:
-        done = subprocess.run(
-            [*words, "--extra-vars", json.dumps(variables)],
+        result = subprocess.run(
+            [*args, "--extra-vars", json.dumps(variables)],
             cwd=playbooks,
             stdout=sys.stderr,
             check=False,
         )
     except OSError as error:
-        raise ClusterError(f"ansible-playbook cannot be run in {playbooks}: {error.strerror}") from error
-    if done.returncode:
-        raise ClusterError("Ansible could not prepare the machines")
+        raise ClusterError(f"cannot run ansible-playbook in {playbooks}: {error.strerror}") from error
+    if result.returncode:
+        raise ClusterError("Ansible could not prepare the hosts")
 
 
-class _Agent:
-    """One connection to the agent of a machine, see `paxos_twisted_lab.machines.agent`."""
+class _AgentClient:
+    """A blocking connection to a host's `paxos_twisted_lab.machines.agent`."""
 
-    def __init__(self, place: str, plan: Plan) -> None:
-        self._place = place
+    def __init__(self, address: str, agent_config: AgentConfig) -> None:
+        self._address = address
         try:
-            self._socket = connect(parse_address(place), AGENT_S)
+            self._socket = connect(parse_address(address), AGENT_TIMEOUT_S)
         except OSError as error:
-            raise ClusterError(f"the agent at {place} does not answer: {error}") from error
-        self._lines = self._socket.makefile("rwb")
-        self._lines.write(f"{plan.token}\n".encode())
-        self.about = self._answer()
+            raise ClusterError(f"cannot connect to the agent at {address}: {error}") from error
+        self._stream = self._socket.makefile("rwb")
+        self._stream.write(f"{agent_config.token}\n".encode())
+        self.host_info = self._read_reply()
 
-    def ask(self, order: Mapping[str, Any]) -> dict[str, Any]:
-        """Give an order, and wait until it is done.
+    def call(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Send a request and return the reply.
 
         Raises:
-            ClusterError: it cannot be done, or the agent is gone.
+            ClusterError: The request failed, or the connection was lost.
         """
-        self._lines.write(json.dumps(order).encode() + b"\n")
-        return self._answer()
+        self._stream.write(json.dumps(request).encode() + b"\n")
+        return self._read_reply()
 
     def close(self) -> None:
-        """The agent mends its machine, and ends."""
-        self._lines.close()
+        """Close the connection, which causes the agent to exit and heal its host."""
+        self._stream.close()
         self._socket.close()
 
-    def _answer(self) -> dict[str, Any]:
+    def _read_reply(self) -> dict[str, Any]:
         try:
-            self._lines.flush()
-            told: dict[str, Any] = json.loads(self._lines.readline())
+            self._stream.flush()
+            reply: dict[str, Any] = json.loads(self._stream.readline())
         except (OSError, ValueError) as error:
-            raise ClusterError(f"the agent at {self._place} is gone: {error}") from error
-        if "error" in told:
-            raise ClusterError(f"{self._place}: {told['error']}")
-        return told
+            raise ClusterError(f"lost the connection to the agent at {self._address}: {error}") from error
+        if "error" in reply:
+            raise ClusterError(f"{self._address}: {reply['error']}")
+        return reply

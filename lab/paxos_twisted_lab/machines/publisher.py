@@ -11,7 +11,7 @@ from twisted.internet.threads import deferToThread
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted_client.cli.metrics import BenchMetrics
-from paxos_twisted_lab.experiment import Show
+from paxos_twisted_lab.experiment import Reporter
 from paxos_twisted_lab.load import Load
 
 SCRAPE_INTERVAL_S: Final = 1.0
@@ -19,7 +19,7 @@ PUSH_INTERVAL_S: Final = SCRAPE_INTERVAL_S / 4
 PUSH_TIMEOUT_S: Final = 2.0
 
 
-class MetricsPublisher(Show):
+class MetricsPublisher(Reporter):
     """An observer that pushes client metrics to a relay. A failed push never fails the scenario."""
 
     def __init__(self, reactor: Any, address: str, token: str) -> None:
@@ -35,10 +35,10 @@ class MetricsPublisher(Show):
         """Start pushing, and give Prometheus time to scrape the counters at zero."""
         if not self._address:
             return
-        app = APPLICATIONS[load.world.config.shared.application]
-        metrics = BenchMetrics(app.name, load.clients, app.words().is_rejected)
-        load.watchers.append(metrics.on_done)
-        self._loop = LoopingCall(lambda: deferToThread(self._push, metrics.page()))
+        app = APPLICATIONS[load.backend.config.shared.application]
+        metrics = BenchMetrics(app.name, load.clients, app.make_cli().is_rejected)
+        load.observers.append(metrics.on_done)
+        self._loop = LoopingCall(lambda: deferToThread(self._push, metrics.render()))
         self._loop.clock = self._reactor
         self._stopped: Deferred[LoopingCall] = self._loop.start(PUSH_INTERVAL_S)
         await deferLater(self._reactor, SCRAPE_INTERVAL_S)

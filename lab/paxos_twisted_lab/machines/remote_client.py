@@ -1,7 +1,8 @@
-"""`python -m paxos_twisted_lab.machines.remote_client CONFIG REQUESTS SEED`: a client of a story that runs on another
-machine.
+"""A client that the agent runs on a remote host during an experiment.
 
-Prints what it has seen, as JSON: its history, by the date of this machine.
+    python -m paxos_twisted_lab.machines.remote_client CONFIG REQUESTS SEED
+
+It prints a JSON object with its history and the offset from this host's monotonic clock to its wall clock.
 """
 
 import json
@@ -14,32 +15,32 @@ from twisted.internet.task import deferLater
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.history import write_history
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.config import config
-from paxos_twisted_lab.backend import World
-from paxos_twisted_lab.live_backend import Live
+from paxos_twisted_lab.backend import Backend
+from paxos_twisted_lab.live_backend import LiveBackend
 from paxos_twisted_lab.load import Load
 
-KEYS = 100
-POLL_S = 0.005
+KEY_COUNT = 100
+POLL_INTERVAL_S = 0.005
 
 
 def main() -> None:
-    """Make the requests, one after the other."""
+    """Send the requests sequentially and print the history."""
     path, requests, seed = sys.argv[1:]
-    world = Live(config.load(Path(path)), Path())
+    backend = LiveBackend(config.load(Path(path)), Path())
 
-    async def story() -> Load:
-        load = Load(cast(World, world), clients=1, keys=KEYS, requests=int(requests), rng=Random(int(seed)))
+    async def script() -> Load:
+        load = Load(cast(Backend, backend), clients=1, keys=KEY_COUNT, requests=int(requests), rng=Random(int(seed)))
         load.run()
         while not load.is_done:
-            await deferLater(world.clock, POLL_S)
+            await deferLater(backend.clock, POLL_INTERVAL_S)
         await load.close()
         return load
 
-    load = world.play(story)
-    lines = write_history(load.history, APPLICATIONS[world.config.shared.application].rules())
-    print(json.dumps({"ahead_ns": date_ns(0), "reads": load.reads, "history": b"".join(lines).decode()}))
+    load = backend.run(script)
+    lines = write_history(load.history, APPLICATIONS[backend.config.shared.application].make_model())
+    print(json.dumps({"ahead_ns": to_wall_time_ns(0), "reads": load.reads, "history": b"".join(lines).decode()}))
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""Programs of others as nodes, in any language: what `paxoscluster judge` runs. They speak Maelstrom's protocol."""
+"""A test harness for programs, in any language, that implement the Maelstrom protocol."""

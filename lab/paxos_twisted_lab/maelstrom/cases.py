@@ -1,4 +1,7 @@
-"""What programs have to stand: each trial is a story of a few lines, on a cluster of its own. A point for each."""
+"""Maelstrom test cases. Each runs one nemesis against a new cluster.
+
+The docstring of a nemesis function is shown to users as its description.
+"""
 
 import asyncio
 import contextlib
@@ -10,170 +13,176 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from paxos_twisted.admin.consistency_check import Verdict
-from paxos_twisted_lab.maelstrom.diagram import Line, story
-from paxos_twisted_lab.maelstrom.harness import Stage
-from paxos_twisted_lab.maelstrom.history import Call, Undecided, Wrong
-from paxos_twisted_lab.maelstrom.network import Misbehaved
-from paxos_twisted_lab.maelstrom.node_process import command_of
-from paxos_twisted_lab.maelstrom.recording import film_of
+from paxos_twisted_lab.maelstrom.diagram import TraceEntry, build_trace
+from paxos_twisted_lab.maelstrom.harness import Harness
+from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, InvalidHistoryError
+from paxos_twisted_lab.maelstrom.network import NodeProtocolError
+from paxos_twisted_lab.maelstrom.node_process import parse_command
+from paxos_twisted_lab.maelstrom.recording import build_recording
 from paxos_twisted_lab.maelstrom.workloads import Workload
 
-HOLD_S: Final = 5.0
-"""So long something stays wrong: most programs look for another leader by then."""
+FAULT_DURATION_S: Final = 5.0
+"""Duration of a network fault. It is long enough for most implementations to start an election."""
 
-LATE_MS: Final = (0.0, 100.0)
-LOSS: Final = 0.1
-
-
-async def calm(stage: Stage) -> None:
-    """No faults at all."""
-    await stage.load(3)
-    stage.check_kinds()
+DELAY_RANGE_MS: Final = (0.0, 100.0)
+LOSS_RATE: Final = 0.1
 
 
-async def late(stage: Stage) -> None:
-    """Messages between nodes take up to 100 ms, and overtake each other."""
-    stage.network.delay_ms = LATE_MS
-    await stage.load(HOLD_S)
-    await stage.heal("When messages come in time again")
+async def run_without_faults(harness: Harness) -> None:
+    """Run without faults."""
+    await harness.run_load(3)
+    harness.check_request_types()
 
 
-async def lossy(stage: Stage) -> None:
-    """Every tenth message between nodes is lost."""
-    stage.network.loss = LOSS
-    await stage.load(HOLD_S)
-    await stage.heal("When messages are no longer lost")
+async def delay_messages(harness: Harness) -> None:
+    """Delay messages between nodes by up to 100 ms, which reorders them."""
+    harness.network.delay_ms = DELAY_RANGE_MS
+    await harness.run_load(FAULT_DURATION_S)
+    await harness.heal("After the delays ended")
 
 
-async def cut(stage: Stage) -> None:
-    """A minority is cut off, twice."""
-    await stage.load(1)
+async def drop_messages(harness: Harness) -> None:
+    """Drop 10% of the messages between nodes."""
+    harness.network.loss = LOSS_RATE
+    await harness.run_load(FAULT_DURATION_S)
+    await harness.heal("After the message loss ended")
+
+
+async def partition_minority(harness: Harness) -> None:
+    """Partition a minority of the nodes twice."""
+    await harness.run_load(1)
     for _ in range(2):
-        stage.cut_off(max(minority(stage), 1))
-        await stage.load(HOLD_S)
-        await stage.heal("When the network is whole again")
-        await stage.load(1)
+        harness.partition(max(max_failures(harness), 1))
+        await harness.run_load(FAULT_DURATION_S)
+        await harness.heal("After the partition healed")
+        await harness.run_load(1)
 
 
-async def crash(stage: Stage) -> None:
-    """A minority is killed, one after the other."""
-    for _ in range(minority(stage)):
-        victim = stage.network.busiest()
-        await stage.load(2, partial(stage.kill, victim))
-        await stage.heal(f"When {victim} is dead")
+async def crash_minority(harness: Harness) -> None:
+    """Kill a minority of the nodes, one at a time."""
+    for _ in range(max_failures(harness)):
+        target = harness.network.find_busiest_node()
+        await harness.run_load(2, partial(harness.kill, target))
+        await harness.heal(f"After {target} was killed")
 
 
-async def restart(stage: Stage) -> None:
-    """All nodes are killed and started again: first one by one, then all at once. Their files stay."""
-    for nodes in [*((node,) for node in stage.nodes), stage.nodes]:
-        await stage.load(2, partial(stage.kill, *nodes))
-        await stage.start(*nodes)
-        await stage.heal(f"When {' and '.join(nodes)} {'has' if len(nodes) == 1 else 'have'} been started again")
+async def restart_nodes(harness: Harness) -> None:
+    """Kill and restart each node, then all nodes at once, keeping their files."""
+    for nodes in [*((node,) for node in harness.nodes), harness.nodes]:
+        await harness.run_load(2, partial(harness.kill, *nodes))
+        await harness.start(*nodes)
+        await harness.heal(f"After {' and '.join(nodes)} restarted")
 
 
-TRIALS: Final[dict[str, Callable[[Stage], Awaitable[None]]]] = {
-    story.__name__: story for story in (calm, late, lossy, cut, crash, restart)
+NEMESES: Final[dict[str, Callable[[Harness], Awaitable[None]]]] = {
+    "none": run_without_faults,
+    "delay": delay_messages,
+    "loss": drop_messages,
+    "partition": partition_minority,
+    "crash": crash_minority,
+    "restart": restart_nodes,
 }
 
 
-def minority(stage: Stage) -> int:
-    """How many nodes may fail."""
-    return (len(stage.nodes) - 1) // 2
+def max_failures(harness: Harness) -> int:
+    """Return the number of nodes that can fail without loss of quorum."""
+    return (len(harness.nodes) - 1) // 2
 
 
-def about(trial: str) -> str:
-    """What happens in a trial, as a sentence."""
-    return (TRIALS[trial].__doc__ or "").strip()
+def describe_nemesis(nemesis: str) -> str:
+    """Return the user-facing description of a nemesis."""
+    return (NEMESES[nemesis].__doc__ or "").strip()
 
 
-class Outcome(NamedTuple):
-    """What a trial has shown."""
+class CaseResult(NamedTuple):
+    """The result of a test case."""
 
-    trial: str
+    nemesis: str
     verdict: Verdict
     text: str
-    """A sentence: what is wrong; or how much was asked."""
+    """The failure message, or request counts if the test passed."""
     seconds: float = 0.0
     calls: Sequence[Call] = ()
-    """All that was asked."""
-    proof: Wrong | None = None
-    story: Sequence[Line] = ()
-    """The messages that led to it."""
-    film: Path | None = None
-    """The same as a page."""
+    """All workload requests that the clients sent."""
+    counterexample: InvalidHistoryError | None = None
+    trace: Sequence[TraceEntry] = ()
+    """The messages that led to the violation."""
+    recording: Path | None = None
+    """Path of the HTML recording, or None if no requests were sent."""
 
 
-class Task(NamedTuple):
-    """What programs are asked to do."""
+class RunPlan(NamedTuple):
+    """The workload, nemeses and cluster parameters with which to test programs."""
 
     workload: type[Workload]
-    trials: Sequence[str]
+    nemeses: Sequence[str]
     nodes: int
     seed: int
 
 
-async def attempts(program: str, task: Task, folder: Path) -> AsyncIterator[Outcome]:
-    """Let a program go through all trials, one after the other. If it does not even start, this is said of all.
+async def run_cases(program: str, plan: RunPlan, directory: Path) -> AsyncIterator[CaseResult]:
+    """Run the test cases in order. If the program fails to start, report that failure for all remaining cases.
 
     Args:
-        program: a file, or a command with arguments.
-        folder: for what the nodes write.
+        program: A file name, or a command line.
+        plan: The test cases to run.
+        directory: The directory for node files, histories and recordings.
     """
-    broken: Outcome | None = None
+    startup_failure: CaseResult | None = None
     try:
-        command = command_of(program)
-    except (Misbehaved, ValueError) as error:
-        broken = Outcome("", Verdict.VIOLATION, str(error))
-    for trial in task.trials:
-        if broken is not None:
-            yield broken._replace(trial=trial)
+        command = parse_command(program)
+    except (NodeProtocolError, ValueError) as error:
+        startup_failure = CaseResult("", Verdict.VIOLATION, str(error))
+    for nemesis in plan.nemeses:
+        if startup_failure is not None:
+            yield startup_failure._replace(nemesis=nemesis)
             continue
-        outcome = await attempt(trial, command, task, folder / trial)
-        (folder / trial / "history.jsonl").write_bytes(task.workload.as_history(outcome.calls))
+        outcome = await run_case(nemesis, command, plan, directory / nemesis)
+        (directory / nemesis / "history.jsonl").write_bytes(plan.workload.encode_history(outcome.calls))
         if outcome.verdict is Verdict.VIOLATION and not outcome.calls:
-            broken = outcome
+            startup_failure = outcome
         yield outcome
 
 
-async def attempt(trial: str, command: Sequence[str], task: Task, folder: Path) -> Outcome:
-    """Play a trial."""
-    rng = Random(f"{task.seed} {trial}")
-    begun_s = time.monotonic()
-    stage = Stage(command, task.workload(rng), task.nodes, rng, folder)
+async def run_case(nemesis: str, command: Sequence[str], plan: RunPlan, directory: Path) -> CaseResult:
+    """Run one test case on a new cluster."""
+    rng = Random(f"{plan.seed} {nemesis}")
+    start_s = time.monotonic()
+    harness = Harness(command, plan.workload(rng), plan.nodes, rng, directory)
 
-    async def play() -> None:
-        await stage.start(*stage.nodes)
-        await stage.heal("After the start")
-        await TRIALS[trial](stage)
-        await stage.settle()
+    async def run() -> None:
+        await harness.start(*harness.nodes)
+        await harness.heal("After startup")
+        await NEMESES[nemesis](harness)
+        await harness.wait_converged()
 
-    def outcome(verdict: Verdict, text: str, proof: Wrong | None = None) -> Outcome:
-        seconds = time.monotonic() - begun_s
-        told = () if proof is None else story(proof, stage.network.sent)
-        film = None
-        if stage.calls:
-            film = folder / "film.html"
-            name = " ".join(Path(word).name for word in command)
-            title = f"{name} · {task.workload.name} · {about(trial)}"
-            film.write_text(film_of(stage, title, text, proof).page(), encoding="utf-8")
-        return Outcome(trial, verdict, text, seconds, stage.calls, proof, told, film)
+    def build_result(verdict: Verdict, text: str, counterexample: InvalidHistoryError | None = None) -> CaseResult:
+        seconds = time.monotonic() - start_s
+        trace = () if counterexample is None else build_trace(counterexample, harness.network.sent)
+        recording = None
+        if harness.calls:
+            recording = directory / "recording.html"
+            name = " ".join(Path(arg).name for arg in command)
+            title = f"{name} · {plan.workload.name} · {describe_nemesis(nemesis)}"
+            recording.write_text(build_recording(harness, title, text, counterexample).render_html(), encoding="utf-8")
+        return CaseResult(nemesis, verdict, text, seconds, harness.calls, counterexample, trace, recording)
 
-    playing: asyncio.Future[Any] = asyncio.ensure_future(play())
+    run_task: asyncio.Future[Any] = asyncio.ensure_future(run())
     try:
-        await asyncio.wait([playing, stage.trouble], return_when=asyncio.FIRST_COMPLETED)
-        if stage.trouble.done():
-            return outcome(Verdict.VIOLATION, stage.trouble.result())
-        await playing
-        answered = sum(call.reply is not None for call in stage.calls)
-        return outcome(Verdict.OK, f"{answered:,} of {len(stage.calls):,} requests answered")
-    except Misbehaved as error:
-        return outcome(Verdict.VIOLATION, str(error))
-    except Wrong as error:
-        return outcome(Verdict.VIOLATION, str(error), error)
-    except Undecided as error:
-        return outcome(Verdict.UNKNOWN, str(error))
+        await asyncio.wait([run_task, harness.failure], return_when=asyncio.FIRST_COMPLETED)
+        if harness.failure.done():
+            return build_result(Verdict.VIOLATION, harness.failure.result())
+        await run_task
+        reply_count = sum(call.reply is not None for call in harness.calls)
+        return build_result(Verdict.OK, f"{reply_count:,} of {len(harness.calls):,} requests received a reply")
+    except NodeProtocolError as error:
+        return build_result(Verdict.VIOLATION, str(error))
+    except InvalidHistoryError as error:
+        return build_result(Verdict.VIOLATION, str(error), error)
+    except InconclusiveError as error:
+        return build_result(Verdict.UNKNOWN, str(error))
     finally:
-        playing.cancel()
+        run_task.cancel()
         with contextlib.suppress(asyncio.CancelledError, Exception):
-            await playing
-        await stage.close()
+            await run_task
+        await harness.close()

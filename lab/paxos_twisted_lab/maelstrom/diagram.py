@@ -1,4 +1,4 @@
-"""Why answers are wrong: the requests that contradict each other, drawn in time, and the messages that led to them."""
+"""Terminal rendering of a counterexample: a timeline of the conflicting requests, and a message trace."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
@@ -6,122 +6,128 @@ from typing import Any, Final
 import msgspec
 from rich.text import Text
 
-from paxos_twisted.cli.watch import COLOURS
-from paxos_twisted.common.sanitize import visible
-from paxos_twisted_lab.maelstrom.history import Call, Wrong, in_short, in_words
-from paxos_twisted_lab.maelstrom.network import Sent, way_of
-from paxos_twisted_lab.maelstrom.services import DIFFERENT, MISSING
+from paxos_twisted.cli.watch import NODE_COLORS
+from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, describe_body, format_values
+from paxos_twisted_lab.maelstrom.network import SentMessage, trace_value
+from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED
 
 CALLS_SHOWN: Final = 8
 MESSAGES_SHOWN: Final = 16
-WORDS_SHOWN: Final = 70
-"""Letters of a message."""
+MESSAGE_CHARS_MAX: Final = 70
+"""Maximum number of characters to show per message."""
 
-WORTH_TELLING_MS: Final = 0.5
-"""A message that took so long may have come too late."""
+NOTABLE_DELAY_MS: Final = 0.5
+"""Minimum delivery delay for which the trace shows a message's arrival time."""
 
-MEANING: Final = {MISSING: ": no such key", DIFFERENT: ": it holds something else"}
-"""Of the errors that are answers."""
+ERROR_DESCRIPTIONS: Final = {KEY_DOES_NOT_EXIST: ": no such key", PRECONDITION_FAILED: ": value does not match"}
+"""Descriptions of the error codes that are valid results."""
 
-STEP: Final = 3
-"""Letters between two moments of the drawing."""
+COLUMNS_PER_EVENT: Final = 3
+"""Number of columns between consecutive events in the timeline."""
 
 
-class Line(msgspec.Struct):
-    """A message, in words."""
+class TraceEntry(msgspec.Struct):
+    """A message, formatted for the trace."""
 
     ms: float
     src: str
     dest: str
     type: str
     text: str
-    came_ms: float | None = None
-    """When it came; None: never, or nobody looked."""
-    lost: str = ""
-    """Why it never came."""
+    delivered_ms: float | None = None
+    """Delivery time, or None if the message was not delivered or its delivery was not tracked."""
+    drop_reason: str = ""
+    """The reason the message was dropped, or "" if it was not."""
 
 
-def story(proof: Wrong, sent: Iterable[Sent]) -> list[Line]:
-    """What clients and nodes said to each other about the values in question. Time begins with the first request."""
-    if not proof.calls:
+def build_trace(counterexample: InvalidHistoryError, sent: Iterable[SentMessage]) -> list[TraceEntry]:
+    """Collect the messages that involve the counterexample's values, with times relative to its first request."""
+    if not counterexample.calls:
         return []
-    begun_ns = min(call.begun_ns for call in proof.calls)
-    ended_ns = max(call.ended_ns or call.begun_ns for call in proof.calls)
-    lines = []
-    for call in proof.calls:
+    start_ns = min(call.start_ns for call in counterexample.calls)
+    end_ns = max(call.end_ns or call.start_ns for call in counterexample.calls)
+    entries = []
+    for call in counterexample.calls:
         client = f"c{call.client}"
-        lines.append(_line(call.begun_ns - begun_ns, client, call.node, call.body))
-        if call.ended_ns is not None and call.reply is not None:
-            lines.append(_line(call.ended_ns - begun_ns, call.answered_by, client, call.reply))
-    seen = [one for one in sent if begun_ns <= one.time_ns <= ended_ns]
-    for value in proof.values:
-        for one in way_of(value, seen):
-            line = _line(one.time_ns - begun_ns, one.src, one.dest, one.body)
-            line.lost = one.lost
-            if one.came_ns is not None:
-                line.came_ms = round((one.came_ns - begun_ns) / 1e6, 1)
-            if line not in lines:
-                lines.append(line)
-    return sorted(lines, key=lambda line: line.ms)
+        entries.append(_make_entry(call.start_ns - start_ns, client, call.node, call.body))
+        if call.end_ns is not None and call.reply is not None:
+            entries.append(_make_entry(call.end_ns - start_ns, call.replied_by, client, call.reply))
+    in_window = [message for message in sent if start_ns <= message.time_ns <= end_ns]
+    for value in counterexample.values:
+        for message in trace_value(value, in_window):
+            entry = _make_entry(message.time_ns - start_ns, message.src, message.dest, message.body)
+            entry.drop_reason = message.drop_reason
+            if message.delivered_ns is not None:
+                entry.delivered_ms = round((message.delivered_ns - start_ns) / 1e6, 1)
+            if entry not in entries:
+                entries.append(entry)
+    return sorted(entries, key=lambda entry: entry.ms)
 
 
-def _line(time_ns: int, src: str, dest: str, body: dict[str, Any]) -> Line:
-    return Line(round(time_ns / 1e6, 1), src, dest, cut(str(body.get("type", ""))), cut(in_words(body)))
+def _make_entry(time_ns: int, src: str, dest: str, body: dict[str, Any]) -> TraceEntry:
+    return TraceEntry(
+        round(time_ns / 1e6, 1), src, dest, truncate(str(body.get("type", ""))), truncate(describe_body(body))
+    )
 
 
-def drawing(proof: Wrong, lines: Sequence[Line]) -> Iterator[Text]:
-    """Both, for a terminal."""
-    yield from _bars(proof.calls[-CALLS_SHOWN:])
+def render_counterexample(counterexample: InvalidHistoryError, entries: Sequence[TraceEntry]) -> Iterator[Text]:
+    """Render the request timeline, followed by the message trace."""
+    yield from _render_bars(counterexample.calls[-CALLS_SHOWN:])
     yield Text()
-    if len(lines) > MESSAGES_SHOWN:
-        yield Text(f"{len(lines) - MESSAGES_SHOWN} messages, and then:", "dim")
-    width = max(len(f"{line.src} → {line.dest}") for line in lines) + 2
-    for line in lines[-MESSAGES_SHOWN:]:
-        style = _style(line.src) if line.src.startswith("n") else _style(line.dest)
+    if len(entries) > MESSAGES_SHOWN:
+        yield Text(f"{len(entries) - MESSAGES_SHOWN} earlier messages omitted", "dim")
+    width = max(len(f"{entry.src} → {entry.dest}") for entry in entries) + 2
+    for entry in entries[-MESSAGES_SHOWN:]:
+        style = _node_style(entry.src) if entry.src.startswith("n") else _node_style(entry.dest)
         text = Text.assemble(
-            (f"{line.ms:7.1f} ms  ", "dim"),
-            (f"{line.src} → {line.dest}".ljust(width), f"bold {style}"),
-            (line.type, style),
+            (f"{entry.ms:7.1f} ms  ", "dim"),
+            (f"{entry.src} → {entry.dest}".ljust(width), f"bold {style}"),
+            (entry.type, style),
         )
-        text.append(f": {line.text}" if line.text else "")
-        if line.came_ms is not None and line.came_ms - line.ms >= WORTH_TELLING_MS:
-            text.append(f"  comes at {line.came_ms} ms", "dim")
-        yield text.append(f"  ✗ {line.lost}" if line.lost else "", "bold red")
+        text.append(f": {entry.text}" if entry.text else "")
+        if entry.delivered_ms is not None and entry.delivered_ms - entry.ms >= NOTABLE_DELAY_MS:
+            text.append(f"  delivered at {entry.delivered_ms} ms", "dim")
+        yield text.append(f"  ✗ {entry.drop_reason}" if entry.drop_reason else "", "bold red")
 
 
-def _bars(calls: Sequence[Call]) -> Iterator[Text]:
-    """A row for each request, from its beginning to its answer. Only the order of these moments is true to life."""
-    calls = sorted(calls, key=lambda call: call.begun_ns)
-    moments = sorted({moment for call in calls for moment in (call.begun_ns, call.ended_ns) if moment is not None})
-    labels = [asked(call) for call in calls]
+def _render_bars(calls: Sequence[Call]) -> Iterator[Text]:
+    """Render one bar per request, from invocation to reply. The bars show event order and are not to scale."""
+    calls = sorted(calls, key=lambda call: call.start_ns)
+    timestamps = sorted(
+        {timestamp for call in calls for timestamp in (call.start_ns, call.end_ns) if timestamp is not None}
+    )
+    labels = [format_request(call) for call in calls]
     width = max(map(len, labels), default=0) + 2
     for call, label in zip(calls, labels, strict=True):
-        begin = moments.index(call.begun_ns) * STEP
-        end = (len(moments) if call.ended_ns is None else moments.index(call.ended_ns)) * STEP
-        bar = "├" + "─" * (end - begin - 1) + ("→" if call.ended_ns is None else "┤")
-        style = _style(call.node)
-        yield Text.assemble((label.ljust(width + begin), style), (bar, f"bold {style}"), (f" {told(call)}", "bold"))
+        begin = timestamps.index(call.start_ns) * COLUMNS_PER_EVENT
+        end = (len(timestamps) if call.end_ns is None else timestamps.index(call.end_ns)) * COLUMNS_PER_EVENT
+        bar = "├" + "─" * (end - begin - 1) + ("→" if call.end_ns is None else "┤")
+        style = _node_style(call.node)
+        yield Text.assemble(
+            (label.ljust(width + begin), style), (bar, f"bold {style}"), (f" {format_reply(call)}", "bold")
+        )
 
 
-def asked(call: Call) -> str:
-    """Who wants what."""
-    return f"c{call.client} at {call.node}: {cut(f'{call.kind} {in_short(call.body)}')}"
+def format_request(call: Call) -> str:
+    """Format a request with its client and node."""
+    return f"c{call.client} at {call.node}: {truncate(f'{call.kind} {format_values(call.body)}')}"
 
 
-def told(call: Call) -> str:
-    """The answer."""
+def format_reply(call: Call) -> str:
+    """Format the reply to a request."""
     if call.reply is None:
-        return "no answer"
+        return "no reply"
     if call.code is not None:
-        return f"error {call.code}" + MEANING.get(call.code, "")
-    return cut(in_short(call.reply)) or "done"
+        return f"error {call.code}" + ERROR_DESCRIPTIONS.get(call.code, "")
+    return truncate(format_values(call.reply)) or "ok"
 
 
-def cut(words: str, length: int = WORDS_SHOWN) -> str:
-    """Words of others, on one line."""
-    words = visible(words.strip())
-    return words if len(words) <= length else f"{words[: length - 1]}…"
+def truncate(text: str, length: int = MESSAGE_CHARS_MAX) -> str:
+    """Escape control characters in untrusted text, and truncate it to `length` characters."""
+    text = escape_control_chars(text.strip())
+    return text if len(text) <= length else f"{text[: length - 1]}…"
 
 
-def _style(node: str) -> str:
-    return COLOURS[(int(node[1:]) - 1) % len(COLOURS)] if node[1:].isdecimal() else "white"
+def _node_style(node: str) -> str:
+    return NODE_COLORS[(int(node[1:]) - 1) % len(NODE_COLORS)] if node[1:].isdecimal() else "white"

@@ -1,59 +1,63 @@
-"""A cluster of programs for one trial: processes, their network, the services, and clients that keep asking."""
+"""The environment for one Maelstrom test case: node processes, network, services and clients."""
 
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from enum import StrEnum
 from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from paxos_twisted.common.sanitize import shown
-from paxos_twisted_lab.maelstrom.history import Call, Json, Wrong
-from paxos_twisted_lab.maelstrom.network import Message, Misbehaved, Network, quoted
-from paxos_twisted_lab.maelstrom.node_process import Program
-from paxos_twisted_lab.maelstrom.services import DIFFERENT, MISSING, services
+from paxos_twisted.common.sanitize import quote_value
+from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, Json
+from paxos_twisted_lab.maelstrom.network import Message, Network, NodeProtocolError, format_excerpt
+from paxos_twisted_lab.maelstrom.node_process import NodeProcess
+from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, create_services
 from paxos_twisted_lab.maelstrom.workloads import Workload
 
 CLIENTS_PER_NODE: Final = 2
 
-NEAR_MS: Final = (0.0, 5.0)
-"""How long messages between nodes take when nothing is wrong."""
+BASE_DELAY_MS: Final = (0.0, 5.0)
+"""Range of message delays between nodes when no fault is active."""
 
-START_S: Final = 10.0
-"""A program has so long to answer `init`: some languages start slowly."""
+INIT_TIMEOUT_S: Final = 10.0
+"""Timeout for `init` and `topology` requests. It allows for runtimes that start slowly."""
 
-ANSWER_S: Final = 1.0
-"""Then a client gives up, and nobody knows what came of its request."""
+REQUEST_TIMEOUT_S: Final = 1.0
+"""Timeout for workload requests. A request that times out has an unknown outcome."""
 
-SERVED_S: Final = 10.0
-"""A cluster that is whole again answers somebody by then."""
+RECOVERY_TIMEOUT_S: Final = 10.0
+"""Time within which a healed cluster must complete a request."""
 
-THINK_S: Final = (0.0, 0.04)
-"""Between an answer and the next request of the client."""
+THINK_TIME_S: Final = (0.0, 0.04)
+"""Range of the delay between a reply and the client's next request."""
 
-AFTER_ERROR_S: Final = 0.1
+ERROR_BACKOFF_S: Final = 0.1
 
-SETTLE_S: Final = 10.0
-"""By then all nodes know everything, when the network is whole."""
+CONVERGENCE_TIMEOUT_S: Final = 10.0
+"""Time within which eventually consistent nodes must converge on a healthy network."""
 
-ANSWERS_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Between two looks at all answers. Then they need several times as much memory."""
+REPLY_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Limit on reply bytes per node between checks. Decoded replies take several times as much memory."""
 
-LOOK_S: Final = 0.3
+POLL_INTERVAL_S: Final = 0.3
 
-ASKED_ENOUGH: Final = 10
-"""Requests of a kind, of which one at least must be carried out."""
+SAMPLE_SIZE_MIN: Final = 10
+"""Number of requests of one type after which at least one must have succeeded."""
 
-ANSWERED_WELL: Final = frozenset({MISSING, DIFFERENT})
-"""Errors that say what a key holds."""
+VALID_ERROR_CODES: Final = frozenset({KEY_DOES_NOT_EXIST, PRECONDITION_FAILED})
+"""Error codes that are valid results, because they describe the state of a key."""
 
 
 class Client:
-    """Asks one node, one thing at a time.
+    """A client that sends one request at a time to a single node.
 
     Args:
-        fields: each kind of request, and the field that its answer must have.
+        number: The client's numeric ID.
+        node: The node to send requests to.
+        network: The network to attach to.
+        fields: The field that the reply must contain, by request type.
     """
 
     def __init__(self, number: int, node: str, network: Network, fields: Mapping[str, str]) -> None:
@@ -62,256 +66,275 @@ class Client:
         self.node = node
         self._fields = fields
         self._network = network
-        self.heard_bytes = 0
-        """Of answers since somebody has set this to 0."""
-        self._asked = 0
-        self._waiting: tuple[Call, asyncio.Future[Json]] | None = None
-        network.receivers[self.name] = self._hear
+        self.received_bytes = 0
+        """Reply bytes received since the harness last reset this counter."""
+        self._last_msg_id = 0
+        self._pending: tuple[Call, asyncio.Future[Json]] | None = None
+        network.receivers[self.name] = self._receive
 
-    async def ask(self, body: Json, timeout_s: float = ANSWER_S) -> Call:
-        """Ask, and wait for the answer; but not for ever."""
-        self._asked += 1
-        call = Call(self.number, self._asked, self.node, body, time.monotonic_ns())
-        answer: asyncio.Future[Json] = asyncio.get_running_loop().create_future()
-        self._waiting = call, answer
-        self._network.send(self.name, self.node, {**body, "msg_id": call.number})
+    async def request(self, body: Json, timeout_s: float = REQUEST_TIMEOUT_S) -> Call:
+        """Send a request and wait for the reply. On timeout, the returned call has no reply."""
+        self._last_msg_id += 1
+        call = Call(self.number, self._last_msg_id, self.node, body, time.monotonic_ns())
+        reply: asyncio.Future[Json] = asyncio.get_running_loop().create_future()
+        self._pending = call, reply
+        self._network.send(self.name, self.node, {**body, "msg_id": call.msg_id})
         try:
-            call.reply = await asyncio.wait_for(answer, timeout_s)
-            call.ended_ns = time.monotonic_ns()
+            call.reply = await asyncio.wait_for(reply, timeout_s)
+            call.end_ns = time.monotonic_ns()
         except TimeoutError:
             pass
         finally:
-            self._waiting = None
+            self._pending = None
         return call
 
-    def _hear(self, message: Message, line: bytes) -> None:
-        if wrong := self._wrong(message.body, len(line)):
-            raise Misbehaved(f"{message.src} answers {self.name} with {quoted(line)}{wrong}")
-        if self._waiting is not None and self._waiting[0].number == message.body["in_reply_to"]:
-            call, answer = self._waiting
-            if not answer.done():
-                call.answered_by = message.src
-                answer.set_result(message.body)
+    def _receive(self, message: Message, line: bytes) -> None:
+        if problem := self._validate_reply(message.body, len(line)):
+            raise NodeProtocolError(f"{message.src} replied to {self.name} with {format_excerpt(line)}{problem}")
+        if self._pending is not None and self._pending[0].msg_id == message.body["in_reply_to"]:
+            call, reply = self._pending
+            if not reply.done():
+                call.replied_by = message.src
+                reply.set_result(message.body)
 
-    def _wrong(self, body: Json, size: int) -> str:
-        """What is wrong with an answer, as the end of a sentence. Nothing if it comes too late, or once more."""
-        number, kind = body.get("in_reply_to"), body.get("type")
-        if number is None:
-            return ", without in_reply_to: the msg_id of the request"
-        if not 0 < number <= self._asked:
-            return f", but {self.name} has made no request {number}"
-        if self._waiting is None or self._waiting[0].number != number:
+    def _validate_reply(self, body: Json, size: int) -> str:
+        """Return an error message suffix if the reply is invalid, otherwise "". Late and duplicate replies pass."""
+        msg_id, kind = body.get("in_reply_to"), body.get("type")
+        if msg_id is None:
+            return ", without in_reply_to (the request's msg_id)"
+        if not 0 < msg_id <= self._last_msg_id:
+            return f", but {self.name} never sent request {msg_id}"
+        if self._pending is None or self._pending[0].msg_id != msg_id:
             return ""
-        self.heard_bytes += size
-        if self.heard_bytes > ANSWERS_BYTES_MAX // CLIENTS_PER_NODE:
-            return f", and with more than {self.heard_bytes >> 20} MB in a few seconds"
-        asked = self._waiting[0].kind
+        self.received_bytes += size
+        if self.received_bytes > REPLY_BYTES_MAX // CLIENTS_PER_NODE:
+            return f", exceeding {self.received_bytes >> 20} MB of replies in a few seconds"
+        request_type = self._pending[0].kind
         if kind == "error":
             return "" if type(body.get("code")) is int else ", an error without a code"
-        if kind != f"{asked}_ok":
-            return f"; {asked}_ok was expected"
-        field = self._fields.get(asked, "")
+        if kind != f"{request_type}_ok":
+            return f"; expected {request_type}_ok"
+        field = self._fields.get(request_type, "")
         return f", without the field {field}" if field and field not in body else ""
 
 
-class Strike(NamedTuple):
-    """What was done to a node."""
+class NemesisAction(StrEnum):
+    """An action that a nemesis applies to a node. The value completes a sentence about the node."""
+
+    KILL = "is killed"
+    RESTART = "is restarted"
+    PARTITION = "is partitioned"
+    RECONNECT = "is reconnected"
+
+
+class NemesisEvent(NamedTuple):
+    """A record of a nemesis action."""
 
     time_ns: int
     node: str
-    what: str
-    """As the end of a sentence."""
+    action: NemesisAction
 
     @property
-    def is_return(self) -> bool:
-        """It is well again."""
-        return self.what.endswith("again")
+    def is_recovery(self) -> bool:
+        """Whether the action ends a fault."""
+        return self.action in (NemesisAction.RESTART, NemesisAction.RECONNECT)
 
 
-class Stage:
-    """What a trial is played on.
+class Harness:
+    """A cluster of node processes, with its network and clients.
 
     Args:
-        command: starts a node.
-        count: number of nodes.
-        folder: for what they write.
+        command: The command that starts a node.
+        workload: The request generator and checker.
+        count: The number of nodes.
+        rng: The source of randomness for faults and timing.
+        directory: The directory for node files and logs.
     """
 
-    def __init__(self, command: Sequence[str], workload: Workload, count: int, rng: Random, folder: Path) -> None:
+    def __init__(self, command: Sequence[str], workload: Workload, count: int, rng: Random, directory: Path) -> None:
         self.workload = workload
         self.rng = rng
         self.calls: list[Call] = []
         self.nodes = tuple(f"n{number}" for number in range(1, count + 1))
-        self.trouble: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        """What is wrong with a program, as soon as it is known."""
-        self.strikes: list[Strike] = []
-        self.network = Network(rng, time.monotonic_ns, self._on_trouble)
+        self.failure: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        """A future that resolves with a message when a node first crashes or violates the protocol."""
+        self.nemesis_events: list[NemesisEvent] = []
+        self.network = Network(rng, time.monotonic_ns, self._on_error)
         self.network.nodes = frozenset(self.nodes)
-        self.network.delay_ms = NEAR_MS
+        self.network.delay_ms = BASE_DELAY_MS
         self._command = command
-        self._folder = folder
-        self._programs: dict[str, Program] = {}
-        for name, answer in services(rng).items():
-            self.network.receivers[name] = partial(self._serve, name, answer)
+        self._directory = directory
+        self._processes: dict[str, NodeProcess] = {}
+        for name, handler in create_services(rng).items():
+            self.network.receivers[name] = partial(self._serve, name, handler)
         self._clients = [
-            Client(number, self.nodes[number % count], self.network, workload.answers)
+            Client(number, self.nodes[number % count], self.network, workload.reply_fields)
             for number in range(CLIENTS_PER_NODE * count)
         ]
 
-    # What trials do
+    # Nemesis API
 
     async def start(self, *nodes: str) -> None:
-        """Start programs, and tell them who they are.
+        """Start node processes, and send them `init` and, if the workload needs it, `topology`.
 
         Raises:
-            Misbehaved: one does not answer.
+            NodeProtocolError: A node failed to start or did not acknowledge a request.
         """
         for node in nodes:
-            program = self._programs[node] = Program(node, self.network.take, self._on_trouble)
-            self.network.receivers[node] = partial(_say, program)
-            await program.start(self._command, self._folder / node, self._folder / f"{node}.log")
-        greeting = {"type": "init", "node_ids": list(self.nodes)}
-        await self._tell({node: {**greeting, "node_id": node} for node in nodes})
-        self._note("is started again", *self.network.dead.intersection(nodes))
+            process = self._processes[node] = NodeProcess(node, self.network.handle_line, self._on_error)
+            self.network.receivers[node] = partial(_deliver, process)
+            await process.start(self._command, self._directory / node, self._directory / f"{node}.log")
+        init = {"type": "init", "node_ids": list(self.nodes)}
+        await self._send_setup({node: {**init, "node_id": node} for node in nodes})
+        self._record(NemesisAction.RESTART, *self.network.dead.intersection(nodes))
         self.network.dead.difference_update(nodes)
         if self.workload.has_topology:
-            neighbours = {node: [other for other in self.nodes if other != node] for node in self.nodes}
-            await self._tell({node: {"type": "topology", "topology": neighbours} for node in nodes})
+            neighbors = {node: [other for other in self.nodes if other != node] for node in self.nodes}
+            await self._send_setup({node: {"type": "topology", "topology": neighbors} for node in nodes})
 
-    async def load(self, seconds: float, strike: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Let the clients of all nodes that live ask for a while, and judge what they were told.
+    async def run_load(self, seconds: float, inject_fault: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Run the clients of all live nodes, then check the history.
 
         Args:
-            strike: is called in the middle.
+            seconds: The duration of the load.
+            inject_fault: Called halfway through the load.
 
         Raises:
-            Wrong: that cannot be right.
-            Undecided: it may be or not.
+            InvalidHistoryError: The history violates the workload's consistency model.
+            InconclusiveError: The checker could not reach a verdict.
         """
-        until = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         alive = [client for client in self._clients if client.node not in self.network.dead]
         async with asyncio.TaskGroup() as group:
             for client in alive:
-                group.create_task(self._keep_asking(client, until))
-            if strike is not None:
+                group.create_task(self._run_client(client, deadline))
+            if inject_fault is not None:
                 await asyncio.sleep(seconds / 2)
-                await strike()
-        self.workload.judge(self.calls)
+                await inject_fault()
+        self.workload.check(self.calls)
         for client in alive:
-            client.heard_bytes = 0
+            client.received_bytes = 0
 
-    def cut_off(self, count: int) -> None:
-        """Cut the connections between some nodes and the others. One of them is the leader, if there is one."""
-        first = self.network.busiest()
-        others = self.rng.sample([node for node in self.nodes if node != first], count - 1)
-        self.network.cut_off = frozenset([first, *others])
-        self._note("is cut off", first, *others)
+    def partition(self, count: int) -> None:
+        """Partition `count` nodes from the rest, including the busiest node, which is probably the leader."""
+        busiest = self.network.find_busiest_node()
+        others = self.rng.sample([node for node in self.nodes if node != busiest], count - 1)
+        self.network.partitioned = frozenset([busiest, *others])
+        self._record(NemesisAction.PARTITION, busiest, *others)
 
     async def kill(self, *nodes: str) -> None:
-        """Kill programs, like a crash."""
+        """Crash nodes with SIGKILL."""
         self.network.dead.update(nodes)
-        self._note("is killed", *nodes)
+        self._record(NemesisAction.KILL, *nodes)
         for node in nodes:
-            await self._programs[node].kill()
+            await self._processes[node].kill()
 
-    async def heal(self, after: str) -> None:
-        """Let all messages come again, and wait until somebody is served.
+    async def heal(self, context: str) -> None:
+        """Remove all network faults, wait for a request to succeed, and audit the state for lost data.
 
         Args:
-            after: what was wrong, for people.
+            context: The opening phrase of the error message, such as "After startup".
 
         Raises:
-            Wrong: nobody is.
+            InvalidHistoryError: No request succeeded in time, or the history is invalid.
         """
         network = self.network
-        self._note("is connected again", *network.cut_off)
-        network.cut_off, network.loss, network.delay_ms = frozenset(), 0.0, NEAR_MS
-        until, before = time.monotonic() + SERVED_S, len(self.calls)
-        while not any(call.is_done or call.code in ANSWERED_WELL for call in self.calls[before:]):
-            if time.monotonic() > until:
-                last = next((call.reply for call in reversed(self.calls) if call.reply is not None), None)
-                said = f"; the last answer was {shown(last)}" if last is not None and last["type"] == "error" else ""
-                raise Wrong(f"{after}, no request is answered for {SERVED_S:g} s{said}")
-            await self.load(LOOK_S)
-        self.workload.look_back()
-        while self.workload.is_looking_back:
-            await self.load(LOOK_S)
+        self._record(NemesisAction.RECONNECT, *network.partitioned)
+        network.partitioned, network.loss, network.delay_ms = frozenset(), 0.0, BASE_DELAY_MS
+        deadline, first_index = time.monotonic() + RECOVERY_TIMEOUT_S, len(self.calls)
+        while not any(call.is_ok or call.code in VALID_ERROR_CODES for call in self.calls[first_index:]):
+            if time.monotonic() > deadline:
+                last_reply = next((call.reply for call in reversed(self.calls) if call.reply is not None), None)
+                detail = (
+                    f"; the last reply was {quote_value(last_reply)}"
+                    if last_reply is not None and last_reply["type"] == "error"
+                    else ""
+                )
+                raise InvalidHistoryError(f"{context}, no request succeeded within {RECOVERY_TIMEOUT_S:g} s{detail}")
+            await self.run_load(POLL_INTERVAL_S)
+        self.workload.start_audit()
+        while self.workload.is_auditing:
+            await self.run_load(POLL_INTERVAL_S)
 
-    async def settle(self) -> None:
-        """Wait until each node is as it should be, where there is such a thing.
+    async def wait_converged(self) -> None:
+        """Read every live node until two consecutive rounds are correct, if the workload has final reads.
 
         Raises:
-            Wrong: one is not, after a long time.
+            InvalidHistoryError: The nodes did not converge in time.
         """
-        if not self.workload.is_read_last:
+        if not self.workload.has_final_reads:
             return
         readers = {client.node: client for client in self._clients if client.node not in self.network.dead}
-        until, is_well = time.monotonic() + SETTLE_S, False
+        deadline, was_correct = time.monotonic() + CONVERGENCE_TIMEOUT_S, False
         while True:
-            last = await asyncio.gather(*(client.ask({"type": "read"}) for client in readers.values()))
+            final_reads = await asyncio.gather(*(client.request({"type": "read"}) for client in readers.values()))
             try:
-                if silent := [call for call in last if not call.is_done]:
-                    raise Wrong(f"{silent[0].node} does not answer the last read", silent[:1])
-                self.workload.judge_last(self.calls, last)
-                if is_well:
-                    return  # and it stays so
-                is_well = True
-            except Wrong:
-                is_well = False
-                if time.monotonic() > until:
+                if failed := [call for call in final_reads if not call.is_ok]:
+                    raise InvalidHistoryError(f"{failed[0].node} did not complete the final read", failed[:1])
+                self.workload.check_final_reads(self.calls, final_reads)
+                if was_correct:
+                    return
+                was_correct = True
+            except InvalidHistoryError:
+                was_correct = False
+                if time.monotonic() > deadline:
                     raise
             for client in readers.values():
-                client.heard_bytes = 0
-            await asyncio.sleep(LOOK_S)
+                client.received_bytes = 0
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    def check_kinds(self) -> None:
-        """Whether each kind of request is carried out at all.
+    def check_request_types(self) -> None:
+        """Check that every request type with enough attempts has succeeded at least once.
 
         Raises:
-            Wrong: one never was.
+            InvalidHistoryError: All requests of some type failed.
         """
-        for kind in self.workload.answers:
-            asked = [call for call in self.calls if call.kind == kind]
-            if len(asked) >= ASKED_ENOUGH and not any(call.is_done for call in asked):
-                replies = [call.reply for call in asked if call.reply is not None]
-                said = f"the last answer was {shown(replies[-1])}" if replies else "there was no answer"
-                raise Wrong(f"no {kind} was ever carried out; {said}")
+        for kind in self.workload.reply_fields:
+            requests = [call for call in self.calls if call.kind == kind]
+            if len(requests) >= SAMPLE_SIZE_MIN and not any(call.is_ok for call in requests):
+                replies = [call.reply for call in requests if call.reply is not None]
+                detail = f"the last reply was {quote_value(replies[-1])}" if replies else "there was no reply"
+                raise InvalidHistoryError(f"no {kind} request succeeded; {detail}")
 
     async def close(self) -> None:
-        """Kill everything."""
+        """Kill all node processes."""
         self.network.dead.update(self.nodes)
-        await asyncio.gather(*(program.kill() for program in self._programs.values()))
+        await asyncio.gather(*(process.kill() for process in self._processes.values()))
 
-    # Inside
+    # Helpers
 
-    def _note(self, what: str, *nodes: str) -> None:
-        self.strikes += [Strike(time.monotonic_ns(), node, what) for node in nodes]
+    def _record(self, action: NemesisAction, *nodes: str) -> None:
+        self.nemesis_events += [NemesisEvent(time.monotonic_ns(), node, action) for node in nodes]
 
-    def _on_trouble(self, text: str) -> None:
-        if not self.trouble.done():
-            self.trouble.set_result(text)
+    def _on_error(self, text: str) -> None:
+        if not self.failure.done():
+            self.failure.set_result(text)
 
-    def _serve(self, name: str, answer: Callable[[str, Json], Json], message: Message, _line: bytes) -> None:
-        reply: dict[str, Any] = {**answer(message.src, message.body), "in_reply_to": message.body.get("msg_id")}
+    def _serve(self, name: str, handler: Callable[[str, Json], Json], message: Message, _line: bytes) -> None:
+        reply: dict[str, Any] = {**handler(message.src, message.body), "in_reply_to": message.body.get("msg_id")}
         self.network.send(name, message.src, reply)
 
-    async def _tell(self, bodies: dict[str, Json]) -> None:
-        """Ask each node one thing that it must answer."""
+    async def _send_setup(self, bodies: dict[str, Json]) -> None:
+        """Send one setup request to each node, and require it to succeed."""
         by_node = {client.node: client for client in self._clients}
-        calls = await asyncio.gather(*(by_node[node].ask(body, START_S) for node, body in bodies.items()))
+        calls = await asyncio.gather(*(by_node[node].request(body, INIT_TIMEOUT_S) for node, body in bodies.items()))
         for call in calls:
-            if not call.is_done:
-                said = f" but with {shown(call.reply)}" if call.reply is not None else f" within {START_S:g} s"
-                raise Misbehaved(f"{call.node} does not answer {call.kind}{said}")
+            if not call.is_ok:
+                detail = (
+                    f"; it replied with {quote_value(call.reply)}"
+                    if call.reply is not None
+                    else f" within {INIT_TIMEOUT_S:g} s"
+                )
+                raise NodeProtocolError(f"{call.node} did not acknowledge {call.kind}{detail}")
 
-    async def _keep_asking(self, client: Client, until: float) -> None:
-        while time.monotonic() < until and client.node not in self.network.dead:
-            call = await client.ask(self.workload.draw())
+    async def _run_client(self, client: Client, deadline: float) -> None:
+        while time.monotonic() < deadline and client.node not in self.network.dead:
+            call = await client.request(self.workload.generate())
             self.calls.append(call)
-            self.workload.on_answer(call)
-            pause_s = AFTER_ERROR_S if call.code is not None and call.code not in ANSWERED_WELL else 0
-            await asyncio.sleep(pause_s + self.rng.uniform(*THINK_S))
+            self.workload.on_complete(call)
+            backoff_s = ERROR_BACKOFF_S if call.code is not None and call.code not in VALID_ERROR_CODES else 0
+            await asyncio.sleep(backoff_s + self.rng.uniform(*THINK_TIME_S))
 
 
-def _say(program: Program, _message: Message, line: bytes) -> None:
-    program.say(line)
+def _deliver(process: NodeProcess, _message: Message, line: bytes) -> None:
+    process.send_line(line)

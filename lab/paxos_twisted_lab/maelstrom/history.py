@@ -1,4 +1,4 @@
-"""What clients ask of nodes, and what they are told: all that a judge may look at."""
+"""Recorded Maelstrom client requests and replies, which are the only input to the checkers."""
 
 from typing import Any, Final
 
@@ -6,53 +6,52 @@ import msgspec
 
 Json = dict[str, Any]
 
-DEFINITE: Final = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
-"""Errors after which nothing was done, and nothing will be. After others it may be. [Maelstrom, doc/protocol.md]"""
+DEFINITE_ERROR_CODES: Final = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
+"""Error codes that guarantee that the request did not and will not take effect. [Maelstrom, doc/protocol.md]"""
 
 
 class Call(msgspec.Struct):
-    """One request of one client to one node."""
+    """A client request and its reply."""
 
     client: int
-    number: int
-    """`msg_id` of the request."""
+    msg_id: int
     node: str
     body: Json
-    begun_ns: int
-    ended_ns: int | None = None
+    start_ns: int
+    end_ns: int | None = None
     reply: Json | None = None
-    """None: there was no answer in time."""
-    answered_by: str = ""
-    """Another node may have answered."""
+    """The reply body, or None if the request timed out."""
+    replied_by: str = ""
+    """The node that sent the reply, which can differ from `node`."""
 
     @property
     def kind(self) -> str:
-        """What is asked: read, write …"""
+        """The request type, such as "read" or "write"."""
         return str(self.body["type"])
 
     @property
     def code(self) -> int | None:
-        """Of the error that was answered; None: none was."""
+        """The error code of the reply, or None if there was no error reply."""
         return self.reply["code"] if self.reply is not None and self.reply["type"] == "error" else None
 
     @property
-    def is_done(self) -> bool:
-        """Answered, and not with an error."""
+    def is_ok(self) -> bool:
+        """Whether the request received a successful reply."""
         return self.reply is not None and self.reply["type"] != "error"
 
     @property
-    def is_open(self) -> bool:
-        """Nobody knows whether it was done."""
-        return self.reply is None or (self.code is not None and self.code not in DEFINITE)
+    def is_indeterminate(self) -> bool:
+        """Whether the outcome is unknown, because of a timeout or an indefinite error."""
+        return self.reply is None or (self.code is not None and self.code not in DEFINITE_ERROR_CODES)
 
 
-class Wrong(Exception):
-    """The answers contradict each other, or what was promised.
+class InvalidHistoryError(Exception):
+    """The history violates the workload's safety or liveness requirements.
 
     Args:
-        text: a sentence.
-        calls: the shortest part of the history that shows it.
-        values: whose way through the nodes explains it.
+        text: The error message.
+        calls: A small subset of the history that demonstrates the violation.
+        values: The values whose propagation between nodes explains the violation.
     """
 
     def __init__(self, text: str, calls: list[Call] | None = None, values: list[Any] | None = None) -> None:
@@ -61,29 +60,29 @@ class Wrong(Exception):
         self.values = values or []
 
 
-class Undecided(Exception):
-    """The checker cannot tell whether the answers are right."""
+class InconclusiveError(Exception):
+    """The checker could not determine whether the history is valid."""
 
 
-def content(body: Json) -> Json:
-    """What a body says, without what the protocol needs."""
+def extract_payload(body: Json) -> Json:
+    """Return a message body without its protocol fields."""
     return {key: value for key, value in body.items() if key not in ("type", "msg_id", "in_reply_to")}
 
 
-def in_words(body: Json) -> str:
-    """What a body says, for people. If it has a text, that."""
+def describe_body(body: Json) -> str:
+    """Describe a message body, using its `text` field if it has one."""
     text = body.get("text")
     if isinstance(text, str) and text:
         return text
-    return ", ".join(f"{key} {_shown(value)}" for key, value in content(body).items())
+    return ", ".join(f"{key} {_format_value(value)}" for key, value in extract_payload(body).items())
 
 
-def in_short(body: Json) -> str:
-    """The values alone, as one would type them."""
-    return " ".join(map(_shown, content(body).values()))
+def format_values(body: Json) -> str:
+    """Format the payload values of a message body, separated by spaces."""
+    return " ".join(map(_format_value, extract_payload(body).values()))
 
 
-def _shown(value: Any) -> str:
-    if isinstance(value, dict) and isinstance(value.get("type"), str):  # a message in a message
-        return f"({value['type']}: {in_words(value)})"
+def _format_value(value: Any) -> str:
+    if isinstance(value, dict) and isinstance(value.get("type"), str):  # A nested message.
+        return f"({value['type']}: {describe_body(value)})"
     return value if isinstance(value, str) and value.isidentifier() else msgspec.json.encode(value).decode()

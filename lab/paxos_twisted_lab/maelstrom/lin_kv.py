@@ -1,4 +1,4 @@
-"""The linearizable key-value store: judged by our checker, and explained with as few requests as possible."""
+"""The `lin-kv` workload: linearizability checking and counterexample shrinking for a key-value store."""
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
@@ -8,279 +8,301 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from paxos_twisted.apps.kv.model import ABSENT, KvModel
-from paxos_twisted.apps.kv.state_machine import CompareAndSet, Different, Done, Get, KvOp, KvResult, Put, Value
+from paxos_twisted.apps.kv.state_machine import CompareAndSet, CompareFailed, Get, KvOp, KvResult, Put, Stored, Value
 from paxos_twisted.apps.model import State
 from paxos_twisted.checker.history import History, write_history
 from paxos_twisted.checker.linearizability import check_linearizable
 from paxos_twisted.checker.verdict import Outcome
-from paxos_twisted.cli.check_history import check_recorded
-from paxos_twisted_lab.maelstrom.history import Call, Json, Undecided, Wrong
-from paxos_twisted_lab.maelstrom.services import DIFFERENT, MISSING
-from paxos_twisted_lab.maelstrom.workloads import VALUES_FROM, Workload
+from paxos_twisted.cli.check_history import check_loaded_history
+from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, InvalidHistoryError, Json
+from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED
+from paxos_twisted_lab.maelstrom.workloads import FIRST_VALUE, Workload
 
 BUDGET_STEPS: Final = 1_000_000
-"""Some seconds."""
+"""Step budget for each check, which amounts to a few seconds."""
 
-RIVALS: Final = 3
-"""Other writes that a picture shows, when reads contradict each other."""
+COMPETING_WRITES_MAX: Final = 3
+"""Maximum number of competing writes to show when reads contradict each other."""
 
-SHORTEN_STEPS: Final = 20_000
-"""For each attempt to leave something out."""
+SHRINK_STEPS: Final = 20_000
+"""Step budget for each shrinking attempt."""
 
-KEYS_AT_ONCE: Final = 2
+ACTIVE_KEYS: Final = 2
 REQUESTS_PER_KEY: Final = 40
-"""Then it is let alone, so that no search is long."""
+"""Average number of requests after which a key is retired, to keep the search short."""
 
 
-class Rules(KvModel):
-    """Those of our own store. But "it holds something else" may also be said of a key that does not exist."""
+class LinKvModel(KvModel):
+    """The key-value model, relaxed to let a compare-and-set on a missing key fail with a value mismatch."""
 
     def step(self, state: State, op: KvOp, result: KvResult | None) -> State | None:
-        """As in the base class."""
-        if isinstance(op, CompareAndSet) and result == Different(True) and state == (ABSENT,):
+        if isinstance(op, CompareAndSet) and result == CompareFailed(True) and state == (ABSENT,):
             return state
         return super().step(state, op, result)
 
 
 class LinKv(Workload):
-    """A store that behaves like one machine."""
+    """A workload of reads, writes and compare-and-set operations that must be linearizable."""
 
     name = "lin-kv"
-    about = "hold keys and values like one machine"
-    answers: ClassVar = {"read": "value", "write": "", "cas": ""}
-    trials = ("calm", "late", "lossy", "cut", "crash")
+    description = "implement a linearizable key-value store"
+    reply_fields: ClassVar = {"read": "value", "write": "", "cas": ""}
+    nemeses = ("none", "delay", "loss", "partition", "crash")
 
     def __init__(self, rng: Random) -> None:
         super().__init__(rng)
-        self._asked = 0
-        self._newest: dict[int, Any] = {}
-        """Key -> what it held lately, as far as clients know."""
-        self._again: list[int] = []
-        """Keys that are to be read."""
+        self._request_count = 0
+        self._latest_values: dict[int, Any] = {}
+        """The most recently observed value of each key."""
+        self._audit_keys: list[int] = []
+        """Keys that the current audit has yet to read."""
 
-    def draw(self) -> Json:
-        """A read, a write or a change of a key that others use as well."""
-        if self._again:
-            return {"type": "read", "key": self._again.pop()}
-        turn = self._asked // (KEYS_AT_ONCE * REQUESTS_PER_KEY)
-        key = KEYS_AT_ONCE * turn + self.rng.randrange(KEYS_AT_ONCE)
-        self._asked += 1
-        value = VALUES_FROM + self._asked
-        kind = self.rng.random()
-        if kind < 0.4:
+    def generate(self) -> Json:
+        """Return a pending audit read, or a random operation on one of the active keys."""
+        if self._audit_keys:
+            return {"type": "read", "key": self._audit_keys.pop()}
+        generation = self._request_count // (ACTIVE_KEYS * REQUESTS_PER_KEY)
+        key = ACTIVE_KEYS * generation + self.rng.randrange(ACTIVE_KEYS)
+        self._request_count += 1
+        value = FIRST_VALUE + self._request_count
+        roll = self.rng.random()
+        if roll < 0.4:
             return {"type": "read", "key": key}
-        if kind < 0.7 or key not in self._newest:
+        if roll < 0.7 or key not in self._latest_values:
             return {"type": "write", "key": key, "value": value}
-        return {"type": "cas", "key": key, "from": self._newest[key], "to": value}
+        return {"type": "cas", "key": key, "from": self._latest_values[key], "to": value}
 
-    def look_back(self) -> None:
-        """Read all keys."""
-        self._again = list(self._newest)
+    def start_audit(self) -> None:
+        """Queue a read of every key that is known to have a value."""
+        self._audit_keys = list(self._latest_values)
 
     @property
-    def is_looking_back(self) -> bool:
-        """Some are not read yet."""
-        return bool(self._again)
+    def is_auditing(self) -> bool:
+        """Whether any audit reads have yet to be sent."""
+        return bool(self._audit_keys)
 
-    def on_answer(self, call: Call) -> None:
-        """Remember what a key holds."""
-        if call.reply is not None and call.is_done:
+    def on_complete(self, call: Call) -> None:
+        """Record the value that a successful request read or wrote."""
+        if call.reply is not None and call.is_ok:
             value = {**call.body, **call.reply}.get("to" if call.kind == "cas" else "value")
             if value is not None:
-                self._newest[call.body["key"]] = value
+                self._latest_values[call.body["key"]] = value
 
-    def judge(self, calls: Sequence[Call]) -> None:
-        """There is an order of all requests that explains every answer."""
-        history = history_of(calls)
-        verdict = check_recorded(Rules(), history, BUDGET_STEPS)
+    def check(self, calls: Sequence[Call]) -> None:
+        """Check that the history is linearizable, and raise with a shrunk counterexample if it is not."""
+        history = build_history(calls)
+        verdict = check_loaded_history(LinKvModel(), history, BUDGET_STEPS)
         if verdict.outcome is Outcome.UNKNOWN:
-            raise Undecided("too many requests were open at once to tell whether the answers are right")
+            raise InconclusiveError("the linearizability check is inconclusive: too many concurrent requests")
         if verdict.outcome is Outcome.VIOLATION:
             assert verdict.violation is not None
             key = verdict.violation.keys[0]
-            on_key = [call for call in calls if str(call.body["key"]) == key]
-            found = shortest(on_key)
-            values = {_bytes(value): value for call in found for value in _values(call)}
-            written = [call for call in on_key if _changed(call) is not None and _bytes(_changed(call)) in values]
-            refused = [call for call in written if _result(call) is None and not call.is_open]
-            if all(_changed(call) is None for call in found):  # they only looked: where does it come from?
-                found += [*written, *_rivals(on_key, written, found)] if len(found) > 1 and written else written
-            names = {(call.client, call.number) for call in [*found, *refused]}
-            raise Wrong(
-                "a request was refused, and carried out all the same"
-                if refused
-                else "no order of these requests explains all answers",
-                [call for call in calls if (call.client, call.number) in names],
+            key_calls = [call for call in calls if str(call.body["key"]) == key]
+            counterexample = shrink(key_calls)
+            values = {_encode_value(value): value for call in counterexample for value in _get_values(call)}
+            written = [
+                call
+                for call in key_calls
+                if _get_written_value(call) is not None and _encode_value(_get_written_value(call)) in values
+            ]
+            rejected = [call for call in written if _to_result(call) is None and not call.is_indeterminate]
+            # The counterexample has only reads, so add the writes of the values that they saw.
+            if all(_get_written_value(call) is None for call in counterexample):
+                counterexample += (
+                    [*written, *_find_competing_writes(key_calls, written, counterexample)]
+                    if len(counterexample) > 1 and written
+                    else written
+                )
+            call_ids = {(call.client, call.msg_id) for call in [*counterexample, *rejected]}
+            raise InvalidHistoryError(
+                "a rejected request took effect" if rejected else "these requests are not linearizable",
+                [call for call in calls if (call.client, call.msg_id) in call_ids],
                 list(values.values()),
             )
 
     @staticmethod
-    def as_history(calls: Sequence[Call]) -> bytes:
-        """As `paxosctl check-history` reads it."""
-        return b"".join(write_history(history_of(calls), Rules()))
+    def encode_history(calls: Sequence[Call]) -> bytes:
+        """Encode the calls in the format that `paxosctl check-history` reads."""
+        return b"".join(write_history(build_history(calls), LinKvModel()))
 
 
-def history_of(calls: Iterable[Call]) -> History[KvOp, KvResult]:
-    """The same calls, as our checker knows them."""
+def build_history(calls: Iterable[Call]) -> History[KvOp, KvResult]:
+    """Convert Maelstrom calls to a checker history."""
     history: History[KvOp, KvResult] = History()
-    moments: list[tuple[int, bool, Call]] = []
+    events: list[tuple[int, bool, Call]] = []
     for call in calls:
-        moments.append((call.begun_ns, False, call))
-        if call.ended_ns is not None:
-            moments.append((call.ended_ns, True, call))
-    for time_ns, is_end, call in sorted(moments, key=lambda moment: moment[:2]):
-        name = call.client, call.client, call.number
-        result = _result(call)
+        events.append((call.start_ns, False, call))
+        if call.end_ns is not None:
+            events.append((call.end_ns, True, call))
+    for time_ns, is_end, call in sorted(events, key=lambda event: event[:2]):
+        call_id = call.client, call.client, call.msg_id
+        result = _to_result(call)
         if not is_end:
-            history.invoke(*name, _op(call), time_ns)
+            history.invoke(*call_id, _to_op(call), time_ns)
         elif result is not None:
-            history.ok(*name, result, time_ns)
-        elif call.is_open:
-            history.unknown(*name, "timeout", time_ns)
+            history.ok(*call_id, result, time_ns)
+        elif call.is_indeterminate:
+            history.unknown(*call_id, "timeout", time_ns)
         else:
-            history.fail(*name, "error", time_ns)
+            history.fail(*call_id, "error", time_ns)
     return history
 
 
-def shortest(calls: Sequence[Call]) -> list[Call]:
-    """Leave out what is not needed to see that these calls, all on one key, contradict each other."""
-    known = [call for call in calls if _result(call) is not None or call.is_open]
-    found = [_shortened(_first_wrong(known, rules), rules) for rules in (Rules(), Rules(fresh=False))]
-    return min((some for some in found if some), key=len, default=known)
+def shrink(calls: Sequence[Call]) -> list[Call]:
+    """Shrink a non-linearizable history on one key to a small counterexample."""
+    relevant = [call for call in calls if _to_result(call) is not None or call.is_indeterminate]
+    candidates = [
+        _simplify(_trim_to_violation(relevant, model), model) for model in (LinKvModel(), LinKvModel(fresh=False))
+    ]
+    return min((candidate for candidate in candidates if candidate), key=len, default=relevant)
 
 
-def _rivals(calls: Sequence[Call], written: Sequence[Call], looks: Sequence[Call]) -> list[Call]:
-    """The last writes that may have come behind these, and before those who looked had their answers."""
-    begin_ns = min(call.begun_ns for call in written)
-    end_ns = max(call.ended_ns or 0 for call in looks)
-    writes = [call for call in _rest(calls, written) if _changed(call) is not None and call.begun_ns <= end_ns]
-    return [call for call in writes if call.is_open or (call.is_done and (call.ended_ns or 0) >= begin_ns)][-RIVALS:]
+def _find_competing_writes(calls: Sequence[Call], written: Sequence[Call], reads: Sequence[Call]) -> list[Call]:
+    """Return the last writes that could have taken effect after `written` and before `reads` completed."""
+    begin_ns = min(call.start_ns for call in written)
+    end_ns = max(call.end_ns or 0 for call in reads)
+    writes = [
+        call for call in _exclude(calls, written) if _get_written_value(call) is not None and call.start_ns <= end_ns
+    ]
+    return [call for call in writes if call.is_indeterminate or (call.is_ok and (call.end_ns or 0) >= begin_ns)][
+        -COMPETING_WRITES_MAX:
+    ]
 
 
-def _first_wrong(calls: Sequence[Call], rules: Rules) -> list[Call]:
-    """Up to the first answer that contradicts others. If the key may have held anything before, also only from the last
-    moment on from which they still do. Nothing, if all may be right."""
-    if not _is_wrong(calls, rules):
+def _trim_to_violation(calls: Sequence[Call], model: LinKvModel) -> list[Call]:
+    """Return the shortest prefix of `calls` that shows a violation, or an empty list if none is found.
+
+    If the model allows any initial value, also drop as much of the start as possible.
+    """
+    if not _is_violation(calls, model):
         return []
-    moments = sorted({call.ended_ns for call in calls if call.ended_ns is not None})
-    end = moments[bisect_left(moments, True, hi=len(moments) - 1, key=lambda end: _is_wrong(_until(calls, end), rules))]
-    calls = _until(calls, end)
-    if rules.fresh:
+    timestamps = sorted({call.end_ns for call in calls if call.end_ns is not None})
+    end = timestamps[
+        bisect_left(
+            timestamps, True, hi=len(timestamps) - 1, key=lambda end: _is_violation(_truncate_after(calls, end), model)
+        )
+    ]
+    calls = _truncate_after(calls, end)
+    if model.fresh:
         return calls
-    moments = sorted({call.begun_ns for call in calls})
-    later = bisect_left(moments, True, lo=1, key=lambda begin: not _is_wrong(_since(calls, begin), rules))
-    return _since(calls, moments[later - 1])
+    timestamps = sorted({call.start_ns for call in calls})
+    first_valid = bisect_left(
+        timestamps, True, lo=1, key=lambda begin: not _is_violation(_truncate_before(calls, begin), model)
+    )
+    return _truncate_before(calls, timestamps[first_valid - 1])
 
 
-def _until(calls: Iterable[Call], end_ns: int) -> list[Call]:
-    """What was known then."""
+def _truncate_after(calls: Iterable[Call], end_ns: int) -> list[Call]:
+    """Truncate the history at `end_ns`, treating calls that were in flight then as indeterminate."""
     return [
-        call if call.ended_ns is not None and call.ended_ns <= end_ns else _open(call)
+        call if call.end_ns is not None and call.end_ns <= end_ns else _drop_reply(call)
         for call in calls
-        if call.begun_ns <= end_ns
+        if call.start_ns <= end_ns
     ]
 
 
-def _since(calls: Iterable[Call], begin_ns: int) -> list[Call]:
-    """What began then or later, and what may have been done then or later."""
+def _truncate_before(calls: Iterable[Call], begin_ns: int) -> list[Call]:
+    """Drop calls that completed before `begin_ns`, treating calls that were in flight then as indeterminate."""
     return [
-        call if call.begun_ns >= begin_ns else _open(call)
+        call if call.start_ns >= begin_ns else _drop_reply(call)
         for call in calls
-        if call.begun_ns >= begin_ns or (call.ended_ns or begin_ns) >= begin_ns
+        if call.start_ns >= begin_ns or (call.end_ns or begin_ns) >= begin_ns
     ]
 
 
-def _open(call: Call) -> Call:
-    return msgspec.structs.replace(call, ended_ns=None, reply=None)
+def _drop_reply(call: Call) -> Call:
+    return msgspec.structs.replace(call, end_ns=None, reply=None)
 
 
-def _shortened(left: list[Call], rules: Rules) -> list[Call]:
-    """If the whole could be put in order, so could what is left: what only looked may go, a cas may count as a write,
-    and a value may go with all that is known of it, its write and whoever saw or replaced it. But values stay if
-    somebody saw that a key did *not* hold something.
+def _simplify(remaining: list[Call], model: LinKvModel) -> list[Call]:
+    """Simplify a counterexample greedily, keeping each change after which the violation persists.
+
+    Every change preserves linearizability, so shrinking cannot introduce a false violation. The changes are: dropping a
+    read, weakening a compare-and-set to a write, and dropping a value together with all calls that depend on it. Values
+    are not dropped if a compare-and-set failed with a mismatch, since any of them could have caused it.
     """
 
-    def leave_out(fewer: list[Call]) -> None:
-        nonlocal left
-        if _is_wrong(fewer, rules):
-            left = fewer
+    def try_candidate(candidate: list[Call]) -> None:
+        nonlocal remaining
+        if _is_violation(candidate, model):
+            remaining = candidate
 
-    for call in reversed(left):
-        if _changed(call) is None:
-            leave_out(_rest(left, [call]))
-    for call in left:
-        if call.kind == "cas" and _changed(call) is not None:
+    for call in reversed(remaining):
+        if _get_written_value(call) is None:
+            try_candidate(_exclude(remaining, [call]))
+    for call in remaining:
+        if call.kind == "cas" and _get_written_value(call) is not None:
             write = {"type": "write", "key": call.body["key"], "value": call.body["to"]}
-            weaker = msgspec.structs.replace(call, body=write)
-            leave_out([weaker if one is call else one for one in left])
-    if not any(_result(call) == Different(True) for call in left):
-        for value in [_changed(call) for call in reversed(left)]:
+            weakened = msgspec.structs.replace(call, body=write)
+            try_candidate([weakened if other is call else other for other in remaining])
+    if not any(_to_result(call) == CompareFailed(True) for call in remaining):
+        for value in [_get_written_value(call) for call in reversed(remaining)]:
             if value is not None:
-                leave_out(_rest(left, _all_about(left, value)))
-    return left
+                try_candidate(_exclude(remaining, _find_dependents(remaining, value)))
+    return remaining
 
 
-def _is_wrong(calls: Iterable[Call], rules: Rules) -> bool:
-    return check_linearizable(rules, history_of(calls), SHORTEN_STEPS).outcome is Outcome.VIOLATION
+def _is_violation(calls: Iterable[Call], model: LinKvModel) -> bool:
+    return check_linearizable(model, build_history(calls), SHRINK_STEPS).outcome is Outcome.VIOLATION
 
 
-def _rest(calls: Sequence[Call], some: Sequence[Call]) -> list[Call]:
-    gone = {id(call) for call in some}
-    return [call for call in calls if id(call) not in gone]
+def _exclude(calls: Sequence[Call], excluded: Sequence[Call]) -> list[Call]:
+    excluded_ids = {id(call) for call in excluded}
+    return [call for call in calls if id(call) not in excluded_ids]
 
 
-def _all_about(calls: Sequence[Call], value: Any) -> list[Call]:
-    """Everything that a value has to do with, and what came of that."""
-    found = [call for call in calls if value in _values(call)]
-    for changed in [_changed(call) for call in found]:
-        if changed is not None and changed != value:
-            found += _all_about(_rest(calls, found), changed)
-    return found
+def _find_dependents(calls: Sequence[Call], value: Any) -> list[Call]:
+    """Return the calls that involve `value` and, transitively, the values that replaced it."""
+    dependents = [call for call in calls if value in _get_values(call)]
+    for written in [_get_written_value(call) for call in dependents]:
+        if written is not None and written != value:
+            dependents += _find_dependents(_exclude(calls, dependents), written)
+    return dependents
 
 
-def _changed(call: Call) -> Any:
-    """The value that a key may hold because of this call; None: it only looks."""
-    if call.kind == "read" or isinstance(_result(call), Different):
+def _get_written_value(call: Call) -> Any:
+    """Return the value that the call may have written, or None if it only read."""
+    if call.kind == "read" or isinstance(_to_result(call), CompareFailed):
         return None
     return call.body["to" if call.kind == "cas" else "value"]
 
 
-def _values(call: Call) -> list[Any]:
-    """What a call wrote, or saw."""
-    seen = [call.body[name] for name in ("from", "to", "value") if name in call.body]
-    if call.kind == "read" and call.reply is not None and call.is_done:
-        seen.append(call.reply["value"])
-    return [value for value in seen if value is not None]
+def _get_values(call: Call) -> list[Any]:
+    """Return the values that the call wrote, compared or read."""
+    values = [call.body[name] for name in ("from", "to", "value") if name in call.body]
+    if call.kind == "read" and call.reply is not None and call.is_ok:
+        values.append(call.reply["value"])
+    return [value for value in values if value is not None]
 
 
-def _op(call: Call) -> KvOp:
+def _to_op(call: Call) -> KvOp:
     body, key = call.body, str(call.body["key"])
     match call.kind:
         case "read":
             return Get(key)
         case "write":
-            return Put(key, _bytes(body["value"]))
+            return Put(key, _encode_value(body["value"]))
         case _:
-            return CompareAndSet(key, _bytes(body["from"]), _bytes(body["to"]))
+            return CompareAndSet(key, _encode_value(body["from"]), _encode_value(body["to"]))
 
 
-def _result(call: Call) -> KvResult | None:
-    """What the answer says of the store; None: nothing."""
+def _to_result(call: Call) -> KvResult | None:
+    """Convert the reply to a key-value result, or return None if it reveals nothing about the state."""
     if call.reply is None:
         return None
-    if call.code == MISSING and call.kind != "write":
-        return Value(None) if call.kind == "read" else Different(False)
-    if call.code == DIFFERENT and call.kind == "cas":
-        return Different(True)
-    if not call.is_done:
+    if call.code == KEY_DOES_NOT_EXIST and call.kind != "write":
+        return Value(None) if call.kind == "read" else CompareFailed(False)
+    if call.code == PRECONDITION_FAILED and call.kind == "cas":
+        return CompareFailed(True)
+    if not call.is_ok:
         return None
     if call.kind == "read":
         value = call.reply["value"]
-        return Value(None if value is None else _bytes(value))
-    return Done()
+        return Value(None if value is None else _encode_value(value))
+    return Stored()
 
 
-def _bytes(value: Any) -> bytes:
-    if isinstance(value, float) and value.is_integer():  # some languages know no other numbers
+def _encode_value(value: Any) -> bytes:
+    if isinstance(value, float) and value.is_integer():  # Some languages represent all numbers as floats.
         value = int(value)
     return msgspec.json.encode(value, order="deterministic")

@@ -1,5 +1,4 @@
-"""The network between programs, clients and services: it carries lines of JSON, late, lost or not at all, and remembers
-what became of them."""
+"""A simulated network that routes, delays, drops and logs JSON messages between nodes, clients and services."""
 
 import asyncio
 import re
@@ -10,38 +9,40 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.common.sanitize import shown, visible
+from paxos_twisted.common.sanitize import escape_control_chars, quote_value
 
-KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Of old messages. The oldest are forgotten first."""
+LOG_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Size limit of the message log. The oldest messages are evicted first."""
 
-ON_WAY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""A program that has more on its way sends faster than anybody could read."""
+IN_FLIGHT_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Limit on undelivered bytes. Exceeding it fails the test."""
 
 MESSAGES_MAX: Final = 10_000
-"""So many a node may send at once; and then so many more for each request of a client, and each second. Good programs
-need a tenth of that."""
+"""Capacity of each node's token bucket for sending messages.
+
+The bucket refills with each client request and over time. Well-behaved programs use about a tenth of the allowance.
+"""
 MESSAGES_PER_REQUEST: Final = 30
 MESSAGES_PER_S: Final = 500
 
 OVERHEAD_BYTES: Final = 500
-"""What a message needs beside its text."""
+"""Estimated memory overhead per message."""
 
-LINE_SHOWN: Final = 200
+EXCERPT_CHARS_MAX: Final = 200
 
-NUMBERS: Final = re.compile(rb'"(msg_id|in_reply_to)": *\d+')
-"""What looks like a value, and is none."""
+MESSAGE_ID_PATTERN: Final = re.compile(rb'"(msg_id|in_reply_to)": *\d+')
+"""Pattern for message IDs, which must not be mistaken for workload values."""
 
 
 CLIENT: Final = re.compile(r"c\d+")
 
 
-class Misbehaved(Exception):
-    """A program does what no node may do, or has ended. The text is a sentence about it."""
+class NodeProtocolError(Exception):
+    """A node failed to start, exited, violated the protocol or exceeded a resource limit."""
 
 
 class Body(msgspec.Struct):
-    """What the protocol says about bodies; all else is the programs' business. [Maelstrom, doc/protocol.md]"""
+    """The reserved fields of a message body. Other fields are not validated [Maelstrom, doc/protocol.md]."""
 
     type: str = ""
     msg_id: int | None = None
@@ -49,165 +50,171 @@ class Body(msgspec.Struct):
 
 
 class Message(msgspec.Struct):
-    """A line."""
+    """A Maelstrom message envelope."""
 
     src: str
     dest: str
     body: dict[str, Any]
 
 
-class Sent(msgspec.Struct):
-    """A message, and what became of it."""
+class SentMessage(msgspec.Struct):
+    """A logged message and its delivery status."""
 
     time_ns: int
     src: str
     dest: str
     line: bytes
-    came_ns: int | None = None
-    lost: str = ""
-    """Why it never came; empty: it did, or is on its way."""
+    delivered_ns: int | None = None
+    drop_reason: str = ""
+    """The reason the message was dropped, or "" if it was delivered or is in flight."""
 
     @property
     def body(self) -> dict[str, Any]:
-        """The body."""
-        return _read(self.line).body
+        """The decoded message body."""
+        return _decode(self.line).body
 
 
-_read: Final = msgspec.json.Decoder(Message).decode
+_decode: Final = msgspec.json.Decoder(Message).decode
 
 Receiver = Callable[[Message, bytes], object]
-"""Takes a message, and the line that it came in."""
+"""A callback that receives a message in both decoded and raw form."""
 
 
 class Network:
-    """Everybody is in reach of everybody; only what nodes say to each other is delayed or lost.
+    """A fully connected network in which delays, loss and partitions affect only messages between nodes.
 
     Args:
-        rng: decides about delays and losses.
-        now_ns: a monotonic clock.
-        on_trouble: is told why a program misbehaves.
+        rng: The source of randomness for delays and loss.
+        now_ns: A monotonic clock.
+        on_error: Called with a message when a node violates the protocol or a limit.
     """
 
-    def __init__(self, rng: Random, now_ns: Callable[[], int], on_trouble: Callable[[str], object]) -> None:
+    def __init__(self, rng: Random, now_ns: Callable[[], int], on_error: Callable[[str], object]) -> None:
         self._rng = rng
         self._now_ns = now_ns
-        self._on_trouble = on_trouble
+        self._on_error = on_error
         self.receivers: dict[str, Receiver] = {}
         self.nodes: frozenset[str] = frozenset()
-        """Names of the programs among the receivers."""
+        """Names of the receivers that are nodes."""
         self.delay_ms = (0.0, 0.0)
-        """Each message between two nodes takes a time between these. So they overtake each other."""
+        """Range of the random delay of messages between nodes. Unequal delays reorder messages."""
         self.loss = 0.0
-        """Share of the messages between nodes that never come."""
-        self.cut_off: frozenset[str] = frozenset()
-        """These nodes and the others do not hear each other."""
+        """Fraction of the messages between nodes to drop."""
+        self.partitioned: frozenset[str] = frozenset()
+        """Nodes that are partitioned from all other nodes."""
         self.dead: set[str] = set()
-        """Killed, and not yet told again who they are. They hear nothing else."""
+        """Nodes that were killed and have not been reinitialized. They receive only `init` messages."""
         self._requests = 0
-        self._allowed: dict[str, tuple[float, float]] = {}
-        """Messages that a node may send, and for which time it was counted, see `_allowance`."""
-        self.sent: deque[Sent] = deque()
-        self._kept_bytes = 0
-        self._on_way_bytes = 0
+        self._buckets: dict[str, tuple[float, float]] = {}
+        """Token bucket of each node: its balance, and the value of `_total_tokens` at its last update."""
+        self.sent: deque[SentMessage] = deque()
+        self._log_bytes = 0
+        self._in_flight_bytes = 0
 
-    def take(self, src: str, line: bytes) -> None:
-        """A program has written a line.
+    def handle_line(self, src: str, line: bytes) -> None:
+        """Validate and route a line of a node's output.
 
         Raises:
-            Misbehaved: it is no message, or one to nobody.
+            NodeProtocolError: The line is malformed, names an unknown endpoint, or exceeds the rate limit.
         """
         try:
-            message = _read(line)
+            message = _decode(line)
             msgspec.convert(message.body, Body)
         except (msgspec.DecodeError, RecursionError) as error:
-            raise Misbehaved(
-                f"{src} has written a line that is no message: {quoted(line)} ({error}). Only messages may stand on "
-                "standard output; write all else to standard error"
+            raise NodeProtocolError(
+                f"{src} wrote an invalid message: {format_excerpt(line)} ({error}). Write only messages to "
+                "stdout, and use stderr for logging"
             ) from None
-        for name in (message.src, message.dest):  # a node may pass on what a client said, as that client
+        for name in (message.src, message.dest):  # A node may forward a request with the client as its source.
             if name not in self.receivers:
-                raise Misbehaved(
-                    f"{src} writes {shown(name)} into a message, but nobody is called that: {quoted(line)}"
+                raise NodeProtocolError(
+                    f"{src} sent a message with the unknown address {quote_value(name)}: {format_excerpt(line)}"
                 )
-        allowed, counted = self._allowed.get(src, (MESSAGES_MAX, self._allowance()))
-        allowed = min(allowed - 1 + self._allowance() - counted, MESSAGES_MAX)
-        if allowed < 0:
-            raise Misbehaved(f"{src} floods the network. One of too many messages: {quoted(line)}")
-        self._allowed[src] = allowed, self._allowance()
-        self._carry(src, message, line)
+        tokens, last_total = self._buckets.get(src, (MESSAGES_MAX, self._total_tokens()))
+        tokens = min(tokens - 1 + self._total_tokens() - last_total, MESSAGES_MAX)
+        if tokens < 0:
+            raise NodeProtocolError(f"{src} exceeded the message rate limit with: {format_excerpt(line)}")
+        self._buckets[src] = tokens, self._total_tokens()
+        self._route(src, message, line)
 
-    def _allowance(self) -> float:
-        """What a node could have sent since the beginning."""
+    def _total_tokens(self) -> float:
+        """Return the cumulative number of tokens granted to each node. Only differences are meaningful."""
         return self._requests * MESSAGES_PER_REQUEST + self._now_ns() / 1e9 * MESSAGES_PER_S
 
     def send(self, src: str, dest: str, body: dict[str, Any]) -> None:
-        """Something of ours speaks: a client or a service."""
+        """Send a message from a client or service."""
         self._requests += CLIENT.fullmatch(src) is not None
         message = Message(src, dest, body)
-        self._carry(src, message, msgspec.json.encode(message))
+        self._route(src, message, msgspec.json.encode(message))
 
-    def _carry(self, src: str, message: Message, line: bytes) -> None:
-        """Bring it from `src` to where it goes; or not."""
+    def _route(self, src: str, message: Message, line: bytes) -> None:
+        """Log a message, and either drop it or schedule its delivery."""
         dest = message.dest
         size = len(line) + OVERHEAD_BYTES
-        one = Sent(self._now_ns(), src, dest, line)
-        self.sent.append(one)
-        self._kept_bytes += size
-        while self._kept_bytes > KEPT_BYTES_MAX:
-            self._kept_bytes -= len(self.sent.popleft().line) + OVERHEAD_BYTES
+        entry = SentMessage(self._now_ns(), src, dest, line)
+        self.sent.append(entry)
+        self._log_bytes += size
+        while self._log_bytes > LOG_BYTES_MAX:
+            self._log_bytes -= len(self.sent.popleft().line) + OVERHEAD_BYTES
         delay_s = 0.0
         if src in self.nodes and dest in self.nodes and src != dest:
             delay_s = self._rng.uniform(*self.delay_ms) / 1000
             if self._rng.random() < self.loss:
-                one.lost = "lost"
+                entry.drop_reason = "lost"
                 return
-        self._on_way_bytes += size
-        if self._on_way_bytes > ON_WAY_BYTES_MAX:
-            self._on_trouble(f"{src} sends more than can be read: {self._on_way_bytes >> 20} MB are on their way")
+        self._in_flight_bytes += size
+        if self._in_flight_bytes > IN_FLIGHT_BYTES_MAX:
+            self._on_error(f"{src} is sending too much data: {self._in_flight_bytes >> 20} MB in flight")
             return
-        asyncio.get_running_loop().call_later(delay_s, self._arrive, one, message, size)
+        asyncio.get_running_loop().call_later(delay_s, self._deliver, entry, message, size)
 
-    def _arrive(self, one: Sent, message: Message, size: int) -> None:
-        self._on_way_bytes -= size
-        if (one.src in self.cut_off) != (one.dest in self.cut_off) and {one.src, one.dest} <= self.nodes:
-            one.lost = "the network is cut"
-        elif one.dest in self.dead and message.body.get("type") != "init":
-            one.lost = f"{one.dest} is dead"
+    def _deliver(self, entry: SentMessage, message: Message, size: int) -> None:
+        self._in_flight_bytes -= size
+        if (entry.src in self.partitioned) != (entry.dest in self.partitioned) and {
+            entry.src,
+            entry.dest,
+        } <= self.nodes:
+            entry.drop_reason = "partitioned"
+        elif entry.dest in self.dead and message.body.get("type") != "init":
+            entry.drop_reason = f"{entry.dest} is down"
         else:
-            one.came_ns = self._now_ns()
+            entry.delivered_ns = self._now_ns()
             try:
-                self.receivers[one.dest](message, one.line)
-            except Misbehaved as error:
-                self._on_trouble(str(error))
+                self.receivers[entry.dest](message, entry.line)
+            except NodeProtocolError as error:
+                self._on_error(str(error))
 
-    def busiest(self) -> str:
-        """The node that has said most to the others lately: the leader, if there is one."""
+    def find_busiest_node(self) -> str:
+        """Return the live node that sent the most peer messages recently, which is usually the leader."""
         counts = dict.fromkeys(self.nodes, 0)
-        for one in list(self.sent)[-2000:]:
-            if one.src in counts and one.dest in counts:
-                counts[one.src] += 1
+        for entry in list(self.sent)[-2000:]:
+            if entry.src in counts and entry.dest in counts:
+                counts[entry.src] += 1
         return max(counts, key=lambda node: (node not in self.dead, counts[node]))
 
 
-def way_of(value: Any, sent: Iterable[Sent]) -> Iterator[Sent]:
-    """How a value went from node to node, and to services: the first message with it from each to each other, and one
-    that was lost before it. What clients hear is left out."""
+def trace_value(value: Any, sent: Iterable[SentMessage]) -> Iterator[SentMessage]:
+    """Yield the messages that propagated `value` between nodes and services.
+
+    For each link, this is the first delivered message that contains the value, and at most one undelivered message
+    before it.
+    """
     pattern = re.compile(rb"(?<![\w.])" + re.escape(msgspec.json.encode(value)) + rb"(?![\w.])")
-    told: set[tuple[str, str, bool]] = set()
-    for one in sent:
-        pair = one.src, one.dest
-        has_come = one.came_ns is not None
+    reported: set[tuple[str, str, bool]] = set()
+    for entry in sent:
+        link = entry.src, entry.dest
+        is_delivered = entry.delivered_ns is not None
         if (
-            not CLIENT.fullmatch(one.src)
-            and not CLIENT.fullmatch(one.dest)
-            and told.isdisjoint({(*pair, True), (*pair, has_come)})
-            and pattern.search(NUMBERS.sub(b"", one.line))
+            not CLIENT.fullmatch(entry.src)
+            and not CLIENT.fullmatch(entry.dest)
+            and reported.isdisjoint({(*link, True), (*link, is_delivered)})
+            and pattern.search(MESSAGE_ID_PATTERN.sub(b"", entry.line))
         ):
-            told.add((*pair, has_come))
-            yield one
+            reported.add((*link, is_delivered))
+            yield entry
 
 
-def quoted(line: bytes) -> str:
-    """A line as a sentence quotes it."""
-    text = visible(line[: 4 * LINE_SHOWN].decode(errors="replace").strip())
-    return text if len(text) <= LINE_SHOWN else f"{text[: LINE_SHOWN - 1]}…"
+def format_excerpt(line: bytes) -> str:
+    """Escape and truncate a raw line for use in an error message."""
+    text = escape_control_chars(line[: 4 * EXCERPT_CHARS_MAX].decode(errors="replace").strip())
+    return text if len(text) <= EXCERPT_CHARS_MAX else f"{text[: EXCERPT_CHARS_MAX - 1]}…"

@@ -1,6 +1,8 @@
-"""A program as a node: a process that reads messages on its standard input and writes them on its standard output.
+"""A Maelstrom node: a subprocess that exchanges messages over stdin and stdout.
 
-It may be wrong in any way. It is watched, read no faster than it is understood, and killed with all its children."""
+The program may be arbitrarily buggy, so its output and memory are limited and it is killed with its whole process
+group.
+"""
 
 import asyncio
 import contextlib
@@ -16,184 +18,190 @@ from typing import Final
 import psutil
 
 from paxos_twisted.common.portability import die_with_parent
-from paxos_twisted.common.sanitize import visible
-from paxos_twisted_lab.maelstrom.network import Misbehaved
+from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted_lab.maelstrom.network import NodeProtocolError
 
 LINE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""A longer line is no message."""
+"""Maximum length of a message."""
 
 UNREAD_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A program that leaves more unread hangs."""
+"""Maximum stdin backlog. A node that exceeds it is considered hung."""
 
 MEMORY_BYTES_MAX: Final = 1024 * 1024 * 1024
 
-LINES_AT_ONCE: Final = 100
-"""Then others have their turn."""
+LINES_PER_YIELD: Final = 100
+"""Number of lines to process before yielding to the event loop."""
 
 LOG_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of what a program writes to standard error. The rest is read and forgotten."""
+"""Maximum size of a node's stderr log. Further output is discarded."""
 
-LOG_PAUSE_S: Final = 0.005
-"""Between two pieces of it: whoever writes faster has to wait."""
+LOG_READ_INTERVAL_S: Final = 0.005
+"""Delay between reads from stderr, which throttles nodes that log excessively."""
 
-LAST_WORDS: Final = 200
-"""Letters of the last line of standard error that are quoted."""
+EXCERPT_CHARS_MAX: Final = 200
+"""Maximum length of the stderr excerpt in an error message, and of a shebang line."""
 
 
-def command_of(text: str) -> list[str]:
-    """What starts a submission: a file, or a command with arguments. Files are named by their whole paths, as each node
-    runs in a folder of its own.
+def parse_command(text: str) -> list[str]:
+    """Convert a file name or command line to an argument list.
+
+    File paths are made absolute, because each node has its own working directory.
 
     Raises:
-        Misbehaved: nothing can be started by that.
+        NodeProtocolError: The text is empty, or names a directory or a file that cannot be run.
     """
-    words = [text] if Path(text).exists() else shlex.split(text)
-    if not words:
-        raise Misbehaved("there is no program with an empty name")
-    first, rest = Path(words[0]), [str(Path(word).absolute()) if Path(word).is_file() else word for word in words[1:]]
-    if first.is_dir():
-        raise Misbehaved(f"{first} is a folder; name the program in it")
-    if not first.exists():
-        return [words[0], *rest]  # the shell's path may have it
-    if os.access(first, os.X_OK):
-        return [str(first.absolute()), *rest]
-    with first.open("rb") as file:
-        head = file.readline(LAST_WORDS)
-    if not head.startswith(b"#!"):
-        raise Misbehaved(
-            f"{first} is not executable; type chmod +x {shlex.quote(str(first))}, or name what runs it, as in "
-            f'"python3 {first}"'
+    args = [text] if Path(text).exists() else shlex.split(text)
+    if not args:
+        raise NodeProtocolError("the program name is empty")
+    program, program_args = (
+        Path(args[0]),
+        [str(Path(arg).absolute()) if Path(arg).is_file() else arg for arg in args[1:]],
+    )
+    if program.is_dir():
+        raise NodeProtocolError(f"{program} is a directory; specify a program file")
+    if not program.exists():
+        return [args[0], *program_args]  # The program may be on PATH.
+    if os.access(program, os.X_OK):
+        return [str(program.absolute()), *program_args]
+    with program.open("rb") as file:
+        first_line = file.readline(EXCERPT_CHARS_MAX)
+    if not first_line.startswith(b"#!"):
+        raise NodeProtocolError(
+            f"{program} is not executable; run chmod +x {shlex.quote(str(program))}, or specify an interpreter, as in "
+            f'"python3 {program}"'
         )
-    return [*shlex.split(head[2:].decode(errors="replace")), str(first.absolute()), *rest]
+    return [*shlex.split(first_line[2:].decode(errors="replace")), str(program.absolute()), *program_args]
 
 
-class Program:
-    """One process.
+class NodeProcess:
+    """A supervised node subprocess.
 
     Args:
-        node: its name.
-        on_line: takes what it writes, line by line; may raise Misbehaved.
-        on_trouble: is told once why it misbehaves.
+        node: The node's name.
+        on_line: Called with the name and each line of stdout. It may raise `NodeProtocolError`.
+        on_error: Called with a message if the node exits, violates the protocol or exceeds a limit.
     """
 
-    def __init__(self, node: str, on_line: Callable[[str, bytes], object], on_trouble: Callable[[str], object]) -> None:
+    def __init__(self, node: str, on_line: Callable[[str, bytes], object], on_error: Callable[[str], object]) -> None:
         self.node = node
         self._on_line = on_line
-        self._on_trouble = on_trouble
+        self._on_error = on_error
         self._process: asyncio.subprocess.Process | None = None
         self._tasks: list[asyncio.Task[None]] = []
-        self._last_words = b""
+        self._stderr_tail = b""
 
-    async def start(self, command: Sequence[str], folder: Path, log: Path) -> None:
-        """Start it.
+    async def start(self, command: Sequence[str], directory: Path, log: Path) -> None:
+        """Start the process.
 
         Args:
-            folder: where it runs.
-            log: file for what it writes to standard error.
+            command: The argument list.
+            directory: The working directory.
+            log: The file to which stderr is appended.
 
         Raises:
-            Misbehaved: it cannot be started.
+            NodeProtocolError: The process could not be started.
         """
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
         try:
             process = await asyncio.create_subprocess_exec(
                 *command,
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
-                cwd=folder,
+                cwd=directory,
                 limit=LINE_BYTES_MAX,
                 start_new_session=True,
                 preexec_fn=partial(die_with_parent, os.getpid()),
             )
         except (OSError, ValueError) as error:
-            why = _why(error, Path(command[0]))
-            raise Misbehaved(f"{shlex.join(command)} cannot be started: {why}") from None
+            reason = _describe_spawn_error(error, Path(command[0]))
+            raise NodeProtocolError(f"cannot start {shlex.join(command)}: {reason}") from None
         self._process = process
-        jobs = (self._listen(process), self._keep_log(process, log), self._weigh(process))
+        jobs = (self._read_stdout(process), self._read_stderr(process, log), self._monitor_memory(process))
         self._tasks = [asyncio.create_task(job) for job in jobs]
 
-    def say(self, line: bytes) -> None:
-        """Write a line to its standard input.
+    def send_line(self, line: bytes) -> None:
+        """Write a line to the node's stdin.
 
         Raises:
-            Misbehaved: it does not read.
+            NodeProtocolError: The node has too much unread input.
         """
         assert self._process is not None
         pipe = self._process.stdin
         assert pipe is not None
         if pipe.is_closing():
-            return  # it has ended, and `_listen` says so
+            return  # The process has exited, which `_read_stdout` reports.
         unread = pipe.transport.get_write_buffer_size()
         if unread > UNREAD_BYTES_MAX:
-            raise Misbehaved(f"{self.node} does not read its standard input: {unread >> 20} MB wait for it")
+            raise NodeProtocolError(f"{self.node} is not reading stdin: {unread >> 20} MB are buffered")
         pipe.write(line + b"\n")
 
     async def kill(self) -> None:
-        """End it, and all that it has started."""
+        """Kill the process and its process group."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._process is not None:
             with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS reports EPERM for zombies.
                 os.killpg(self._process.pid, signal.SIGKILL)
-            while self._process.returncode is None:  # its `wait` would wait for the pipes as well, which nobody reads
+            # `wait` would also wait for the pipes, which are no longer being drained.
+            while self._process.returncode is None:
                 await asyncio.sleep(0.002)
             self._process._transport.close()  # type: ignore[attr-defined]
             self._process = None
 
-    async def _listen(self, process: asyncio.subprocess.Process) -> None:
-        """Hand over what it writes, until it ends."""
+    async def _read_stdout(self, process: asyncio.subprocess.Process) -> None:
+        """Pass each line of stdout to the callback, and report an error when the stream ends."""
         assert process.stdout is not None
         lines = 0
         try:
             while line := await process.stdout.readline():
                 lines += 1
-                if lines % LINES_AT_ONCE == 0:
+                if lines % LINES_PER_YIELD == 0:
                     await asyncio.sleep(0)
                 if line.strip():
                     self._on_line(self.node, line.rstrip())
-            raise Misbehaved(await self._end_of(process))
-        except ValueError:  # what asyncio makes of a line without an end
-            self._on_trouble(
-                f"{self.node} has written a line of more than {LINE_BYTES_MAX >> 20} MB: that is no message"
-            )
-        except Misbehaved as error:
-            self._on_trouble(str(error))
+            raise NodeProtocolError(await self._describe_exit(process))
+        except ValueError:  # `readline` raises this when a line exceeds the limit.
+            self._on_error(f"{self.node} wrote a line longer than {LINE_BYTES_MAX >> 20} MB")
+        except NodeProtocolError as error:
+            self._on_error(str(error))
 
-    async def _end_of(self, process: asyncio.subprocess.Process) -> str:
-        """How it has ended, and its last words."""
+    async def _describe_exit(self, process: asyncio.subprocess.Process) -> str:
+        """Describe how the process exited, including the last line of its stderr."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(process.wait(), 1)
         code = process.returncode
         if code is None:
-            return f"{self.node} has closed its standard output"
-        await asyncio.wait([self._tasks[1]], timeout=1)  # it may have said why
-        how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"has ended, with exit code {code}"
-        lines = self._last_words.decode(errors="replace").strip().splitlines()
-        return f"{self.node} {how}" + (f". Its last words: {visible(lines[-1].strip()[:LAST_WORDS])}" if lines else "")
+            return f"{self.node} closed its stdout"
+        await asyncio.wait([self._tasks[1]], timeout=1)  # Drain stderr, which may contain the cause.
+        status = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
+        lines = self._stderr_tail.decode(errors="replace").strip().splitlines()
+        return f"{self.node} {status}" + (
+            f". Last line of stderr: {escape_control_chars(lines[-1].strip()[:EXCERPT_CHARS_MAX])}" if lines else ""
+        )
 
-    async def _keep_log(self, process: asyncio.subprocess.Process, log: Path) -> None:
+    async def _read_stderr(self, process: asyncio.subprocess.Process, log: Path) -> None:
         assert process.stderr is not None
         with log.open("ab", buffering=0) as file:
-            while piece := await process.stderr.read(65_536):
-                file.write(piece[: max(LOG_BYTES_MAX - file.tell(), 0)])
-                self._last_words = (self._last_words + piece)[-4096:]
-                await asyncio.sleep(LOG_PAUSE_S)
+            while chunk := await process.stderr.read(65_536):
+                file.write(chunk[: max(LOG_BYTES_MAX - file.tell(), 0)])
+                self._stderr_tail = (self._stderr_tail + chunk)[-4096:]
+                await asyncio.sleep(LOG_READ_INTERVAL_S)
 
-    async def _weigh(self, process: asyncio.subprocess.Process) -> None:
-        """Stop it before it fills the memory."""
+    async def _monitor_memory(self, process: asyncio.subprocess.Process) -> None:
+        """Report an error if the process exceeds the memory limit."""
         with contextlib.suppress(psutil.Error):
             while True:
                 await asyncio.sleep(0.25)
                 if psutil.Process(process.pid).memory_info().rss > MEMORY_BYTES_MAX:
-                    self._on_trouble(f"{self.node} uses more than {MEMORY_BYTES_MAX >> 20:,} MB of memory")
+                    self._on_error(f"{self.node} uses more than {MEMORY_BYTES_MAX >> 20:,} MB of memory")
                     return
 
 
-def _why(error: Exception, program: Path) -> str:
+def _describe_spawn_error(error: Exception, program: Path) -> str:
     if isinstance(error, OSError) and error.errno == errno.ENOEXEC:
-        return "it is no program for this machine, and its first line does not begin with #!"
+        return "it is not an executable for this platform and has no #! line"
     if isinstance(error, FileNotFoundError) and program.exists():
-        return "its first line names a program that does not exist"
+        return "the interpreter in its #! line does not exist"
     return (isinstance(error, OSError) and error.strerror) or str(error)

@@ -1,4 +1,4 @@
-"""A trial as a film: what the nodes said to each other, and the requests that show what is wrong."""
+"""Conversion of a Maelstrom test case to a recording for the web player."""
 
 from collections.abc import Sequence
 from itertools import islice
@@ -6,133 +6,166 @@ from typing import Final
 
 from paxos_twisted.common.types import NO_NODE
 from paxos_twisted.observability import recording
-from paxos_twisted.observability.recording import CLIENT, Asked, Event, Film, Message, State
-from paxos_twisted_lab.maelstrom.diagram import asked, cut, told
-from paxos_twisted_lab.maelstrom.harness import Stage
-from paxos_twisted_lab.maelstrom.history import Call, Wrong, in_words
+from paxos_twisted.observability.recording import (
+    FIRST_CLIENT_ID,
+    EvidenceCall,
+    RecordedEvent,
+    RecordedMessage,
+    RecordedState,
+    Recording,
+)
+from paxos_twisted_lab.maelstrom.diagram import format_reply, format_request, truncate
+from paxos_twisted_lab.maelstrom.harness import Harness, NemesisAction
+from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, describe_body
 from paxos_twisted_lab.maelstrom.network import CLIENT as CLIENT_NAME
-from paxos_twisted_lab.maelstrom.network import Sent, way_of
+from paxos_twisted_lab.maelstrom.network import SentMessage, trace_value
 
 MESSAGES_MAX: Final = 3000
-"""The last ones. More would take long to write, while other programs are on trial."""
+"""Number of most recent messages to include. Encoding more would stall the tests that run concurrently."""
 
-AROUND_MS: Final = 20
-"""Before the first request of a proof, and after its last answer."""
+MARGIN_MS: Final = 20
+"""Time to include before the first request and after the last reply."""
 
-LETTERS_MAX: Final = 160
-"""Of a message."""
+MESSAGE_CHARS_MAX: Final = 160
+"""Maximum length of a message description."""
 
-SHORT: Final = 40
-"""The same where there is little room."""
+LABEL_CHARS_MAX: Final = 40
+"""Maximum length of a request or reply label in the counterexample timeline."""
 
 
-def film_of(stage: Stage, title: str, claim: str, proof: Wrong | None) -> Film:
-    """What has happened on a stage, on which somebody was asked something. If answers contradict each other, only the
-    time in which they did.
+def build_recording(
+    harness: Harness, title: str, summary: str, counterexample: InvalidHistoryError | None
+) -> Recording:
+    """Build a recording of a test case.
 
     Args:
-        claim: what became of it, as a sentence.
+        harness: The harness, which must have recorded at least one request.
+        title: The title of the recording.
+        summary: A sentence that states the result.
+        counterexample: The violation, if any. The recording is limited to the time span of its requests.
     """
-    shown = proof.calls if proof is not None else []
-    calls = shown or stage.calls
-    begin_ns = min(call.begun_ns for call in calls) - AROUND_MS * 1_000_000
-    end_ns = max(call.ended_ns or call.begun_ns for call in calls) + AROUND_MS * 1_000_000
-    between = [
-        one
-        for one in islice(reversed(stage.network.sent), 20 * MESSAGES_MAX)
-        if begin_ns <= one.time_ns <= end_ns and not (CLIENT_NAME.fullmatch(one.src) or CLIENT_NAME.fullmatch(one.dest))
+    highlighted = counterexample.calls if counterexample is not None else []
+    calls = highlighted or harness.calls
+    begin_ns = min(call.start_ns for call in calls) - MARGIN_MS * 1_000_000
+    end_ns = max(call.end_ns or call.start_ns for call in calls) + MARGIN_MS * 1_000_000
+    peer_messages = [
+        message
+        for message in islice(reversed(harness.network.sent), 20 * MESSAGES_MAX)
+        if begin_ns <= message.time_ns <= end_ns
+        and not (CLIENT_NAME.fullmatch(message.src) or CLIENT_NAME.fullmatch(message.dest))
     ]
-    sent = between[MESSAGES_MAX - 1 :: -1]
+    sent = peer_messages[MESSAGES_MAX - 1 :: -1]
     if len(sent) == MESSAGES_MAX:
         begin_ns = sent[0].time_ns
 
-    def ms(time_ns: int) -> int:
+    def to_ms(time_ns: int) -> int:
         return max(time_ns - begin_ns, 0) // 1_000_000
 
-    services = sorted({name for one in sent for name in (one.src, one.dest)} - set(stage.nodes))
-    numbers = {name: number for number, name in enumerate([*stage.nodes, *services], 1)}
-    calls = [call for call in stage.calls if begin_ns <= call.begun_ns <= end_ns]
+    services = sorted({name for message in sent for name in (message.src, message.dest)} - set(harness.nodes))
+    node_ids = {name: index for index, name in enumerate([*harness.nodes, *services], 1)}
+    calls = [call for call in harness.calls if begin_ns <= call.start_ns <= end_ns]
     clients = 1 + max((call.client for call in calls), default=-1)
-    causes = _causes(sent, proof)
-    return Film(
+    causes = _find_causes(sent, counterexample)
+    return Recording(
         title,
         "",
         "",
-        list(numbers.values()),
+        list(node_ids.values()),
         clients,
-        end_ms=ms(end_ns),
+        end_ms=to_ms(end_ns),
         messages=[
-            Message(
-                ms(one.time_ns),
-                numbers[one.src],
-                numbers[one.dest],
-                kind := cut(str(one.body.get("type", ""))),
+            RecordedMessage(
+                to_ms(message.time_ns),
+                node_ids[message.src],
+                node_ids[message.dest],
+                kind := truncate(str(message.body.get("type", ""))),
                 kind,
-                cut(in_words(one.body), LETTERS_MAX) or kind,
-                cause=causes.get(number, -1),
-                took_ms=ms(one.came_ns) - ms(one.time_ns) if one.came_ns is not None else 1 if one.lost else -1,
-                is_lost=bool(one.lost),
+                truncate(describe_body(message.body), MESSAGE_CHARS_MAX) or kind,
+                cause=causes.get(index, -1),
+                latency_ms=to_ms(message.delivered_ns) - to_ms(message.time_ns)
+                if message.delivered_ns is not None
+                else 1
+                if message.drop_reason
+                else -1,
+                is_lost=bool(message.drop_reason),
             )
-            for number, one in enumerate(sent)
+            for index, message in enumerate(sent)
         ],
         states=[
-            *(State(0, number, "up", NO_NODE, -1, -1, -1) for number in numbers.values()),
+            *(RecordedState(0, index, "up", NO_NODE, -1, -1, -1) for index in node_ids.values()),
             *(
-                State(ms(one.time_ns), numbers[one.node], "up" if one.is_return else "down", NO_NODE, -1, -1, -1)
-                for one in stage.strikes
-                if one.time_ns <= end_ns and "cut" not in one.what
+                RecordedState(
+                    to_ms(event.time_ns),
+                    node_ids[event.node],
+                    "up" if event.is_recovery else "down",
+                    NO_NODE,
+                    -1,
+                    -1,
+                    -1,
+                )
+                for event in harness.nemesis_events
+                if event.time_ns <= end_ns and event.action is not NemesisAction.PARTITION
             ),
         ],
-        events=_events(stage, shown, numbers, begin_ns, end_ns),
+        events=_build_events(harness, highlighted, node_ids, begin_ns, end_ns),
         calls=[
-            recording.Call(call.client, call.number, "", ms(call.begun_ns), call.ended_ns and ms(call.ended_ns), -1)
+            recording.RecordedCall(
+                call.client, call.msg_id, "", to_ms(call.start_ns), call.end_ns and to_ms(call.end_ns), -1
+            )
             for call in calls
         ],
-        claim=claim if claim.startswith(stage.nodes) else claim[:1].upper() + claim[1:],
-        proof=[
-            Asked(
-                ms(call.begun_ns),
-                call.ended_ns and ms(call.ended_ns),
-                numbers[call.node],
-                cut(asked(call), SHORT),
-                cut(told(call), SHORT),
+        verdict=summary if summary.startswith(harness.nodes) else summary[:1].upper() + summary[1:],
+        evidence=[
+            EvidenceCall(
+                to_ms(call.start_ns),
+                call.end_ns and to_ms(call.end_ns),
+                node_ids[call.node],
+                truncate(format_request(call), LABEL_CHARS_MAX),
+                truncate(format_reply(call), LABEL_CHARS_MAX),
             )
-            for call in shown
+            for call in highlighted
         ],
-        names={number: name for name, number in numbers.items()} | {CLIENT + i: f"c{i}" for i in range(clients)},
+        names={index: name for name, index in node_ids.items()}
+        | {FIRST_CLIENT_ID + i: f"c{i}" for i in range(clients)},
     )
 
 
-def _events(stage: Stage, shown: Sequence[Call], numbers: dict[str, int], begin_ns: int, end_ns: int) -> list[Event]:
-    """What has been done to nodes, and the requests of the proof."""
-    before = {one.node: one for one in stage.strikes if one.time_ns < begin_ns}
-    strikes = [one for one in before.values() if not one.is_return]  # it is still cut off, or dead
-    strikes += [one for one in stage.strikes if begin_ns <= one.time_ns <= end_ns]
-    found = [
+def _build_events(
+    harness: Harness, highlighted: Sequence[Call], node_ids: dict[str, int], begin_ns: int, end_ns: int
+) -> list[RecordedEvent]:
+    """Build events for the nemesis actions and for the requests in the counterexample."""
+    last_event_by_node = {event.node: event for event in harness.nemesis_events if event.time_ns < begin_ns}
+    # Faults that are still active when the recording starts.
+    nemesis_events = [event for event in last_event_by_node.values() if not event.is_recovery]
+    nemesis_events += [event for event in harness.nemesis_events if begin_ns <= event.time_ns <= end_ns]
+    events = [
         (
-            max(one.time_ns, begin_ns),
-            numbers[one.node],
-            "return" if one.is_return else "fault",
-            f"{one.node} {one.what}.",
+            max(event.time_ns, begin_ns),
+            node_ids[event.node],
+            "recovery" if event.is_recovery else "fault",
+            f"{event.node} {event.action}.",
         )
-        for one in strikes
+        for event in nemesis_events
     ]
-    for call in shown:
-        found.append((call.begun_ns, numbers[call.node], "call", asked(call)))
-        if call.ended_ns is not None:
-            found.append((call.ended_ns, numbers[call.node], "answer", f"c{call.client} is told: {told(call)}"))
-    return [Event((time_ns - begin_ns) // 1_000_000, node, kind, text) for time_ns, node, kind, text in sorted(found)]
+    for call in highlighted:
+        events.append((call.start_ns, node_ids[call.node], "call", format_request(call)))
+        if call.end_ns is not None:
+            events.append((call.end_ns, node_ids[call.node], "reply", f"c{call.client} receives: {format_reply(call)}"))
+    return [
+        RecordedEvent((time_ns - begin_ns) // 1_000_000, node, kind, text)
+        for time_ns, node, kind, text in sorted(events)
+    ]
 
 
-def _causes(sent: Sequence[Sent], proof: Wrong | None) -> dict[int, int]:
-    """By number of a message: the one that has brought a value of the proof to who sends it on."""
+def _find_causes(sent: Sequence[SentMessage], counterexample: InvalidHistoryError | None) -> dict[int, int]:
+    """Map the index of each message that forwards a counterexample value to the message that supplied the value."""
     causes = {}
-    places = {id(one): number for number, one in enumerate(sent)}
-    for value in proof.values if proof is not None else ():
-        brought: dict[str, int] = {}
-        for one in way_of(value, sent):
-            number = places[id(one)]
-            if one.src in brought:
-                causes[number] = brought[one.src]
-            brought.setdefault(one.dest, number)
+    indexes = {id(message): index for index, message in enumerate(sent)}
+    for value in counterexample.values if counterexample is not None else ():
+        first_received: dict[str, int] = {}
+        for message in trace_value(value, sent):
+            index = indexes[id(message)]
+            if message.src in first_received:
+                causes[index] = first_received[message.src]
+            first_received.setdefault(message.dest, index)
     return causes

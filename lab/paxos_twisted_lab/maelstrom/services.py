@@ -1,5 +1,4 @@
-"""The services that nodes may call, as the protocol names them: stores and a clock that never fail.
-[Maelstrom, doc/services.md]"""
+"""Maelstrom's built-in services: key-value stores and a timestamp oracle [Maelstrom, doc/services.md]."""
 
 from collections import deque
 from collections.abc import Callable
@@ -8,82 +7,92 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.common.sanitize import shown
+from paxos_twisted.common.sanitize import quote_value
 
-MISSING, DIFFERENT, MALFORMED, UNSUPPORTED = 20, 22, 12, 10
+KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, MALFORMED_REQUEST, NOT_SUPPORTED = 20, 22, 12, 10
 
-STATES_BEHIND: Final = 32
-"""So old may be what a sequential store tells to one who has seen nothing newer."""
+STALE_VERSIONS_MAX: Final = 32
+"""Maximum number of writes by which a read from the sequential store may lag."""
 
 Json = dict[str, Any]
 
 
-class Store:
-    """A key-value store. Linearizable; or sequential: then reads may be old, but nobody goes back in time."""
+class KvService:
+    """A linearizable or sequentially consistent key-value store.
+
+    In sequential mode, reads may be stale, but each client's view only moves forward.
+    """
 
     def __init__(self, rng: Random, *, is_sequential: bool = False) -> None:
         self._rng = rng
         self._is_sequential = is_sequential
-        self._now = 0
-        """Number of the last write."""
-        self._seen: dict[str, int] = {}
-        """Client -> number of the newest write that it can know."""
-        self._rows: dict[bytes, deque[tuple[int, Any]]] = {}
-        """Key -> its last values, each with the number of its write."""
+        self._version = 0
+        """Version number of the latest write."""
+        self._client_versions: dict[str, int] = {}
+        """The latest version that each client has observed."""
+        self._versions_by_key: dict[bytes, deque[tuple[int, Any]]] = {}
+        """Recent `(version, value)` pairs for each key."""
 
-    def answer(self, src: str, body: Json) -> Json:
-        """Do what is asked."""
-        kind, needed = body.get("type"), FIELDS.get(str(body.get("type")))
-        if needed is None:
-            return _error(UNSUPPORTED, f"there is no {shown(kind)} here, only {', '.join(FIELDS)}")
-        if lacking := [name for name in needed if name not in body]:
-            return _error(MALFORMED, f"{kind} needs {', '.join(lacking)}")
-        row = self._rows.setdefault(
-            msgspec.json.encode(body["key"], order="deterministic"), deque(maxlen=STATES_BEHIND + 1)
+    def handle(self, src: str, body: Json) -> Json:
+        """Execute a request and return the reply body."""
+        kind, required = body.get("type"), REQUIRED_FIELDS.get(str(body.get("type")))
+        if required is None:
+            return _error(
+                NOT_SUPPORTED,
+                f"unsupported request type {quote_value(kind)}; expected one of {', '.join(REQUIRED_FIELDS)}",
+            )
+        if missing := [name for name in required if name not in body]:
+            return _error(MALFORMED_REQUEST, f"{kind} requires {', '.join(missing)}")
+        versions = self._versions_by_key.setdefault(
+            msgspec.json.encode(body["key"], order="deterministic"), deque(maxlen=STALE_VERSIONS_MAX + 1)
         )
         if kind == "read":
             if self._is_sequential:
-                oldest = max(self._seen.get(src, 0), self._now - STATES_BEHIND)
-                self._seen[src] = self._rng.randint(oldest, self._now)
-            values = [value for number, value in row if number <= self._seen.get(src, self._now)]
-            return {"type": "read_ok", "value": values[-1]} if values else _error(MISSING, "key does not exist")
+                oldest = max(self._client_versions.get(src, 0), self._version - STALE_VERSIONS_MAX)
+                self._client_versions[src] = self._rng.randint(oldest, self._version)
+            values = [value for version, value in versions if version <= self._client_versions.get(src, self._version)]
+            return (
+                {"type": "read_ok", "value": values[-1]} if values else _error(KEY_DOES_NOT_EXIST, "key does not exist")
+            )
         if self._is_sequential:
-            self._seen[src] = self._now  # whoever writes sees the newest state
-        if kind == "cas" and not (not row and body.get("create_if_not_exists")):
-            if not row:
-                return _error(MISSING, "key does not exist")
-            if row[-1][1] != body["from"]:
-                return _error(DIFFERENT, f"the value is {shown(row[-1][1])}, not {shown(body['from'])}")
-        self._now += 1
+            self._client_versions[src] = self._version  # Writes always operate on the latest state.
+        if kind == "cas" and not (not versions and body.get("create_if_not_exists")):
+            if not versions:
+                return _error(KEY_DOES_NOT_EXIST, "key does not exist")
+            if versions[-1][1] != body["from"]:
+                return _error(
+                    PRECONDITION_FAILED, f"the value is {quote_value(versions[-1][1])}, not {quote_value(body['from'])}"
+                )
+        self._version += 1
         if self._is_sequential:
-            self._seen[src] = self._now
-        row.append((self._now, body["to" if kind == "cas" else "value"]))
+            self._client_versions[src] = self._version
+        versions.append((self._version, body["to" if kind == "cas" else "value"]))
         return {"type": f"{kind}_ok"}
 
 
-FIELDS: Final = {"read": ("key",), "write": ("key", "value"), "cas": ("key", "from", "to")}
-"""What each request needs."""
+REQUIRED_FIELDS: Final = {"read": ("key",), "write": ("key", "value"), "cas": ("key", "from", "to")}
+"""Required fields by request type."""
 
 
-class Clock:
-    """Numbers that grow."""
+class TimestampOracle:
+    """A source of strictly increasing timestamps."""
 
     def __init__(self) -> None:
         self._next = 0
 
-    def answer(self, _src: str, _body: Json) -> Json:
-        """The next one."""
+    def handle(self, _src: str, _body: Json) -> Json:
+        """Return a reply with the next timestamp."""
         self._next += 1
         return {"type": "ts_ok", "ts": self._next - 1}
 
 
-def services(rng: Random) -> dict[str, Callable[[str, Json], Json]]:
-    """All of them, new. What the last-write-wins store may do wrong it does not: it is a linearizable one."""
+def create_services(rng: Random) -> dict[str, Callable[[str, Json], Json]]:
+    """Create the request handlers by service name. `lww-kv` is linearizable, which is stronger than required."""
     return {
-        "lin-kv": Store(rng).answer,
-        "seq-kv": Store(rng, is_sequential=True).answer,
-        "lww-kv": Store(rng).answer,
-        "lin-tso": Clock().answer,
+        "lin-kv": KvService(rng).handle,
+        "seq-kv": KvService(rng, is_sequential=True).handle,
+        "lww-kv": KvService(rng).handle,
+        "lin-tso": TimestampOracle().handle,
     }
 
 

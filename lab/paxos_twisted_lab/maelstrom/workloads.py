@@ -1,5 +1,4 @@
-"""What is asked of nodes, and what they may answer: the workloads of Maelstrom but the store, which `lin_kv` has.
-[Maelstrom, doc/workloads.md]"""
+"""Generators and checkers for the Maelstrom workloads other than `lin-kv` [Maelstrom, doc/workloads.md]."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
@@ -8,217 +7,231 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from paxos_twisted.common.sanitize import shown
-from paxos_twisted_lab.maelstrom.history import Call, Json, Wrong
+from paxos_twisted.common.sanitize import quote_value
+from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, Json
 
-VALUES_FROM: Final = 10_001
-"""Values are larger than most other numbers that programs send, so that their way can be followed."""
+FIRST_VALUE: Final = 10_001
+"""The first generated value. It is large so that values stand out from other numbers when messages are traced."""
 
 MISSING_SHOWN: Final = 3
 
 
 class Workload(ABC):
-    """One for each trial: it remembers what it has asked."""
+    """A stateful request generator and history checker for one test case."""
 
     name: ClassVar[str]
-    about: ClassVar[str]
-    """What nodes must be, as the end of a sentence."""
-    answers: ClassVar[Mapping[str, str]]
-    """Each kind of request, and the field that its answer must have; "" for none."""
-    trials: ClassVar[Sequence[str]]
-    """See `paxos_twisted_lab.maelstrom.cases`."""
+    description: ClassVar[str]
+    """The required node behavior, as a verb phrase."""
+    reply_fields: ClassVar[Mapping[str, str]]
+    """The field that a reply must contain, or "" for none, by request type."""
+    nemeses: ClassVar[Sequence[str]]
+    """The nemeses to run by default. See `paxos_twisted_lab.maelstrom.cases`."""
     has_topology: ClassVar[bool] = False
-    """Nodes are told their neighbours before it begins."""
-    is_read_last: ClassVar[bool] = False
-    """In the end each node is read until it is as it should be."""
+    """Whether nodes receive a `topology` message at startup."""
+    has_final_reads: ClassVar[bool] = False
+    """Whether the test ends by reading every node until they converge."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
 
     @abstractmethod
-    def draw(self) -> Json:
-        """The next request."""
+    def generate(self) -> Json:
+        """Return the body of the next request."""
 
-    def on_answer(self, call: Call) -> None:  # noqa: B027 - most have nothing to learn
-        """Learn what to ask next."""
+    def on_complete(self, call: Call) -> None:  # noqa: B027 - optional hook
+        """Update the generator's state after a request completes or times out."""
 
-    def look_back(self) -> None:  # noqa: B027 - most have nothing to look for
-        """A fault is over: ask next for all that may have been lost."""
+    def start_audit(self) -> None:  # noqa: B027 - optional hook
+        """Queue reads that would reveal data lost during the fault that just ended."""
 
     @property
-    def is_looking_back(self) -> bool:
-        """Some of that was not answered yet."""
+    def is_auditing(self) -> bool:
+        """Whether any audit reads are still queued."""
         return False
 
     @abstractmethod
-    def judge(self, calls: Sequence[Call]) -> None:
-        """Look at everything that was answered so far. No request is under way.
+    def check(self, calls: Sequence[Call]) -> None:
+        """Check the history so far. The harness calls this with no requests in flight.
 
         Raises:
-            Wrong: it cannot be right.
-            Undecided: it may be or not.
+            InvalidHistoryError: The history is invalid.
+            InconclusiveError: The checker could not reach a verdict.
         """
 
-    def judge_last(self, calls: Sequence[Call], last: Sequence[Call]) -> None:  # noqa: B027 - see `is_read_last`
-        """Look at the last reads, one of each node that lives.
+    def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:  # noqa: B027 - optional hook
+        """Check the final read from each live node.
 
         Raises:
-            Wrong: a node is not as it should be; maybe not yet.
+            InvalidHistoryError: A node has not converged to the expected state. The harness may retry.
         """
 
     @staticmethod
-    def as_history(calls: Sequence[Call]) -> bytes:
-        """All requests, a line for each."""
+    def encode_history(calls: Sequence[Call]) -> bytes:
+        """Encode the calls as JSON Lines."""
         return b"".join(msgspec.json.encode(call) + b"\n" for call in calls)
 
 
 class Echo(Workload):
-    """Nodes say what they are told."""
+    """A workload in which nodes return the payload of each request."""
 
     name = "echo"
-    about = "answer with what they are told"
-    answers: ClassVar = {"echo": "echo"}
-    trials = ("calm",)
+    description = "echo each request"
+    reply_fields: ClassVar = {"echo": "echo"}
+    nemeses = ("none",)
 
-    def draw(self) -> Json:
-        """Something else each time."""
+    def generate(self) -> Json:
+        """Return an echo request with a random payload."""
         return {"type": "echo", "echo": f"Please echo {self.rng.randrange(10**6)}"}
 
-    def judge(self, calls: Sequence[Call]) -> None:
-        """Each answer is the question."""
+    def check(self, calls: Sequence[Call]) -> None:
+        """Check that each reply matches its request."""
         for call in calls:
-            if call.reply is not None and call.is_done and call.reply["echo"] != call.body["echo"]:
-                raise Wrong(f"{call.node} echoes something else", [call])
+            if call.reply is not None and call.is_ok and call.reply["echo"] != call.body["echo"]:
+                raise InvalidHistoryError(f"{call.node} echoed a different payload", [call])
 
 
 class UniqueIds(Workload):
-    """Nodes make names."""
+    """A workload in which nodes generate globally unique IDs."""
 
     name = "unique-ids"
-    about = "give out names that nobody else has got"
-    answers: ClassVar = {"generate": "id"}
-    trials = ("calm", "cut")
+    description = "generate globally unique IDs"
+    reply_fields: ClassVar = {"generate": "id"}
+    nemeses = ("none", "partition")
 
-    def draw(self) -> Json:
-        """Always the same."""
+    def generate(self) -> Json:
         return {"type": "generate"}
 
-    def judge(self, calls: Sequence[Call]) -> None:
-        """No two are equal."""
-        known: dict[bytes, Call] = {}
+    def check(self, calls: Sequence[Call]) -> None:
+        """Check that no ID was generated twice."""
+        calls_by_id: dict[bytes, Call] = {}
         for call in calls:
-            if call.reply is not None and call.is_done:
-                name = call.reply["id"]
-                first = known.setdefault(msgspec.json.encode(name, order="deterministic"), call)
+            if call.reply is not None and call.is_ok:
+                generated_id = call.reply["id"]
+                first = calls_by_id.setdefault(msgspec.json.encode(generated_id, order="deterministic"), call)
                 if first is not call:
-                    raise Wrong(f"{shown(name)} was given out twice", [first, call], [name])
+                    raise InvalidHistoryError(
+                        f"{quote_value(generated_id)} was generated twice", [first, call], [generated_id]
+                    )
 
 
 class Broadcast(Workload):
-    """What one node is told, all come to know."""
+    """A workload in which every value sent to one node must eventually reach all nodes."""
 
     name = "broadcast"
-    about = "tell each other what they are told"
-    add, field, answer = "broadcast", "message", "messages"
-    answers: ClassVar = {"broadcast": "", "read": "messages"}
-    trials = ("calm", "late", "lossy", "cut")
+    description = "deliver each value to all nodes"
+    add_type, value_field, read_field = "broadcast", "message", "messages"
+    reply_fields: ClassVar = {"broadcast": "", "read": "messages"}
+    nemeses = ("none", "delay", "loss", "partition")
     has_topology = True
-    is_read_last = True
+    has_final_reads = True
 
     def __init__(self, rng: Random) -> None:
         super().__init__(rng)
-        self._next = VALUES_FROM
-        self._judged = 0
+        self._next_value = FIRST_VALUE
+        self._checked_count = 0
 
-    def draw(self) -> Json:
-        """A new number; or what there is, which is much: so that is rare."""
+    def generate(self) -> Json:
+        """Return a request that adds a new value or, rarely because the reply is large, a read."""
         if self.rng.random() < 0.05:
             return {"type": "read"}
-        self._next += 1
-        return {"type": self.add, self.field: self._next - 1}
+        self._next_value += 1
+        return {"type": self.add_type, self.value_field: self._next_value - 1}
 
-    def judge(self, calls: Sequence[Call]) -> None:
-        """Nobody knows what was never said. Each read is looked at once, and its values are forgotten."""
-        said = {call.body[self.field] for call in calls if call.kind == self.add}
-        new, self._judged = calls[self._judged :], len(calls)
-        for call in new:
-            if call.kind == "read" and call.reply is not None and call.is_done:
-                values = self._values(call)
-                if invented := [value for value in values if type(value) is not int or value not in said]:
-                    raise Wrong(f"{call.node} knows {shown(invented[0])}, which nobody has told it", [call])
-                call.reply = {**call.reply, self.answer: f"{len(values):,} values"}
+    def check(self, calls: Sequence[Call]) -> None:
+        """Check that new reads contain only values that were sent, then discard their values to save memory."""
+        sent_values = {call.body[self.value_field] for call in calls if call.kind == self.add_type}
+        unchecked, self._checked_count = calls[self._checked_count :], len(calls)
+        for call in unchecked:
+            if call.kind == "read" and call.reply is not None and call.is_ok:
+                values = self._get_values(call)
+                if unexpected := [value for value in values if type(value) is not int or value not in sent_values]:
+                    raise InvalidHistoryError(
+                        f"{call.node} returned {quote_value(unexpected[0])}, which no client sent", [call]
+                    )
+                call.reply = {**call.reply, self.read_field: f"{len(values):,} values"}
 
-    def judge_last(self, calls: Sequence[Call], last: Sequence[Call]) -> None:
-        """Everybody knows what was confirmed."""
-        told = {call.body[self.field]: call for call in calls if call.kind == self.add and call.is_done}
-        for read in last:
-            if lacking := sorted(told.keys() - {value for value in self._values(read) if type(value) is int}):
-                listed = ", ".join(map(str, lacking[:MISSING_SHOWN]))
-                more = f" and {len(lacking) - MISSING_SHOWN} more" if len(lacking) > MISSING_SHOWN else ""
-                raise Wrong(f"{read.node} never comes to know {listed}{more}", [told[lacking[0]], read], lacking[:1])
+    def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:
+        """Check that every node has every acknowledged value."""
+        acknowledged = {
+            call.body[self.value_field]: call for call in calls if call.kind == self.add_type and call.is_ok
+        }
+        for read in final_reads:
+            if missing := sorted(
+                acknowledged.keys() - {value for value in self._get_values(read) if type(value) is int}
+            ):
+                listed = ", ".join(map(str, missing[:MISSING_SHOWN]))
+                suffix = f" and {len(missing) - MISSING_SHOWN} more" if len(missing) > MISSING_SHOWN else ""
+                raise InvalidHistoryError(
+                    f"{read.node} is missing {listed}{suffix}", [acknowledged[missing[0]], read], missing[:1]
+                )
 
-    def _values(self, call: Call) -> list[Any]:
+    def _get_values(self, call: Call) -> list[Any]:
         assert call.reply is not None
-        values = call.reply[self.answer]
+        values = call.reply[self.read_field]
         if not isinstance(values, list):
-            raise Wrong(f"{call.node} answers a read with {shown(values)}, which is no list", [call])
+            raise InvalidHistoryError(
+                f"{call.node} replied to a read with {quote_value(values)}; expected a list", [call]
+            )
         return values
 
 
 class GrowOnlySet(Broadcast):
-    """The same in other words."""
+    """A grow-only set, which is the broadcast workload with different message names."""
 
     name = "g-set"
-    about = "share a set that grows"
-    add, field, answer = "add", "element", "value"
-    answers: ClassVar = {"add": "", "read": "value"}
+    description = "replicate a grow-only set"
+    add_type, value_field, read_field = "add", "element", "value"
+    reply_fields: ClassVar = {"add": "", "read": "value"}
     has_topology = False
 
 
 class GrowOnlyCounter(Workload):
-    """Nodes count together."""
+    """A workload for an eventually consistent, grow-only counter."""
 
     name = "g-counter"
-    about = "count together"
-    answers: ClassVar = {"add": "", "read": "value"}
-    trials = ("calm", "late", "lossy", "cut")
-    is_read_last = True
-    least = 0
+    description = "replicate a grow-only counter"
+    reply_fields: ClassVar = {"add": "", "read": "value"}
+    nemeses = ("none", "delay", "loss", "partition")
+    has_final_reads = True
+    min_delta = 0
 
-    def draw(self) -> Json:
-        """Mostly something to add."""
+    def generate(self) -> Json:
+        """Return an add (70%) or a read (30%)."""
         if self.rng.random() < 0.3:
             return {"type": "read"}
-        return {"type": "add", "delta": self.rng.randint(self.least, 5)}
+        return {"type": "add", "delta": self.rng.randint(self.min_delta, 5)}
 
-    def judge(self, calls: Sequence[Call]) -> None:
-        """A read may be old; but it is a number."""
+    def check(self, calls: Sequence[Call]) -> None:
+        """Check that reads return integers. Stale values are allowed."""
         for call in calls:
-            if call.kind == "read" and call.reply is not None and call.is_done and type(call.reply["value"]) is not int:
-                raise Wrong(f"{call.node} answers a read with {shown(call.reply['value'])}, which is no number", [call])
+            if call.kind == "read" and call.reply is not None and call.is_ok and type(call.reply["value"]) is not int:
+                raise InvalidHistoryError(
+                    f"{call.node} replied to a read with {quote_value(call.reply['value'])}; expected an integer",
+                    [call],
+                )
 
-    def judge_last(self, calls: Sequence[Call], last: Sequence[Call]) -> None:
-        """Everything that was confirmed is counted once, and nothing else but what nobody knows of."""
+    def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:
+        """Check that each final value is the sum of all acknowledged adds and some subset of indeterminate adds."""
         adds = [call for call in calls if call.kind == "add"]
-        total = sum(call.body["delta"] for call in adds if call.is_done)
+        total = sum(call.body["delta"] for call in adds if call.is_ok)
         sums = {total}
         for call in adds:
-            if call.is_open:
-                sums |= {one + call.body["delta"] for one in sums}
-        for read in last:
+            if call.is_indeterminate:
+                sums |= {subtotal + call.body["delta"] for subtotal in sums}
+        for read in final_reads:
             assert read.reply is not None
             value = read.reply["value"]
             if type(value) is not int or value not in sums:
-                right = f"{min(sums)} to {max(sums)}" if len(sums) > 1 else str(total)
-                text = f"{read.node} ends with {shown(value)}; {right} would be right"
-                if type(value) is int and self.least >= 0 and not min(sums) < value < max(sums):
+                expected = f"{min(sums)} to {max(sums)}" if len(sums) > 1 else str(total)
+                text = f"{read.node} has the final value {quote_value(value)}; expected {expected}"
+                if type(value) is int and self.min_delta >= 0 and not min(sums) < value < max(sums):
                     text += ": additions were lost" if value < total else ": additions were counted twice"
-                raise Wrong(text, list(last))
+                raise InvalidHistoryError(text, list(final_reads))
 
 
-class Counter(GrowOnlyCounter):
-    """It goes down as well."""
+class PnCounter(GrowOnlyCounter):
+    """A counter workload that also includes decrements."""
 
     name = "pn-counter"
-    about = "count together, up and down"
-    least = -5
+    description = "replicate a counter with increments and decrements"
+    min_delta = -5

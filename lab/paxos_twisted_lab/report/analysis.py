@@ -1,133 +1,157 @@
-"""Times on one clock: answers, faults, who followed whom, and the anatomy of each wait.
-
-A play has noted them, by the clock of its world.
-"""
+"""Derivation of failover breakdowns and plot data from an experiment's observations."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from paxos_twisted.checker.failover import model
-from paxos_twisted.checker.failover.breakdown import Anatomy, NoFailover, split
-from paxos_twisted.checker.failover.loaders import Calls, merged
-from paxos_twisted.checker.failover.model import Event, Facts
-from paxos_twisted_lab.faults import Blow
-from paxos_twisted_lab.report.model import DOWN, FROZEN, Answer, Evidence, Mark, Scenario, Span
+from paxos_twisted.checker.failover.breakdown import FailoverBreakdown, NoFailoverError, split_outage
+from paxos_twisted.checker.failover.loaders import ClientTimeline, merge_events
+from paxos_twisted.checker.failover.model import Event, OutageContext
+from paxos_twisted_lab.faults import InjectedFault
+from paxos_twisted_lab.report.model import (
+    DOWN,
+    HEALED_LABEL,
+    PAUSED,
+    Annotation,
+    PlotData,
+    ReplySample,
+    ScenarioResult,
+    Span,
+)
 
-NS = 1_000_000_000
-MS = 1_000_000
+NS_PER_S = 1_000_000_000
+NS_PER_MS = 1_000_000
 
-SETTLED_S = 30.0
-"""Waits that end later than this after a fault are not its effect any more."""
+ATTRIBUTION_WINDOW_S = 30.0
+"""Time after the last fault beyond which new outages are not attributed to it."""
 
-DISTURBING_NS = 10 * MS
-"""A shorter wait is an ordinary request; a fault that causes no longer one has no anatomy."""
+OUTAGE_NS_MIN = 10 * NS_PER_MS
+"""Minimum outage to break down. Shorter gaps are normal request latency."""
 
 
 @dataclass
-class Record:
-    """What clients, nodes and faults tell, all by one clock."""
+class Observations:
+    """The client timelines, node events and faults of an experiment, all on the backend's clock."""
 
     nodes: Sequence[int]
     addresses: Mapping[str, int]
-    """Whose address is whose."""
-    calls: Sequence[Calls] = ()
-    """Of each client."""
+    """Node IDs by address."""
+    timelines: Sequence[ClientTimeline] = ()
+    """One timeline per client."""
     events: tuple[Event, ...] = ()
-    blows: list[Blow] = field(default_factory=list)
+    injected_faults: list[InjectedFault] = field(default_factory=list)
     is_leaderless: bool = False
     uncertainty_ns: int = 0
-    """By how much nodes' clocks may differ from the clients', after correction."""
+    """Maximum error of node clocks relative to the clients' clock, after offset correction."""
 
     def add_events(self, events: Sequence[Event]) -> None:
-        """What nodes remember now: some of it is known already, some they will have forgotten."""
-        self.events = merged(self.events, events)
+        """Merge newly fetched events, which may overlap with those already recorded."""
+        self.events = merge_events(self.events, events)
 
-    def forget(self) -> None:
-        """Keep nothing of what has happened."""
-        self.events, self.blows = (), []
+    def clear(self) -> None:
+        """Discard all events and faults."""
+        self.events, self.injected_faults = (), []
 
 
-def depict(record: Record, found: Scenario) -> None:
-    """Fill in what a scenario's plots and anatomies are made from."""
-    blows, evidence = record.blows, Evidence()
-    found.evidence, found.anatomies, found.anatomies_of_clients = evidence, [], []
-    faults = [model.Fault(blow.begun_ns, blow.done_ns, frozenset(map(int, blow.fault.nodes))) for blow in blows]
-    dissect(found, faults, record.calls, record.events, record.uncertainty_ns, record.addresses)
-    if found.anatomies:
-        longest = max(found.anatomies, key=lambda anatomy: anatomy.gap_ms)
-        found.timeout_share = round(longest.timer_share, 4)
-    zero_ns = faults[0].begun_ns if faults else _begin(record.calls)
-    if found.anatomies and found.anatomies[0].fault_ms is not None and evidence.begins_s:
-        zero_ns = round(evidence.begins_s[0] * NS + found.anatomies[0].fault_ms * MS)
-    evidence.begins_s = [begin_s - zero_ns / NS for begin_s in evidence.begins_s]
-    evidence.answers = answers_of(record.calls, zero_ns)
-    evidence.marks = []
-    for blow in blows:
-        nodes = f"node {', '.join(map(str, blow.fault.nodes))}"
-        evidence.marks.append(Mark((blow.done_ns - zero_ns) / NS, f"{blow.fault.kind} {nodes}"))
-        if blow.mended_ns is not None:
-            evidence.marks.append(Mark((blow.mended_ns - zero_ns) / NS, "mended"))
-    stop_s = max((answer.at_s for answer in evidence.answers), default=0.0)
-    start_s = min((answer.at_s for answer in evidence.answers), default=0.0)
-    if record.is_leaderless:
-        evidence.lanes = lanes_of_equals(record.nodes, start_s, stop_s)
+def analyze(observations: Observations, scenario: ScenarioResult) -> None:
+    """Populate the scenario's breakdowns and plot data."""
+    injected_faults, plot_data = observations.injected_faults, PlotData()
+    scenario.plot_data, scenario.breakdowns, scenario.client_breakdowns = plot_data, [], []
+    faults = [
+        model.Fault(injected.start_ns, injected.done_ns, frozenset(map(int, injected.fault.nodes)))
+        for injected in injected_faults
+    ]
+    add_breakdowns(
+        scenario,
+        faults,
+        observations.timelines,
+        observations.events,
+        observations.uncertainty_ns,
+        observations.addresses,
+    )
+    if scenario.breakdowns:
+        longest = max(scenario.breakdowns, key=lambda breakdown: breakdown.gap_ms)
+        scenario.timeout_share = round(longest.timer_share, 4)
+    origin_ns = faults[0].start_ns if faults else _find_first_request_ns(observations.timelines)
+    if scenario.breakdowns and scenario.breakdowns[0].fault_ms is not None and plot_data.outage_starts_s:
+        origin_ns = round(plot_data.outage_starts_s[0] * NS_PER_S + scenario.breakdowns[0].fault_ms * NS_PER_MS)
+    plot_data.outage_starts_s = [begin_s - origin_ns / NS_PER_S for begin_s in plot_data.outage_starts_s]
+    plot_data.replies = collect_replies(observations.timelines, origin_ns)
+    plot_data.annotations = []
+    for injected in injected_faults:
+        nodes = f"node {', '.join(map(str, injected.fault.nodes))}"
+        plot_data.annotations.append(
+            Annotation((injected.done_ns - origin_ns) / NS_PER_S, f"{injected.fault.kind} {nodes}")
+        )
+        if injected.healed_ns is not None:
+            plot_data.annotations.append(Annotation((injected.healed_ns - origin_ns) / NS_PER_S, HEALED_LABEL))
+    stop_s = max((reply.time_s for reply in plot_data.replies), default=0.0)
+    start_s = min((reply.time_s for reply in plot_data.replies), default=0.0)
+    if observations.is_leaderless:
+        plot_data.lanes = build_leaderless_lanes(observations.nodes, start_s, stop_s)
     else:
-        evidence.lanes = lanes_of(record.events, record.nodes, start_s, stop_s, zero_ns)
-    for blow in blows:
-        _overlay(evidence, blow, record.events, zero_ns)
+        plot_data.lanes = build_lanes(observations.events, observations.nodes, start_s, stop_s, origin_ns)
+    for injected in injected_faults:
+        _overlay_fault(plot_data, injected, observations.events, origin_ns)
 
 
-def dissect(
-    found: Scenario,
+def add_breakdowns(
+    scenario: ScenarioResult,
     faults: Sequence[model.Fault],
-    calls: Sequence[Calls],
+    timelines: Sequence[ClientTimeline],
     events: Sequence[Event],
     uncertainty_ns: int,
     addresses: Mapping[str, int],
 ) -> None:
-    """The anatomy of each client's longest wait after each fault."""
+    """Add a breakdown of each client's longest outage after each fault to `scenario`."""
     for index, fault in enumerate(faults):
-        until_ns = faults[index + 1].begun_ns if index + 1 < len(faults) else fault.done_ns + round(SETTLED_S * NS)
+        until_ns = (
+            faults[index + 1].start_ns
+            if index + 1 < len(faults)
+            else fault.done_ns + round(ATTRIBUTION_WINDOW_S * NS_PER_S)
+        )
         wins = [event.time_ns for event in events if event.event == "leader" and event.peer == event.node]
-        # What begins after somebody has taken over is not the effect of the fault, however slow the machine is then.
-        until_ns = min([until_ns, *(win_ns for win_ns in wins if win_ns > fault.begun_ns)])
-        of_fault: list[tuple[Anatomy, int]] = []
-        for call in calls:
-            wait = call.longest_wait(fault.begun_ns, until_ns)
-            if wait is None or wait.length_ns < DISTURBING_NS:
+        # An outage that starts after a new leader has taken over is not caused by the fault.
+        until_ns = min([until_ns, *(win_ns for win_ns in wins if win_ns > fault.start_ns)])
+        candidates: list[tuple[FailoverBreakdown, int]] = []
+        for timeline in timelines:
+            outage = timeline.find_longest_outage(fault.start_ns, until_ns)
+            if outage is None or outage.duration_ns < OUTAGE_NS_MIN:
                 continue
             try:
-                known = Facts(wait, tuple(events), fault, uncertainty_ns, dict(addresses))
-                of_fault.append((split(known), wait.start_ns))
-            except NoFailover as reason:
-                found.why_no_anatomy = str(reason)
-        if of_fault:
-            of_fault.sort(key=lambda pair: -pair[0].gap_ms)
-            found.anatomies.append(of_fault[0][0])
-            found.evidence.begins_s.append(of_fault[0][1] / NS)
-            found.anatomies_of_clients.append([anatomy for anatomy, _ in of_fault])
-    if found.anatomies:
-        found.why_no_anatomy = ""
-    elif faults and not found.why_no_anatomy:
-        found.why_no_anatomy = "no client waited noticeably"
+                context = OutageContext(outage, tuple(events), fault, uncertainty_ns, dict(addresses))
+                candidates.append((split_outage(context), outage.start_ns))
+            except NoFailoverError as reason:
+                scenario.no_breakdown_reason = str(reason)
+        if candidates:
+            candidates.sort(key=lambda pair: -pair[0].gap_ms)
+            scenario.breakdowns.append(candidates[0][0])
+            scenario.plot_data.outage_starts_s.append(candidates[0][1] / NS_PER_S)
+            scenario.client_breakdowns.append([breakdown for breakdown, _ in candidates])
+    if scenario.breakdowns:
+        scenario.no_breakdown_reason = ""
+    elif faults and not scenario.no_breakdown_reason:
+        scenario.no_breakdown_reason = "no client saw a significant outage"
 
 
-def answers_of(calls: Sequence[Calls], zero_ns: int) -> list[Answer]:
-    """The answers of all clients, in the order of time."""
-    found = [
-        Answer((at_ns - zero_ns) / NS, rtt_ns / MS, call.client) for call in calls for at_ns, rtt_ns in call.answers
+def collect_replies(timelines: Sequence[ClientTimeline], origin_ns: int) -> list[ReplySample]:
+    """Return the replies of all clients in time order, with times relative to `origin_ns`."""
+    replies = [
+        ReplySample((time_ns - origin_ns) / NS_PER_S, rtt_ns / NS_PER_MS, timeline.client)
+        for timeline in timelines
+        for time_ns, rtt_ns in timeline.replies
     ]
-    return sorted(found, key=lambda answer: answer.at_s)
+    return sorted(replies, key=lambda reply: reply.time_s)
 
 
-def lanes_of(
+def build_lanes(
     events: Sequence[Event],
     nodes: Sequence[int],
     start_s: float,
     stop_s: float,
-    zero_ns: int,
+    origin_ns: int,
 ) -> dict[str, list[Span]]:
-    """Whom each node followed, by its own word. What is not known is left out."""
+    """Build a lane for each node that shows its reported leader over time, omitting periods without data."""
     lanes: dict[str, list[Span]] = {}
     for node in nodes:
         spans: list[Span] = []
@@ -136,14 +160,14 @@ def lanes_of(
         for event in events:
             if event.node != node or event.event not in ("leader", "started"):
                 continue
-            at_s = (event.time_ns - zero_ns) / NS
-            told = -1 if event.event == "started" or event.peer is None else event.peer
-            if at_s > since_s and told != leader:
+            time_s = (event.time_ns - origin_ns) / NS_PER_S
+            reported_leader = -1 if event.event == "started" or event.peer is None else event.peer
+            if time_s > since_s and reported_leader != leader:
                 if leader is not None:
-                    spans.append(Span(since_s, min(at_s, stop_s), leader))
-                since_s = at_s
-            leader = told
-            if at_s >= stop_s:
+                    spans.append(Span(since_s, min(time_s, stop_s), leader))
+                since_s = time_s
+            leader = reported_leader
+            if time_s >= stop_s:
                 break
         if since_s < stop_s and leader is not None:
             spans.append(Span(since_s, stop_s, leader))
@@ -151,43 +175,45 @@ def lanes_of(
     return lanes
 
 
-def lanes_of_equals(nodes: Sequence[int], start_s: float, stop_s: float) -> dict[str, list[Span]]:
-    """The same where nobody leads: each node follows itself."""
+def build_leaderless_lanes(nodes: Sequence[int], start_s: float, stop_s: float) -> dict[str, list[Span]]:
+    """Build lanes for a leaderless engine, in which each node is shown as its own leader."""
     return {str(node): [Span(start_s, stop_s, node)] for node in nodes}
 
 
-def cover(lane: list[Span], start_s: float, stop_s: float, what: int) -> list[Span]:
-    """A lane in which [start, stop) is `what`."""
-    found = []
+def overlay_span(lane: list[Span], start_s: float, stop_s: float, state: int) -> list[Span]:
+    """Return a copy of `lane` with the interval `[start_s, stop_s)` set to `state`."""
+    spans = []
     for span in lane:
         if span.start_s < start_s:
-            found.append(Span(span.start_s, min(span.stop_s, start_s), span.leader))
+            spans.append(Span(span.start_s, min(span.stop_s, start_s), span.leader))
         if span.stop_s > stop_s:
-            found.append(Span(max(span.start_s, stop_s), span.stop_s, span.leader))
+            spans.append(Span(max(span.start_s, stop_s), span.stop_s, span.leader))
     end_s = max((span.stop_s for span in lane), default=stop_s)
     if start_s < end_s:
-        found.append(Span(start_s, min(stop_s, end_s), what))
-    return sorted(found, key=lambda span: span.start_s)
+        spans.append(Span(start_s, min(stop_s, end_s), state))
+    return sorted(spans, key=lambda span: span.start_s)
 
 
-def _begin(calls: Sequence[Calls]) -> int:
-    return min((at_ns - rtt_ns for call in calls for at_ns, rtt_ns in call.answers[:1]), default=0)
+def _find_first_request_ns(timelines: Sequence[ClientTimeline]) -> int:
+    return min((time_ns - rtt_ns for timeline in timelines for time_ns, rtt_ns in timeline.replies[:1]), default=0)
 
 
-_STILL = {"kill": DOWN, "stop": DOWN, "power": DOWN, "freeze": FROZEN}
+_LANE_STATE_BY_FAULT = {"kill": DOWN, "stop": DOWN, "power-loss": DOWN, "pause": PAUSED}
 
 
-def _overlay(evidence: Evidence, blow: Blow, events: Sequence[Event], zero_ns: int) -> None:
-    """A dead process does not say that it is dead, and a frozen one not that it does not move."""
-    what = _STILL.get(blow.fault.kind)
-    if what is None:
+def _overlay_fault(plot_data: PlotData, injected: InjectedFault, events: Sequence[Event], origin_ns: int) -> None:
+    """Mark the periods in which nodes were down or paused, which their own events cannot show."""
+    state = _LANE_STATE_BY_FAULT.get(injected.fault.kind)
+    if state is None:
         return
-    for node in blow.fault.nodes:
-        back_ns = [
+    for node in injected.fault.nodes:
+        recovery_times_ns = [
             event.time_ns
             for event in events
-            if event.node == node and event.time_ns > blow.done_ns and (what == FROZEN or event.event == "started")
+            if event.node == node and event.time_ns > injected.done_ns and (state == PAUSED or event.event == "started")
         ]
-        mended_ns = float("inf") if blow.mended_ns is None else blow.mended_ns
-        lane, start_s = evidence.lanes.get(str(node), []), (blow.done_ns - zero_ns) / NS
-        evidence.lanes[str(node)] = cover(lane, start_s, (min(back_ns, default=mended_ns) - zero_ns) / NS, what)
+        healed_ns = float("inf") if injected.healed_ns is None else injected.healed_ns
+        lane, start_s = plot_data.lanes.get(str(node), []), (injected.done_ns - origin_ns) / NS_PER_S
+        plot_data.lanes[str(node)] = overlay_span(
+            lane, start_s, (min(recovery_times_ns, default=healed_ns) - origin_ns) / NS_PER_S, state
+        )

@@ -1,4 +1,4 @@
-"""What a console has shown, as an SVG picture that loads nothing from anywhere."""
+"""Export of console output as a self-contained SVG image."""
 
 import re
 from pathlib import Path
@@ -23,20 +23,20 @@ THEME: Final = TerminalTheme(
         (214, 221, 228),
     ],
 )
-"""Dark and calm: readable on a light and on a dark page."""
+"""A muted dark theme that is legible on both light and dark pages."""
 
 _FONT_FACE: Final = re.compile(r"@font-face \{.*?\n\s*\}\s*", re.DOTALL)
-_FAMILY: Final = re.compile(r"font-family: (Fira Code, monospace|arial)")
+_FONT_FAMILY: Final = re.compile(r"font-family: (Fira Code, monospace|arial)")
 
 
-def save_picture(console: Console, path: Path, title: str) -> None:
-    """Write what `console` (made with record=True) has shown.
+def save_svg(console: Console, path: Path, title: str) -> None:
+    """Save the output of `console`, which must have been created with `record=True`.
 
     Raises:
-        OSError: the file cannot be written.
+        OSError: The file could not be written.
     """
     text = console.export_svg(title=title, theme=THEME, clear=False, unique_id="paxos")
-    text = _FAMILY.sub(f"font-family: {FONTS}", _FONT_FACE.sub("", text))
+    text = _FONT_FAMILY.sub(f"font-family: {FONTS}", _FONT_FACE.sub("", text))
     lines = [line.rstrip() for line in text.splitlines()]
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text("\n".join(lines) + "\n", encoding="utf-8")

@@ -1,4 +1,4 @@
-"""What a report says."""
+"""The data model of experiment reports."""
 
 import statistics
 from collections.abc import Mapping
@@ -7,21 +7,21 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.admin.consistency_check import LEADERLESS, Check, Verdict, worst_of
+from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES, CheckResult, Verdict, worst_verdict
 from paxos_twisted.checker.failover import breakdown
-from paxos_twisted.checker.failover.breakdown import Anatomy
-from paxos_twisted_lab.faults import Blow
+from paxos_twisted.checker.failover.breakdown import FailoverBreakdown
+from paxos_twisted_lab.faults import InjectedFault
 
 OK, VIOLATION, UNKNOWN, MISSED, SKIPPED = Verdict
-WORDS = {
-    OK: "Nothing was lost, nothing was done twice, all replicas are equal.",
+VERDICT_MESSAGES = {
+    OK: "No requests were lost or duplicated, and all replicas agree.",
     VIOLATION: "A property was VIOLATED.",
-    UNKNOWN: "Not everything could be judged.",
-    MISSED: "Nothing was lost or done twice, but clients waited longer than promised.",
+    UNKNOWN: "Some checks were inconclusive.",
+    MISSED: "No requests were lost or duplicated, but an outage limit was exceeded.",
 }
 
-COLOURS = {
-    breakdown.BEFORE: "#d7dce2",
+PHASE_COLORS = {
+    breakdown.BEFORE_FAULT: "#d7dce2",
     breakdown.DOWN: "#6b7280",
     breakdown.DETECT: "#c8553d",
     breakdown.ELECT: "#e9a23b",
@@ -31,170 +31,173 @@ COLOURS = {
     breakdown.RECONNECT: "#5c8fd6",
     breakdown.FIRST_COMMIT: "#2b5c8a",
 }
-"""Of the phases, everywhere in the report; told apart also without red and green, and in print."""
+"""Phase colors, chosen to be distinguishable in print and with red-green color blindness."""
 
-DOWN, FROZEN = -2, -3
-"""Instead of a leader in a lane: the node's process is not there, or does not move."""
+DOWN, PAUSED = -2, -3
+"""Sentinel values of `Span.leader` for a node that is down or paused."""
+
+HEALED_LABEL = "healed"
+"""The text of the annotation that marks the end of a fault."""
 
 
 @dataclass
-class Strike:
-    """One fault, and what clients felt of it."""
+class FaultImpact:
+    """An injected fault and its effect on clients."""
 
     name: str
-    """In the words of the catalogue."""
-    at: str
-    """When it came, as node logs write it."""
-    blow: Blow
-    led: tuple[int, int]
-    """Who led before, and in which round."""
+    """The fault's name in the catalog."""
+    timestamp: str
+    """UTC time of the injection, formatted as in node logs."""
+    injected: InjectedFault
+    previous_leader: tuple[int, int]
+    """The leader and its round before the fault."""
     is_served: bool = False
-    """Clients were served again before it was mended."""
+    """Whether clients were confirmed to be served before the fault was healed."""
     gap_ms: float = 0.0
-    """The longest time that a client waited for an answer because of it."""
-    repair_gap_ms: float = 0.0
-    """The same while it was mended; 0 when clients were not served before that anyway."""
+    """The longest client outage that the fault caused."""
+    heal_gap_ms: float = 0.0
+    """The longest client outage during healing, or 0 if `is_served` is False."""
     leader_changed: bool = False
 
 
 @dataclass
-class Answer:
-    """One answer of one client."""
+class ReplySample:
+    """The arrival time and latency of one reply."""
 
-    at_s: float
-    """When it came, on the scenario's clock."""
+    time_s: float
+    """Arrival time relative to the origin of the plot."""
     rtt_ms: float
     client: str
 
 
 @dataclass
-class Mark:
-    """A moment that plots show."""
+class Annotation:
+    """A labeled instant in a plot."""
 
-    at_s: float
+    time_s: float
     text: str
 
 
 @dataclass
 class Span:
-    """A piece of a node's lane."""
+    """An interval during which a node's view of the leader did not change."""
 
     start_s: float
     stop_s: float
     leader: int
-    """Whom the node followed; -1: nobody; DOWN, FROZEN."""
+    """The leader's ID, -1 if the node knew of no leader, or `DOWN` or `PAUSED`."""
 
 
 @dataclass
-class Evidence:
-    """What plots are made from. Second 0 is the first fault, or the beginning of the load."""
+class PlotData:
+    """Input for the plots. Time 0 is the first fault or, without faults, the start of the load."""
 
-    answers: list[Answer] = field(default_factory=list)
-    marks: list[Mark] = field(default_factory=list)
+    replies: list[ReplySample] = field(default_factory=list)
+    annotations: list[Annotation] = field(default_factory=list)
     lanes: dict[str, list[Span]] = field(default_factory=dict)
-    begins_s: list[float] = field(default_factory=list)
-    """When the wait of each of the scenario's anatomies began."""
+    outage_starts_s: list[float] = field(default_factory=list)
+    """Start time of the outage for each of the scenario's breakdowns."""
 
 
 @dataclass
-class Scenario:
-    """What one scenario has shown."""
+class ScenarioResult:
+    """The results of one scenario."""
 
     name: str
     title: str
     verdict: Verdict = OK
-    checks: list[Check] = field(default_factory=list)
+    checks: list[CheckResult] = field(default_factory=list)
     clients: list[dict[str, Any]] = field(default_factory=list)
-    """The lab's table, a row for each client."""
+    """Latency statistics: one row per client, followed by the total."""
     gap_ms: float | None = None
     timeout_share: float | None = None
     leader_changes: int | None = None
-    anatomies: list[Anatomy] = field(default_factory=list)
-    """Of the client that waited longest, for each fault."""
-    anatomies_of_clients: list[list[Anatomy]] = field(default_factory=list)
-    """Of all clients, for each fault."""
-    why_no_anatomy: str = ""
+    breakdowns: list[FailoverBreakdown] = field(default_factory=list)
+    """The breakdown of the longest client outage for each failover."""
+    client_breakdowns: list[list[FailoverBreakdown]] = field(default_factory=list)
+    """The breakdowns of all affected clients for each failover."""
+    no_breakdown_reason: str = ""
     events: list[dict[str, Any]] = field(default_factory=list)
-    """What a story wants to be known of its course."""
-    compared: str = ""
-    """Clients at once beside a client alone, when the run has both."""
-    raw: dict[str, str] = field(default_factory=dict)
-    """Files beside the report, by what they are."""
-    about: dict[str, Any] = field(default_factory=dict)
-    strikes: list[Strike] = field(default_factory=list)
-    """What was done to the nodes, one after the other."""
+    """Custom events that the experiment script recorded."""
+    comparison: str = ""
+    """A latency comparison with the single-client scenario, or "" if there is none."""
+    artifacts: dict[str, str] = field(default_factory=dict)
+    """Paths of related files, by description."""
+    metadata: dict[str, Any] = field(default_factory=dict)
+    faults: list[FaultImpact] = field(default_factory=list)
+    """The injected faults, in order."""
     counts: dict[str, int] = field(default_factory=dict)
-    """How many requests were answered, refused …"""
+    """Counts of requests by outcome, and of checked operations and windows."""
     reconnects: dict[str, int] = field(default_factory=dict)
-    """Why clients left a node, and how often."""
-    film: str = ""
-    """A page that plays what happened around the longest wait, or before a property was violated; "": there is none."""
+    """Number of client reconnections by cause."""
+    recording: str = ""
+    """An HTML recording of the longest outage or of the events before a violation, or "" if there is none."""
     seconds: float | None = None
-    evidence: Evidence = field(default_factory=Evidence)
+    plot_data: PlotData = field(default_factory=PlotData)
 
     @property
-    def film_name(self) -> str:
-        """The file of its film, beside the report; "": there is none."""
-        return f"{self.name.replace(' ', '-')}-film.html" if self.film else ""
+    def recording_name(self) -> str:
+        """The file name of the recording in the report directory, or "" if there is none."""
+        return f"{self.name.replace(' ', '-')}-recording.html" if self.recording else ""
 
     @property
     def median_ms(self) -> float:
-        """Of the waits that faults have caused."""
-        return statistics.median_low(strike.gap_ms for strike in self.strikes) if self.strikes else 0.0
+        """The median outage across all faults."""
+        return statistics.median_low(impact.gap_ms for impact in self.faults) if self.faults else 0.0
 
     @property
     def worst_ms(self) -> float:
-        """The longest of them."""
-        return max((strike.gap_ms for strike in self.strikes), default=0.0)
+        """The longest outage across all faults."""
+        return max((impact.gap_ms for impact in self.faults), default=0.0)
 
 
 @dataclass
-class Run:
-    """Everything that belongs into one report."""
+class Report:
+    """The results of one or more scenarios, and the environment in which they ran."""
 
     name: str
     title: str
-    scenarios: list[Scenario]
-    facts: dict[str, str] = field(default_factory=dict)
-    """Versions, machines, settings."""
+    scenarios: list[ScenarioResult]
+    environment: dict[str, str] = field(default_factory=dict)
+    """Version and host information."""
     settings: str = ""
-    """The cluster's configuration."""
+    """The contents of the cluster's configuration file."""
 
     @property
     def verdict(self) -> Verdict:
-        """Of all scenarios together."""
-        return worst_of(one.verdict for one in self.scenarios) if self.scenarios else UNKNOWN
+        """The worst verdict of any scenario, or `UNKNOWN` if there are none."""
+        return worst_verdict(scenario.verdict for scenario in self.scenarios) if self.scenarios else UNKNOWN
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether the engine has no leader that could change."""
-        return self.facts.get("engine") in LEADERLESS
+        """Whether the cluster ran a leaderless engine."""
+        return self.environment.get("engine") in LEADERLESS_ENGINES
 
     def as_json(self) -> dict[str, Any]:
-        """Without the points of plots: they stand in the histories."""
+        """Return the report as a JSON-serializable dict, without per-request data."""
         scenarios = []
-        for one in self.scenarios:
-            hidden = ("checks", "strikes", "evidence", "anatomies", "anatomies_of_clients", "film")
-            told = {item.name: getattr(one, item.name) for item in fields(one) if item.name not in hidden}
-            told["film"] = one.film_name
-            told["checks"] = msgspec.to_builtins(one.checks)
-            told["strikes"] = msgspec.to_builtins(one.strikes)
-            told["anatomies"] = [anatomy_json(anatomy) for anatomy in one.anatomies]
-            told["leader_timeline"] = {
-                node: [asdict(span) for span in spans] for node, spans in one.evidence.lanes.items()
+        for scenario in self.scenarios:
+            excluded = ("checks", "faults", "plot_data", "breakdowns", "client_breakdowns", "recording")
+            entry = {item.name: getattr(scenario, item.name) for item in fields(scenario) if item.name not in excluded}
+            entry["recording"] = scenario.recording_name
+            entry["checks"] = msgspec.to_builtins(scenario.checks)
+            entry["faults"] = msgspec.to_builtins(scenario.faults)
+            entry["breakdowns"] = [breakdown_to_json(failover) for failover in scenario.breakdowns]
+            entry["leader_timeline"] = {
+                node: [asdict(span) for span in spans] for node, spans in scenario.plot_data.lanes.items()
             }
-            scenarios.append(told)
-        facts: Mapping[str, Any] = {"run": self.name, "verdict": self.verdict, "facts": self.facts}
-        return {**facts, "settings": self.settings, "scenarios": scenarios}
+            scenarios.append(entry)
+        header: Mapping[str, Any] = {"run": self.name, "verdict": self.verdict, "environment": self.environment}
+        return {**header, "settings": self.settings, "scenarios": scenarios}
 
 
-def anatomy_json(anatomy: Anatomy) -> dict[str, Any]:
-    """An anatomy with its sums."""
+def breakdown_to_json(failover: FailoverBreakdown) -> dict[str, Any]:
+    """Return a breakdown and its derived totals as a JSON-serializable dict."""
     return {
-        **asdict(anatomy),
-        "phases_ms": {phase: round(ms, 3) for phase, ms in anatomy.phases_ms.items()},
-        "timers_ms": {timer: round(ms, 3) for timer, ms in anatomy.timers_ms.items()},
-        "timer_share": round(anatomy.timer_share, 4),
-        "remainder_ms": round(anatomy.remainder_ms, 3),
-        "is_explained": anatomy.is_explained,
+        **asdict(failover),
+        "phases_ms": {phase: round(ms, 3) for phase, ms in failover.phases_ms.items()},
+        "timers_ms": {timer: round(ms, 3) for timer, ms in failover.timers_ms.items()},
+        "timer_share": round(failover.timer_share, 4),
+        "remainder_ms": round(failover.remainder_ms, 3),
+        "is_explained": failover.is_explained,
     }

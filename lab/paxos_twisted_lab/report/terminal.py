@@ -1,4 +1,4 @@
-"""The report on a terminal: step by step while a story is played, and at its end."""
+"""Terminal output for experiments: progress while they run, and a final summary."""
 
 import contextlib
 import statistics
@@ -16,90 +16,91 @@ from rich.rule import Rule
 from rich.table import Table
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import Happening
-from paxos_twisted.admin.consistency_check import MARKS, Check, Statuses
-from paxos_twisted.checker.failover.breakdown import NAMES, PHASES
-from paxos_twisted.cli.tables import STYLES, checks_table, cluster_screen, duration
-from paxos_twisted.observability.trace_templates import event_sentence
+from paxos_twisted.admin.admin_client import NodeEvent
+from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Statuses
+from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
+from paxos_twisted.cli.tables import VERDICT_STYLES, format_elapsed, render_checks, render_cluster_status
+from paxos_twisted.observability.trace_templates import describe_event
 from paxos_twisted_client.cli.latency_table import LatencyTable
 from paxos_twisted_lab import faults
-from paxos_twisted_lab.experiment import Play, Show
-from paxos_twisted_lab.report.model import WORDS, Scenario, Strike
-from paxos_twisted_lab.report.timeline import BLOCKS, Timeline, bars, first_answer_ms, make_timeline
+from paxos_twisted_lab.experiment import Experiment, Reporter
+from paxos_twisted_lab.report.model import VERDICT_MESSAGES, FaultImpact, ScenarioResult
+from paxos_twisted_lab.report.timeline import BLOCKS, Timeline, find_first_reply_ms, make_timeline, render_bars
 
 WIDTH: Final = 100
-ROWS: Final = 3
-"""Height of the bars."""
+CHART_ROWS: Final = 3
+"""Height of the throughput chart, in rows."""
 
 BARS_MAX: Final = 60
-"""Of a row with one bar for each fault."""
+"""Maximum number of faults in the outage sparkline."""
 
 LINES_SHOWN: Final = 25
-"""Of a violation; all of them are in the report."""
+"""Maximum number of lines to print per check. The report files contain the full text."""
 
-LINE_EVERY_S: Final = 15.0
-"""Where nothing may move, a line this often."""
+PROGRESS_INTERVAL_S: Final = 15.0
+"""Interval between progress lines when the output is not a terminal."""
 
 
-class Screen(Show):
-    """Every step for people. What moves is drawn on stderr, so stdout holds the story only."""
+class StepReporter(Reporter):
+    """A reporter that prints every step. Spinners use a separate console, so that stdout stays clean."""
 
     is_detailed = True
 
-    def __init__(self, out: Console, moving: Console) -> None:
-        self._out = out
-        self._moving = moving
-        self._strikes = 0
-        """Told already."""
+    def __init__(self, console: Console, status_console: Console) -> None:
+        self._console = console
+        self._status_console = status_console
+        self._reported_faults = 0
+        """Number of faults that have already been reported."""
 
-    def opened(self, title: str, text: str) -> None:
-        """The title."""
-        said = Text.assemble(("Paxos-Twisted", "bold"), f"  {title}\n", (text, "dim"))
-        self._out.print(Panel(said, box=box.ROUNDED, border_style="cyan", padding=(0, 2), expand=True))
+    def print_banner(self, title: str, text: str) -> None:
+        """Print the opening banner."""
+        content = Text.assemble(("Paxos-Twisted", "bold"), f"  {title}\n", (text, "dim"))
+        self._console.print(Panel(content, box=box.ROUNDED, border_style="cyan", padding=(0, 2), expand=True))
 
-    def doing(self, what: str) -> contextlib.AbstractContextManager[object]:
-        """A spinner."""
-        if not self._moving.is_terminal:
+    def track_step(self, description: str) -> contextlib.AbstractContextManager[object]:
+        """Show a spinner during the step, if the output is a terminal."""
+        if not self._status_console.is_terminal:
             return contextlib.nullcontext()
-        return self._moving.status(Text(what), spinner="dots", spinner_style="cyan")
+        return self._status_console.status(Text(description), spinner="dots", spinner_style="cyan")
 
-    def done(self, what: str, seen: str = "") -> None:
-        """A check mark."""
-        self._out.print(Text.assemble(("✓ ", "bold green"), (what, "bold"), ("  " + seen, "dim") if seen else ""))
+    def on_step(self, description: str, detail: str = "") -> None:
+        """Print the step with a check mark."""
+        self._console.print(
+            Text.assemble(("✓ ", "bold green"), (description, "bold"), ("  " + detail, "dim") if detail else "")
+        )
 
-    def said(self, text: str) -> None:
-        """As it is."""
-        self._out.print(Text(f"  {text}"), soft_wrap=True)
+    def content(self, text: str) -> None:
+        self._console.print(Text(f"  {text}"), soft_wrap=True)
 
-    def nodes(self, name: str, statuses: Statuses) -> None:
-        """The nodes' table."""
-        self._out.print(Padding(cluster_screen(name, statuses), (0, 0, 0, 2)))
+    def on_statuses(self, name: str, statuses: Statuses) -> None:
+        """Print the node table."""
+        self._console.print(Padding(render_cluster_status(name, statuses), (0, 0, 0, 2)))
 
-    def proved(self, title: str, play: Play, checks: Sequence[Check]) -> None:
-        """What came of the faults since the last time, and the verdicts."""
-        scene = play.finish().scenarios[0]
-        told, self._strikes = scene.strikes[self._strikes :], len(scene.strikes)
-        if told and play.record.calls:
-            self._out.print(Padding(clients_table(scene), (0, 0, 1, 2)))
-        for strike in told:
-            self._section(f"{strike.name.capitalize()}: node {_nodes(strike)}", strike_screen(play, strike))
-        self._section(title, checks_table(checks))
+    def on_verified(self, title: str, experiment: Experiment, checks: Sequence[CheckResult]) -> None:
+        """Print the impact of the faults since the last call, followed by the check results."""
+        scenario = experiment.finish().scenarios[0]
+        new_faults, self._reported_faults = scenario.faults[self._reported_faults :], len(scenario.faults)
+        if new_faults and experiment.observations.timelines:
+            self._console.print(Padding(render_client_table(scenario), (0, 0, 1, 2)))
+        for impact in new_faults:
+            self._print_section(f"Fault {impact.name}: node {_format_nodes(impact)}", render_fault(experiment, impact))
+        self._print_section(title, render_checks(checks))
 
-    def _section(self, title: str, content: RenderableType) -> None:
-        self._out.print(Rule(Text(f" {title} ", "bold"), style="dim", align="left"))
-        self._out.print(Padding(content, (0, 0, 1, 2)))
+    def _print_section(self, title: str, content: RenderableType) -> None:
+        self._console.print(Rule(Text(f" {title} ", "bold"), style="dim", align="left"))
+        self._console.print(Padding(content, (0, 0, 1, 2)))
 
 
-class Progress(Show):
-    """A long story: a live screen on a terminal, else a line now and then. On stderr."""
+class ProgressReporter(Reporter):
+    """A reporter for long runs, with a live progress bar on a terminal and periodic lines otherwise."""
 
     def __init__(self, console: Console, rounds: int | None) -> None:
         self._console = console
         self._rounds = rounds
         self._live = Live(console=console, auto_refresh=False, transient=True)
-        self._line_at = time.monotonic() + LINE_EVERY_S
+        self._next_line_at = time.monotonic() + PROGRESS_INTERVAL_S
 
-    def __enter__(self) -> "Progress":
+    def __enter__(self) -> "ProgressReporter":
         if self._console.is_terminal:
             self._live.start()
         return self
@@ -107,107 +108,129 @@ class Progress(Show):
     def __exit__(self, *_: object) -> None:
         self._live.stop()
 
-    def progress(self, play: Play) -> None:
-        """One more fault was mended."""
-        scene, load = play.scene, play.load
-        done = len(scene.strikes)
-        of = "" if self._rounds is None else f"/{self._rounds:,}"
-        text = f"{done:,}{of} faults in {duration(play.seconds)}, {load.answered:,} requests answered"
+    def on_healed(self, experiment: Experiment) -> None:
+        """Update the progress display."""
+        scenario, load = experiment.scenario, experiment.load
+        fault_count = len(scenario.faults)
+        total_suffix = "" if self._rounds is None else f"/{self._rounds:,}"
+        text = (
+            f"{fault_count:,}{total_suffix} faults in {format_elapsed(experiment.elapsed_s)}, "
+            f"{load.completed:,} requests completed"
+        )
         if self._console.is_terminal:
             bar = Table.grid(padding=(0, 1))
-            bar.add_row(ProgressBar(self._rounds, done, width=40), Text(text, "dim"))
-            self._live.update(Group(bar, strikes_table(scene)), refresh=True)
-        elif time.monotonic() >= self._line_at:
-            self._line_at = time.monotonic() + LINE_EVERY_S
-            self._console.print(f"{text}, worst wait {scene.worst_ms:,.0f} ms", highlight=False, soft_wrap=True)
+            bar.add_row(ProgressBar(self._rounds, fault_count, width=40), Text(text, "dim"))
+            self._live.update(Group(bar, render_fault_table(scenario)), refresh=True)
+        elif time.monotonic() >= self._next_line_at:
+            self._next_line_at = time.monotonic() + PROGRESS_INTERVAL_S
+            self._console.print(f"{text}, longest outage {scenario.worst_ms:,.0f} ms", highlight=False, soft_wrap=True)
 
 
-def ending(scene: Scenario, *, is_brief: bool = False, is_interrupted: bool = False) -> Group:
-    """The last word. `is_brief`: all but the verdict was shown already. What came after the last proof of a story that
-    was interrupted was not checked."""
+def render_summary(scenario: ScenarioResult, *, is_brief: bool = False, is_interrupted: bool = False) -> Group:
+    """Render the final summary of a scenario.
+
+    Args:
+        scenario: The results.
+        is_brief: Omit the tables, because they have already been printed.
+        is_interrupted: Report an interruption instead of a verdict, because the end of the history is unchecked.
+    """
     parts: list[RenderableType] = []
     if not is_brief:
-        if scene.strikes:
-            parts += [strikes_table(scene), waits_table(scene), Text()]
-        ends = ("answered", "refused", "unknown")
-        if counts := ", ".join(f"{scene.counts[end]:,} {end}" for end in ends if scene.counts.get(end)):
+        if scenario.faults:
+            parts += [render_fault_table(scenario), render_outage_table(scenario), Text()]
+        outcomes = ("completed", "rejected", "unknown")
+        if counts := ", ".join(
+            f"{scenario.counts[outcome]:,} {outcome}" for outcome in outcomes if scenario.counts.get(outcome)
+        ):
             parts += [Text(f"requests: {counts}", "dim"), Text()]
-        parts += [checks_table(_shortened(scene.checks)), Text()]
-    mark, style, words = MARKS[scene.verdict], STYLES[scene.verdict], WORDS[scene.verdict]
+        parts += [render_checks(_truncate_checks(scenario.checks)), Text()]
+    symbol, style, message = (
+        VERDICT_SYMBOLS[scenario.verdict],
+        VERDICT_STYLES[scenario.verdict],
+        VERDICT_MESSAGES[scenario.verdict],
+    )
     if is_interrupted:
-        mark, style, words = "!", "yellow", f"interrupted after {len(scene.strikes):,} faults"
-    seed = f", seed {scene.about['seed']}" if "seed" in scene.about else ""
-    said = Text.assemble((f"{mark} {words}", f"bold {style}"), (f"  {duration(scene.seconds or 0.0)}{seed}", "dim"))
-    parts.append(Panel(said, box=box.ROUNDED, border_style=style, padding=(0, 2)))
-    parts += [Text(f"{name}: {place}", "dim") for name, place in scene.raw.items()]
+        symbol, style, message = "!", "yellow", f"interrupted after {len(scenario.faults):,} faults"
+    seed = f", seed {scenario.metadata['seed']}" if "seed" in scenario.metadata else ""
+    content = Text.assemble(
+        (f"{symbol} {message}", f"bold {style}"), (f"  {format_elapsed(scenario.seconds or 0.0)}{seed}", "dim")
+    )
+    parts.append(Panel(content, box=box.ROUNDED, border_style=style, padding=(0, 2)))
+    parts += [Text(f"{name}: {path}", "dim") for name, path in scenario.artifacts.items()]
     return Group(*parts)
 
 
-def clients_table(scene: Scenario) -> Group:
+def render_client_table(scenario: ScenarioResult) -> Group:
     """Render the latency statistics of each client."""
     table = LatencyTable(max_decimals=2)
-    for row in scene.clients:
+    for row in scenario.clients:
         times_ms = [row[key] for key in ("mean", "min", "max", "median", "stdev", "p99", "gap_ms")]
-        table.add_row(str(row["client"]), row["count"], times_ms, style="bold" if row is scene.clients[-1] else "")
-    causes = ", ".join(f"{count} × {cause.replace('_', ' ')}" for cause, count in scene.reconnects.items())
+        table.add_row(str(row["client"]), row["count"], times_ms, style="bold" if row is scenario.clients[-1] else "")
+    causes = ", ".join(f"{count} × {cause.replace('_', ' ')}" for cause, count in scenario.reconnects.items())
     return Group(table, Text(f"round-trip times in ms · reconnections: {causes or 'none'}", "dim"))
 
 
-def strike_screen(play: Play, strike: Strike) -> Group:
-    """Answers around a fault as bars, and what the nodes did to find a new leader."""
-    record, begun_ns = play.record, strike.blow.begun_ns
-    answers_ns = sorted(at_ns for call in record.calls for at_ns, _ in call.answers)
-    later = [event for event in record.events if event.time_ns > begun_ns]
-    wins = [event for event in later if event.event == "leader" and event.peer == event.node]
-    first_ms = first_answer_ms(answers_ns, begun_ns, wins[0].time_ns if wins else begun_ns)
-    serves = [event for event in later if event.event == "first_commit"] or wins
-    told_ms = first_ms if first_ms is not None or not serves else (serves[0].time_ns - begun_ns) / 1e6
+def render_fault(experiment: Experiment, impact: FaultImpact) -> Group:
+    """Render the throughput around a fault and the events of the resulting election."""
+    observations, start_ns = experiment.observations, impact.injected.start_ns
+    reply_times_ns = sorted(time_ns for timeline in observations.timelines for time_ns, _ in timeline.replies)
+    later_events = [event for event in observations.events if event.time_ns > start_ns]
+    wins = [event for event in later_events if event.event == "leader" and event.peer == event.node]
+    first_reply_ms = find_first_reply_ms(reply_times_ns, start_ns, wins[0].time_ns if wins else start_ns)
+    first_commits = [event for event in later_events if event.event == "first_commit"] or wins
+    cutoff_ms = (
+        first_reply_ms
+        if first_reply_ms is not None or not first_commits
+        else (first_commits[0].time_ns - start_ns) / 1e6
+    )
     table = Table.grid(padding=(0, 1))
     table.add_column(justify="right", style="bold", no_wrap=True, min_width=9)
     table.add_column()
-    table.add_row("0.0 ms", Text(f"{strike.name}: node {_nodes(strike)}", "bold red"))
-    for event in later:
-        at_ms = (event.time_ns - begun_ns) / 1e6
-        if wins and event.node == wins[0].node and (told_ms is None or at_ms <= told_ms):
-            what = Happening(event.time_ns, event.event, event.peer, event.rnd, event.cause)
-            table.add_row(f"+{at_ms:.1f} ms", f"node {event.node}: {event_sentence(what, event.node)}")
-    if first_ms is not None:
-        table.add_row(f"+{first_ms:.1f} ms", Text("the next request is answered", "bold green"))
-    if not answers_ns:
+    table.add_row("0.0 ms", Text(f"{impact.name}: node {_format_nodes(impact)}", "bold red"))
+    for event in later_events:
+        offset_ms = (event.time_ns - start_ns) / 1e6
+        if wins and event.node == wins[0].node and (cutoff_ms is None or offset_ms <= cutoff_ms):
+            node_event = NodeEvent(event.time_ns, event.event, event.peer, event.rnd, event.cause)
+            table.add_row(f"+{offset_ms:.1f} ms", f"node {event.node}: {describe_event(node_event, event.node)}")
+    if first_reply_ms is not None:
+        table.add_row(f"+{first_reply_ms:.1f} ms", Text("the next request completes", "bold green"))
+    if not reply_times_ns:
         return Group(table)
-    told = ("The longest time that any client waited for an answer: ", (f"{strike.gap_ms:.0f} ms", "bold"), ".")
-    lines = timeline_lines(make_timeline(answers_ns, begun_ns, first_ms), strike.blow.fault.kind, first_ms)
-    return Group(*lines, table, Text(), Text.assemble(*told))
+    summary = ("Longest client outage: ", (f"{impact.gap_ms:.0f} ms", "bold"), ".")
+    lines = render_timeline(
+        make_timeline(reply_times_ns, start_ns, first_reply_ms), impact.injected.fault.kind, first_reply_ms
+    )
+    return Group(*lines, table, Text(), Text.assemble(*summary))
 
 
-def timeline_lines(timeline: Timeline, kind: str, first_ms: float | None) -> list[Text]:
-    """The bars, with the gap in red and marks below."""
+def render_timeline(timeline: Timeline, kind: str, first_reply_ms: float | None) -> list[Text]:
+    """Render the throughput chart, with the outage highlighted and labeled on the axis."""
     gap = range(*timeline.gap)
-    rest = len(timeline.counts) - gap.stop
-    axis = Text.assemble(("─" * gap.start, "dim"), ("━" * len(gap), "bold red"), ("─" * rest, "dim"))
-    marks = Text(f"{kind} ▲".rjust(timeline.event + 1), "bold red")
-    if first_ms is not None and gap and rest:
-        marks.append(" " * (gap.stop - len(marks.plain)) + f"▲ +{first_ms:.0f} ms", "bold green")
-    drawn = [Text(row, "cyan") for row in bars(timeline.counts, ROWS)]
-    return [Text(f"answers per {timeline.bucket_ms} ms", "dim"), *drawn, axis, marks, Text()]
+    trailing = len(timeline.counts) - gap.stop
+    axis = Text.assemble(("─" * gap.start, "dim"), ("━" * len(gap), "bold red"), ("─" * trailing, "dim"))
+    labels = Text(f"{kind} ▲".rjust(timeline.event + 1), "bold red")
+    if first_reply_ms is not None and gap and trailing:
+        labels.append(" " * (gap.stop - len(labels.plain)) + f"▲ +{first_reply_ms:.0f} ms", "bold green")
+    rows = [Text(row, "cyan") for row in render_bars(timeline.counts, CHART_ROWS)]
+    return [Text(f"replies per {timeline.bucket_ms} ms", "dim"), *rows, axis, labels, Text()]
 
 
-def strikes_table(scene: Scenario) -> Table:
-    """How long clients waited, by kind of fault."""
+def render_fault_table(scenario: ScenarioResult) -> Table:
+    """Render outage statistics by fault name."""
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
     table.add_column("fault", no_wrap=True, min_width=16)
-    table.add_column("what is done", style="dim")  # the first to give way on a small terminal
-    for name in ("times", "median wait", "longest", "new leaders"):
+    table.add_column("description", style="dim")  # This column shrinks first on a narrow terminal.
+    for name in ("count", "median gap", "longest", "new leaders"):
         table.add_column(name, justify="right", no_wrap=True, min_width=max(len(name), 8))
-    meanings = {name: harm.meaning for name, harm in {**faults.HARMS, **faults.LEADERLESS_HARMS}.items()}
-    for name in sorted({strike.name for strike in scene.strikes}):
-        strikes = [strike for strike in scene.strikes if strike.name == name]
-        gaps = [strike.gap_ms for strike in strikes]
-        changes = sum(strike.leader_changed for strike in strikes)
+    descriptions = {name: spec.description for name, spec in {**faults.FAULTS, **faults.LEADERLESS_FAULTS}.items()}
+    for name in sorted({impact.name for impact in scenario.faults}):
+        impacts = [impact for impact in scenario.faults if impact.name == name]
+        gaps = [impact.gap_ms for impact in impacts]
+        changes = sum(impact.leader_changed for impact in impacts)
         table.add_row(
             name,
-            meanings[name],
-            f"{len(strikes):,}",
+            descriptions[name],
+            f"{len(impacts):,}",
             f"{statistics.median_low(gaps):,.0f} ms",
             f"{max(gaps):,.0f} ms",
             Text(f"{changes:,}", "yellow" if changes and name.endswith("follower") else ""),
@@ -215,42 +238,44 @@ def strikes_table(scene: Scenario) -> Table:
     return table
 
 
-def waits_table(scene: Scenario) -> Table:
-    """What the waits consisted of."""
-    facts = Table.grid(padding=(0, 2))
-    facts.add_column(style="dim", no_wrap=True)
-    facts.add_column()
-    latest = [strike.gap_ms for strike in scene.strikes][-BARS_MAX:]
-    facts.add_row("waits", Text.assemble((spark(latest), "cyan"), ("  one bar a fault", "dim")))
-    if scene.anatomies:
-        facts.add_row("spent on", Text.assemble(_phases(scene), ("  medians in ms", "dim")))
-        share = statistics.median(anatomy.timer_share for anatomy in scene.anatomies)
-        facts.add_row("timeouts", Text.assemble((f"{share:.0%}", "bold"), (" of a wait; see --report", "dim")))
-    worst_ms = max(strike.repair_gap_ms for strike in scene.strikes)
-    facts.add_row("return of a node", f"longest wait {worst_ms:.0f} ms")
-    return facts
+def render_outage_table(scenario: ScenarioResult) -> Table:
+    """Render a sparkline of the outages and their median breakdown."""
+    table = Table.grid(padding=(0, 2))
+    table.add_column(style="dim", no_wrap=True)
+    table.add_column()
+    latest = [impact.gap_ms for impact in scenario.faults][-BARS_MAX:]
+    table.add_row("outages", Text.assemble((render_sparkline(latest), "cyan"), ("  one bar per fault", "dim")))
+    if scenario.breakdowns:
+        table.add_row("phases", Text.assemble(_format_phases(scenario), ("  medians in ms", "dim")))
+        share = statistics.median(breakdown.timer_share for breakdown in scenario.breakdowns)
+        table.add_row("timeouts", Text.assemble((f"{share:.0%}", "bold"), (" of an outage; see --report", "dim")))
+    worst_ms = max(impact.heal_gap_ms for impact in scenario.faults)
+    table.add_row("during healing", f"longest outage {worst_ms:.0f} ms")
+    return table
 
 
-def _phases(scene: Scenario) -> str:
-    """What waits consisted of: the phases that occurred in most of them."""
-    lengths = {phase: statistics.median(one.phases_ms[phase] for one in scene.anatomies) for phase in PHASES}
-    return " · ".join(f"{NAMES[phase]} {ms:.0f}" for phase, ms in lengths.items() if ms >= 0.5)
+def _format_phases(scenario: ScenarioResult) -> str:
+    """Format the median duration of each phase, omitting those under 0.5 ms."""
+    lengths = {
+        phase: statistics.median(breakdown.phases_ms[phase] for breakdown in scenario.breakdowns) for phase in PHASES
+    }
+    return " · ".join(f"{PHASE_LABELS[phase]} {ms:.0f}" for phase, ms in lengths.items() if ms >= 0.5)
 
 
-def spark(values: Sequence[float]) -> str:
-    """A row of bars, the highest for the largest value."""
-    top = max(values, default=0.0) or 1.0
-    return "".join(BLOCKS[max(1, round(value / top * 8))] for value in values)
+def render_sparkline(values: Sequence[float]) -> str:
+    """Render values as a sparkline that is scaled to the largest value."""
+    peak = max(values, default=0.0) or 1.0
+    return "".join(BLOCKS[max(1, round(value / peak * 8))] for value in values)
 
 
-def _nodes(strike: Strike) -> str:
-    return ", ".join(map(str, strike.blow.fault.nodes))
+def _format_nodes(impact: FaultImpact) -> str:
+    return ", ".join(map(str, impact.injected.fault.nodes))
 
 
-def _shortened(checks: Sequence[Check]) -> list[Check]:
-    found = []
+def _truncate_checks(checks: Sequence[CheckResult]) -> list[CheckResult]:
+    truncated = []
     for check in checks:
         lines = check.text.splitlines()
-        rest = [f"... and {len(lines) - LINES_SHOWN} more lines"] if len(lines) > LINES_SHOWN else []
-        found.append(Check(check.name, check.verdict, "\n".join([*lines[:LINES_SHOWN], *rest])))
-    return found
+        trailing = [f"... and {len(lines) - LINES_SHOWN} more lines"] if len(lines) > LINES_SHOWN else []
+        truncated.append(CheckResult(check.name, check.verdict, "\n".join([*lines[:LINES_SHOWN], *trailing])))
+    return truncated

@@ -1,4 +1,4 @@
-"""What happened around a fault: answers per moment, as a picture in characters."""
+"""Text histograms of the replies around a fault."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -8,56 +8,68 @@ import msgspec
 BLOCKS: Final = " ▁▂▃▄▅▆▇█"
 BUCKETS_MS: Final = (5, 10, 20, 50, 100, 200, 500, 1000)
 
-ANSWERS_WANTED: Final = 4
-"""In one column, on average: with fewer the bars are ragged."""
+REPLIES_PER_COLUMN_MIN: Final = 4
+"""Minimum average number of replies per column. Fewer would make the chart noisy."""
 
 
 class Timeline(msgspec.Struct, frozen=True):
-    """Answers per column of `bucket_ms`, around an event in column `event`."""
+    """Reply counts in columns of `bucket_ms` around an event."""
 
     bucket_ms: int
     counts: tuple[int, ...]
     event: int
-    """Column in which the event was."""
+    """Index of the column that contains the event."""
     gap: tuple[int, int]
-    """[start, stop): the columns of the silence that the event caused. Answers that were under way when it came still
-    arrive, so it begins at the event or later. Empty: there was none to be seen."""
+    """The half-open range of empty columns that the event caused, which may itself be empty.
+
+    It can start after the event, because replies that were already in flight still arrive.
+    """
 
 
-def make_timeline(answers_ns: Sequence[int], event_ns: int, first_ms: float | None, width: int = 72) -> Timeline:
-    """Count answers (their times, ascending) per column, so that the silence takes up to a sixth of the width, and a
-    column holds a few answers. The event stands in the column after the first third.
+def make_timeline(
+    reply_times_ns: Sequence[int], event_ns: int, first_reply_ms: float | None, width: int = 72
+) -> Timeline:
+    """Bucket replies into columns, with the event one third of the way across.
+
+    The bucket size is chosen so that the outage spans at most a sixth of the width and each column has several replies.
 
     Args:
-        first_ms: from the event to the first answer that comes in spite of it; None: there was none.
+        reply_times_ns: The reply times, in ascending order.
+        event_ns: The time of the event.
+        first_reply_ms: The time from the event to the first reply after recovery, or None if there was none.
+        width: The number of columns.
     """
-    third = width // 3
-    span_ms = (answers_ns[-1] - answers_ns[0]) / 1e6 if answers_ns else 0.0
-    wanted = ((first_ms or 0.0) * 6 / width, span_ms * ANSWERS_WANTED / max(1, len(answers_ns)))
-    bucket_ms = next((size for size in BUCKETS_MS if size >= max(wanted)), BUCKETS_MS[-1])
+    event_column = width // 3
+    span_ms = (reply_times_ns[-1] - reply_times_ns[0]) / 1e6 if reply_times_ns else 0.0
+    lower_bounds = ((first_reply_ms or 0.0) * 6 / width, span_ms * REPLIES_PER_COLUMN_MIN / max(1, len(reply_times_ns)))
+    bucket_ms = next((size for size in BUCKETS_MS if size >= max(lower_bounds)), BUCKETS_MS[-1])
     bucket_ns = bucket_ms * 1_000_000
-    start_ns = event_ns - third * bucket_ns
+    start_ns = event_ns - event_column * bucket_ns
     counts = [0] * width
-    for time_ns in answers_ns:
+    for time_ns in reply_times_ns:
         column = (time_ns - start_ns) // bucket_ns
         if 0 <= column < width:
             counts[column] += 1
-    stop = width if first_ms is None else min(width, int((event_ns + first_ms * 1e6 - start_ns) // bucket_ns))
+    stop = (
+        width if first_reply_ms is None else min(width, int((event_ns + first_reply_ms * 1e6 - start_ns) // bucket_ns))
+    )
     start = stop
-    while start > third and not counts[start - 1]:
+    while start > event_column and not counts[start - 1]:
         start -= 1
-    return Timeline(bucket_ms, tuple(counts), third, (start, stop))
+    return Timeline(bucket_ms, tuple(counts), event_column, (start, stop))
 
 
-def bars(counts: Sequence[int], rows: int) -> list[str]:
-    """The counts as vertical bars of `rows` characters' height, top row first. Nothing but 0 is an empty column."""
-    top = max(counts, default=0) or 1
-    heights = [0 if not count else max(1, round(count * rows * 8 / top)) for count in counts]
+def render_bars(counts: Sequence[int], rows: int) -> list[str]:
+    """Render counts as vertical bars that are `rows` lines tall, top line first. Only a zero count is blank."""
+    peak = max(counts, default=0) or 1
+    heights = [0 if not count else max(1, round(count * rows * 8 / peak)) for count in counts]
     return ["".join(BLOCKS[min(8, max(0, height - 8 * row))] for height in heights) for row in reversed(range(rows))]
 
 
-def first_answer_ms(answers_ns: Sequence[int], kill_ns: int, leads_ns: int) -> float | None:
-    """From the kill to the first answer of the new leader, which leads from `leads_ns` on. Answers that the old one had
-    sent before it died may still arrive after the kill, but they come before that."""
-    after = next((time_ns for time_ns in answers_ns if time_ns >= max(kill_ns, leads_ns)), None)
-    return None if after is None else (after - kill_ns) / 1e6
+def find_first_reply_ms(reply_times_ns: Sequence[int], kill_ns: int, elected_ns: int) -> float | None:
+    """Return the time from the kill to the new leader's first reply, or None if there was none.
+
+    Replies before `elected_ns` are ignored, because the old leader's last replies can arrive after the kill.
+    """
+    reply_ns = next((time_ns for time_ns in reply_times_ns if time_ns >= max(kill_ns, elected_ns)), None)
+    return None if reply_ns is None else (reply_ns - kill_ns) / 1e6

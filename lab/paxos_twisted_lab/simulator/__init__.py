@@ -1,1 +1,1 @@
-""""""
+"""A deterministic simulator that runs production cluster code in virtual time and checks its invariants."""

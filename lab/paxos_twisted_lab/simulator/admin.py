@@ -1,4 +1,4 @@
-"""What the operator of a simulated cluster orders: other members, another version, other users."""
+"""Administrative actions on a simulated cluster: membership changes, upgrades and user management."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -6,81 +6,92 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.protocol.command import Seat, UserChange
-from paxos_twisted_lab.simulator.applications import NEXT
-from paxos_twisted_lab.simulator.trace_filter import listed
+from paxos_twisted.observability.trace_types import Transition
+from paxos_twisted.protocol.command import MemberInfo, UserChange
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
+from paxos_twisted_lab.simulator.trace_filter import format_nodes
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 
 class Operator:
-    """Who types `paxosctl`."""
+    """The simulated counterpart of an administrator running `paxosctl`."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: "SimCluster") -> None:
         self._cluster = cluster
 
-    def prepare(self) -> None:
-        """Ask every node for a recent snapshot, as `paxosctl members` does before a change."""
-        for machine in self._cluster.nodes.values():
-            machine.ask(lambda driver: driver.prepare_transition())
+    def prepare_reconfiguration(self) -> None:
+        """Request a recent snapshot on every node, as `paxosctl member` does before a membership change."""
+        for host in self._cluster.nodes.values():
+            host.run_admin_request(lambda driver: driver.prepare_transition())
 
-    def set_members(self, members: Sequence[NodeId], format_no: int = 0) -> None:
-        """As `paxosctl members set`: let the data directories be members that these nodes have now; with a format, as
-        `upgrade`. Asked again until it is decided."""
+    def set_members(self, members: Sequence[NodeId], format_version: int = 0) -> None:
+        """Propose a reconfiguration, and retry until the epoch ends.
+
+        Args:
+            members: The new members, each identified by its current data directory.
+            format_version: The cluster format version to switch to, or 0 to keep the current one.
+        """
         cluster, membership = self._cluster, self._cluster.membership
-        what = "switch to the format of the next version" if format_no else f"make {listed(members)} the members"
-        format_no = format_no or cluster.model.application.format
+        description = "finalize the upgrade" if format_version else f"change the membership to {format_nodes(members)}"
+        format_version = format_version or cluster.model.application.format
         epoch = membership.epoch
-        seats = tuple(Seat(node, cluster.addresses[node], "", cluster.disk(node).identity) for node in members)
+        member_infos = tuple(
+            MemberInfo(node, cluster.addresses[node], "", cluster.disk(node).storage_id) for node in members
+        )
 
-        def ask() -> None:
+        def submit() -> None:
             if membership.epoch > epoch:
                 return
-            for machine in cluster.nodes.values():
-                is_there = machine.driver is not None and machine.epoch == epoch and not machine.is_frozen
-                is_able = machine.engine is not None and machine.engine.takes_commands and format_no <= machine.version
-                if is_there and is_able:
-                    cluster.tell(machine.node, f"is asked to {what}")
-                    machine.ask(lambda driver: driver.seal(seats, format_no))
+            for host in cluster.nodes.values():
+                is_available = host.driver is not None and host.epoch == epoch and not host.is_paused
+                can_propose = (
+                    host.engine is not None and host.engine.accepts_proposals and format_version <= host.version
+                )
+                if is_available and can_propose:
+                    cluster.trace_change(host.node, f"is asked to {description}", Transition.MEMBERSHIP_CHANGE)
+                    host.run_admin_request(lambda driver: driver.propose_reconfiguration(member_infos, format_version))
                     break
-            cluster.scheduler.after(200, ask)
+            cluster.scheduler.after(200, submit)
 
-        cluster.note(lambda: f"the members shall be {seats!r}")
-        membership.wishes.append(members)
-        ask()
+        cluster.log(lambda: f"membership change requested: {member_infos!r}")
+        membership.requested.append(members)
+        submit()
 
     def change_version(self, node: NodeId, version: int) -> None:
-        """The program of a machine is replaced by one whose newest format this is."""
+        """Restart a node with a release whose newest supported format is `version`."""
         cluster = self._cluster
         cluster.kill(node)
-        cluster.tell(node, "gets the next version" if version == NEXT else "goes back to the version before")
+        cluster.trace_change(
+            node, "is upgraded" if version == NEXT_FORMAT else "is downgraded", Transition.VERSION_CHANGED
+        )
         cluster.nodes[node].version = version
         cluster.restart(node)
 
-    def change_users(self, kind: Any, name: str, rights: tuple[str, ...] = (), bytes_max: int = 0) -> None:
-        """As `paxosctl users`: ordered again until somebody says that it is done."""
+    def change_users(self, kind: Any, name: str, permissions: tuple[str, ...] = (), quota_bytes: int = 0) -> None:
+        """Propose a user change, and retry until a node reports its result."""
         cluster = self._cluster
         now_ms = cluster.scheduler.now_ms
-        change = UserChange(f"{now_ms}-{name}", now_ms, kind, name, rights, bytes_max=bytes_max)
+        change = UserChange(f"{now_ms}-{name}", now_ms, kind, name, permissions, quota_bytes=quota_bytes)
         cluster.invariants.on_request(msgspec.msgpack.encode(change))
-        done: list[str] = []
-        order = (
-            f"give {name} these rights: {', '.join(rights) or 'none'}"
+        results: list[str] = []
+        description = (
+            f"set the permissions of {name} to {', '.join(permissions) or 'none'}"
             if kind == "set"
             else f"{kind.replace('-', ' ')} {name}"
         )
 
-        def ask() -> None:
-            if done:
+        def submit() -> None:
+            if results:
                 return
-            for machine in cluster.nodes.values():
-                engine = machine.engine
-                if machine.driver is not None and engine is not None and engine.takes_commands:
-                    cluster.tell(machine.node, f"is asked to {order}")
-                    machine.ask(lambda driver: driver.change_users(change, done.append))
+            for host in cluster.nodes.values():
+                engine = host.engine
+                if host.driver is not None and engine is not None and engine.accepts_proposals:
+                    cluster.trace_change(host.node, f"is asked to {description}", Transition.USER_CHANGE)
+                    host.run_admin_request(lambda driver: driver.change_users(change, results.append))
                     break
-            cluster.scheduler.after(200, ask)
+            cluster.scheduler.after(200, submit)
 
-        cluster.note(lambda: f"users shall change: {change!r}")
-        ask()
+        cluster.log(lambda: f"user change requested: {change!r}")
+        submit()

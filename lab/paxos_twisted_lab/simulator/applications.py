@@ -1,4 +1,4 @@
-"""The applications in the simulator."""
+"""Applications and workloads for simulated clusters."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -6,74 +6,74 @@ from typing import Any, Final
 import msgspec
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
-from paxos_twisted.apps.generator import Habits
+from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, KeyValueStore, KvOp, KvResult, Put
-from paxos_twisted.apps.model import Rules
+from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.application import Application
 
-ON_PURPOSE: Final = "a mistake on purpose"
+INJECTED_ERROR_MESSAGE: Final = "injected application error"
 
-NEXT: Final = NEWEST + 1
-"""The format of the version that simulated machines may pretend to run."""
+NEXT_FORMAT: Final = LATEST_FORMAT + 1
+"""The format version of a hypothetical next release, used to simulate upgrades."""
 
 
-class NextBank(Bank):
-    """The bank of that version: in the new format a deposit adds one more than was paid in."""
+class NextVersionBank(Bank):
+    """The bank of the hypothetical next release. In the new format, each deposit adds one extra unit."""
 
     def apply(self, op: BankOp, client: int) -> BankResult:
-        """As the format says."""
-        if self.format >= NEXT and op.kind == DEPOSIT:
+        if self.format >= NEXT_FORMAT and op.kind == DEPOSIT:
             op = msgspec.structs.replace(op, amount=op.amount + 1)
         return super().apply(op, client)
 
-    def apply_series(self, ops: Any, client: int) -> list[Any]:
-        """The same."""
-        return (Application if self.format >= NEXT else Bank).apply_series(self, ops, client)
+    def apply_batch(self, ops: Any, client: int) -> list[Any]:
+        return (Application if self.format >= NEXT_FORMAT else Bank).apply_batch(self, ops, client)
 
 
-class BrittleStore(KeyValueStore):
-    """The shipped store, which raises behind some of its writes, as an application with a mistake would. The replicated
-    state has to undo them and to refuse the operation, at every replica."""
+class FaultyStore(KeyValueStore):
+    """A key-value store that raises after certain writes, to simulate an application bug.
+
+    Every replica must roll back the write and reject the operation.
+    """
 
     def apply(self, op: KvOp, client: int) -> KvResult:
-        """Execute an operation, and fail at some."""
         result = super().apply(op, client)
         if isinstance(op, Put | CompareAndSet) and op.value == b"3" and op.key.endswith(("0", "5")):
-            raise ValueError(ON_PURPOSE)
+            raise ValueError(INJECTED_ERROR_MESSAGE)
         return result
 
 
 class Workload:
-    """One application, and what simulated clients ask it for.
+    """An application together with its operation generator and checker model.
 
     Args:
-        is_brittle: the store has a mistake.
+        name: The application's registered name.
+        inject_errors: Whether to replace the key-value store with `FaultyStore`.
     """
 
-    def __init__(self, name: str, *, is_brittle: bool = True) -> None:
+    def __init__(self, name: str, *, inject_errors: bool = True) -> None:
         self.name = name
         self._app = APPLICATIONS[name]
-        self._is_brittle = is_brittle and name == KeyValueStore.name
-        self.draw: Callable[[Callable[[], float], Habits, int], Any] = self._app.users().draw
+        self._inject_errors = inject_errors and name == KeyValueStore.name
+        self.generate: Callable[[Callable[[], float], WorkloadProfile, int], Any] = self._app.make_generator().generate
 
-    def application(self, version: int = NEWEST) -> Application:
-        """A new replica's. `version`: the newest format that its program knows."""
-        if version >= NEXT and self.name == Bank.name:
-            return NextBank()
-        return BrittleStore() if self._is_brittle else self._app.state_machine()
+    def make_application(self, version: int = LATEST_FORMAT) -> Application:
+        """Create a state machine for a release whose newest supported format is `version`."""
+        if version >= NEXT_FORMAT and self.name == Bank.name:
+            return NextVersionBank()
+        return FaultyStore() if self._inject_errors else self._app.state_machine()
 
-    def unstamped(self, raw: bytes) -> bytes:
-        """A command as its client sent it: with 0 where the proposer has put its time."""
-        application = self.application()
+    def strip_timestamp(self, raw: bytes) -> bytes:
+        """Reset a command's proposer timestamp to 0, which restores the bytes that the client sent."""
+        application = self.make_application()
         command = msgspec.msgpack.decode(raw, type=Command[application.op_type])  # type: ignore[name-defined]
         return msgspec.msgpack.encode(msgspec.structs.replace(command, op=application.stamp(command.op, 0)))
 
-    def checker(self) -> Rules[Any, Any]:
-        """What the search of `paxos_twisted.checker` works with."""
-        return self._app.rules()
+    def get_checker_model(self) -> CheckerModel[Any, Any]:
+        """Return the application's model for the linearizability checker."""
+        return self._app.make_model()
 
 
-__all__ = ["Habits", "Workload"]
+__all__ = ["Workload", "WorkloadProfile"]

@@ -1,4 +1,4 @@
-"""A world in virtual time: stories are played on a simulated cluster, and every invariant is checked at every event."""
+"""A backend that runs experiments on a simulated cluster, checking the invariants at every event."""
 
 import platform
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -13,153 +13,160 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import NobodyListens, NodeError, NodeStatus, NodeUnreachable
+from paxos_twisted.admin.admin_client import NodeError, NodeNotListeningError, NodeStatus, NodeUnreachableError
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load, make_config
-from paxos_twisted.observability.events import Events
-from paxos_twisted.observability.metric_types import Labels
+from paxos_twisted.observability.events import EventReporter
+from paxos_twisted.observability.metric_types import NodeLabels
 from paxos_twisted.observability.metrics import Metrics
-from paxos_twisted.observability.trace_types import Line
+from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.peers.faults import parse_rule
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.transport.interfaces import Clock, Endpoint
 from paxos_twisted_lab.backend import ClusterError, Value
-from paxos_twisted_lab.faults import CUT, FREEZE, HANDOVER, KILL, MESSAGES, STOP, Blow, Fault, rules_of
+from paxos_twisted_lab.faults import (
+    KILL,
+    LEADER_TRANSFER,
+    MESSAGE_FAULT,
+    PARTITION,
+    PAUSE,
+    STOP,
+    Fault,
+    InjectedFault,
+    build_message_rules,
+)
 from paxos_twisted_lab.simulator.applications import Workload
 from paxos_twisted_lab.simulator.clients import dial
-from paxos_twisted_lab.simulator.cluster import Cluster
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.message_trace import Story
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.message_trace import MessageTrace
 from paxos_twisted_lab.simulator.node import SimNode
 
-READY_S: Final = 60.0
+READY_TIMEOUT_S: Final = 60.0
 
-POLL_S: Final = 0.005
+POLL_INTERVAL_S: Final = 0.005
 
 
-class Simulated:
-    """See `paxos_twisted_lab.backend.World`.
+class SimulatedBackend:
+    """The virtual-time implementation of `paxos_twisted_lab.backend.Backend`.
 
     Args:
-        seed: everything that is random in the cluster.
-        folder: for the configuration, and what a story keeps.
-        about: the cluster, see `make_config`.
+        seed: The seed for all randomness in the cluster.
+        directory: The location of the configuration file and the experiment's output.
+        **config_options: Cluster options, passed to `make_config`.
     """
 
     identity: Identity | None = None
     uncertainty_ns = 0
 
-    def __init__(self, seed: int, folder: Path, **about: Any) -> None:
-        self.folder = folder
-        folder.mkdir(parents=True, exist_ok=True)
-        path = folder / "cluster.yml"
-        path.write_text(make_config(**{"cluster": "simulated", **about}))
+    def __init__(self, seed: int, directory: Path, **config_options: Any) -> None:
+        self.directory = directory
+        directory.mkdir(parents=True, exist_ok=True)
+        path = directory / "cluster.yml"
+        path.write_text(make_config(**{"cluster": "simulated", **config_options}))
         self.config = load(path)
         shared = self.config.shared
-        self.cluster = Cluster(
+        self.cluster = SimCluster(
             seed,
             nodes=len(self.config.members),
             engine=shared.engine,
-            application=Workload(shared.application, is_brittle=False),
+            application=Workload(shared.application, inject_errors=False),
             settings=shared.settings,
-            snapshot_every=shared.snapshot_every,
-            session_expiry=shared.session_expiry,
-            self_check_every=16,
-            reads_take_slots=shared.reads_take_slots,
+            snapshot_interval_slots=shared.snapshot_interval_slots,
+            session_ttl_slots=shared.session_ttl_slots,
+            self_check_interval=16,
+            reads_use_log=shared.reads_use_log,
         )
         assert self.cluster.addresses == self.config.addresses
         self.cluster.name = shared.cluster
         self.clock: Clock = self.cluster.clock
         self.now_ns = self.cluster.clock.now_ns
-        self._lines: list[Line] = []
-        for node, machine in self.cluster.nodes.items():
+        self._lines: list[TraceLine] = []
+        for node, host in self.cluster.nodes.items():
             peers = tuple(str(peer) for peer in self.config.members if peer != node)
-            metrics = Metrics(CollectorRegistry(), Labels(peers=peers, engine=shared.engine, app=shared.application))
-            machine.events = Events(node, metrics, self.clock.seconds, self.now_ns)
+            metrics = Metrics(
+                CollectorRegistry(), NodeLabels(peers=peers, engine=shared.engine, app=shared.application)
+            )
+            host.events = EventReporter(node, metrics, self.clock.seconds, self.now_ns)
 
-    def crowd(self) -> float:
-        """See `World`."""
+    def load_factor(self) -> float:
         return 1.0
 
     def dial(self, address: Address) -> Endpoint:
-        """See `World`."""
         return dial(self.cluster, 0)(address)
 
-    async def up(self, *nodes: NodeId) -> None:
-        """See `World`."""
+    async def start_nodes(self, *nodes: NodeId) -> None:
         for node in nodes or self.config.members:
             self.cluster.restart(node)
         for node in nodes or self.config.members:
-            await self._until(partial(self._is_ready, node), f"node {node} is not ready")
+            await self._wait_until(partial(self._is_ready, node), f"node {node} is not ready")
 
-    async def status(self) -> Statuses:
-        """See `World`."""
-        return {node: self._status(machine) for node, machine in self.cluster.nodes.items()}
+    async def fetch_statuses(self) -> Statuses:
+        return {node: self._get_status(host) for node, host in self.cluster.nodes.items()}
 
-    async def events(self) -> tuple[Event, ...]:
-        """See `World`."""
-        found = [
-            Event(one["time_ns"], node, one["event"], one.get("peer"), one.get("rnd"), one.get("cause", ""))
-            for node, machine in self.cluster.nodes.items()
-            if machine.events is not None and machine.is_running and not machine.is_frozen
-            for one in machine.events.happenings.as_json()
+    async def fetch_events(self) -> tuple[Event, ...]:
+        events = [
+            Event(entry["time_ns"], node, entry["event"], entry.get("peer"), entry.get("rnd"), entry.get("cause", ""))
+            for node, host in self.cluster.nodes.items()
+            if host.events is not None and host.is_running and not host.is_paused
+            for entry in host.events.event_log.as_json()
         ]
-        return tuple(sorted(found, key=lambda event: event.time_ns))
+        return tuple(sorted(events, key=lambda event: event.time_ns))
 
-    async def lines(self) -> Sequence[Line]:
-        """See `World`. From the first question on."""
-        if self.cluster.story is None:
-            self.cluster.story = Story(self.cluster, self._lines.append)
-        told, self._lines[:] = self._lines[:], []
-        return told
+    async def fetch_trace(self) -> Sequence[TraceLine]:
+        """Return the trace lines since the previous call. The first call starts tracing."""
+        if self.cluster.message_trace is None:
+            self.cluster.message_trace = MessageTrace(self.cluster, self._lines.append)
+        lines, self._lines[:] = self._lines[:], []
+        return lines
 
-    async def film(self) -> str:
-        """See `World`."""
+    async def export_recording(self) -> str:
         return ""
 
-    def cannot(self, fault: Fault) -> str:
-        """See `World`."""
-        known = (KILL, STOP, FREEZE, CUT, MESSAGES, HANDOVER)
-        return "" if fault.kind in known else f"a simulated story cannot have the fault {fault.kind!r}"
+    def unsupported_reason(self, fault: Fault) -> str:
+        supported = (KILL, STOP, PAUSE, PARTITION, MESSAGE_FAULT, LEADER_TRANSFER)
+        return "" if fault.kind in supported else f"the simulated backend does not support the fault {fault.kind!r}"
 
-    async def strike(self, fault: Fault) -> Blow:
-        """See `World`."""
-        begun_ns, cluster = self.now_ns(), self.cluster
-        if fault.kind in (CUT, MESSAGES):
-            for rule in rules_of(fault):
+    async def inject(self, fault: Fault) -> InjectedFault:
+        started_ns, cluster = self.now_ns(), self.cluster
+        if fault.kind in (PARTITION, MESSAGE_FAULT):
+            for rule in build_message_rules(fault):
                 cluster.add_rule(parse_rule(rule))
-            return Blow(fault, begun_ns, begun_ns)
-        strike = {KILL: cluster.kill, STOP: cluster.stop, FREEZE: cluster.freeze, HANDOVER: self._hand_over}[fault.kind]
+            return InjectedFault(fault, started_ns, started_ns)
+        inject = {
+            KILL: cluster.kill,
+            STOP: cluster.stop,
+            PAUSE: cluster.pause,
+            LEADER_TRANSFER: self._transfer_leadership,
+        }[fault.kind]
         for index, node in enumerate(fault.nodes):
-            if index == 1 and fault.options.get("apart_s"):
-                await deferLater(self.clock, fault.options["apart_s"])  # type: ignore[arg-type]
-            strike(node)
-        blow = Blow(fault, begun_ns, self.now_ns())
+            if index == 1 and fault.options.get("stagger_s"):
+                await deferLater(self.clock, fault.options["stagger_s"])  # type: ignore[arg-type]
+            inject(node)
+        injected = InjectedFault(fault, started_ns, self.now_ns())
         if fault.kind == STOP:
             nodes = [cluster.nodes[node] for node in fault.nodes]
-            await self._until(lambda: not any(node.is_running for node in nodes), "a node has not ended")
-        return blow
+            await self._wait_until(lambda: not any(node.is_running for node in nodes), "a node has not stopped")
+        return injected
 
-    async def mend(self, blow: Blow) -> None:
-        """See `World`."""
-        blow.mended_ns = self.now_ns()
-        if blow.fault.kind in (CUT, MESSAGES):
-            for rule in rules_of(blow.fault):
+    async def heal(self, injected: InjectedFault) -> None:
+        injected.healed_ns = self.now_ns()
+        if injected.fault.kind in (PARTITION, MESSAGE_FAULT):
+            for rule in build_message_rules(injected.fault):
                 self.cluster.remove_rule(parse_rule(rule))
             return
-        for node in blow.fault.nodes:
-            self.cluster.thaw(node)
-        await self.up(*blow.fault.nodes)
+        for node in injected.fault.nodes:
+            self.cluster.resume(node)
+        await self.start_nodes(*injected.fault.nodes)
 
-    async def restored(self) -> None:
-        """See `World`."""
+    async def back_up_and_restore(self) -> None:
+        """Return None, because the simulator does not support backups."""
 
-    def facts(self) -> Mapping[str, str]:
-        """See `World`."""
+    def describe_environment(self) -> Mapping[str, str]:
         shared = self.config.shared
         return {
             "paxos-twisted": __version__,
@@ -169,77 +176,79 @@ class Simulated:
             "nodes": f"{len(self.config.members)}, simulated, in virtual time",
         }
 
-    def play(self, story: Callable[[], Awaitable[Value]]) -> Value:
-        """Run one event after the other until the story is over.
+    def run(self, script: Callable[[], Awaitable[Value]]) -> Value:
+        """Run simulation events until the script finishes, and return its result.
 
         Raises:
-            Violation: an invariant is broken.
+            InvariantError: An invariant was violated.
         """
-        done = Deferred.fromCoroutine(_awaited(story()))
-        ends: list[Value | Failure] = []
-        done.addBoth(ends.append)
+        deferred = Deferred.fromCoroutine(_as_coroutine(script()))
+        results: list[Value | Failure] = []
+        deferred.addBoth(results.append)
         try:
-            self._run_until(ends)
-        except Violation:
-            for node in self.config.members:  # nothing counts any more but that the story ends in order
+            self._run_until(results)
+        except InvariantError:
+            # Stop the nodes so that the script can clean up without further violations.
+            for node in self.config.members:
                 self.cluster.kill(node)
-            done.cancel()
-            self._run_until(ends)
+            deferred.cancel()
+            self._run_until(results)
             raise
-        (end,) = ends
-        if isinstance(end, Failure):
-            end.raiseException()
-        return end
+        (result,) = results
+        if isinstance(result, Failure):
+            result.raiseException()
+        return result
 
-    # Inside
+    # Internal helpers
 
-    def _run_until(self, ends: list[Any]) -> None:
+    def _run_until(self, results: list[Any]) -> None:
         scheduler = self.cluster.scheduler
-        while not ends:
+        while not results:
             scheduler.step(scheduler.now_ms + 1000)
 
-    async def _until(self, is_done: Callable[[], bool], trouble: str) -> None:
-        until = self.clock.seconds() + READY_S
+    async def _wait_until(self, is_done: Callable[[], bool], timeout_message: str) -> None:
+        deadline = self.clock.seconds() + READY_TIMEOUT_S
         while not is_done():
-            if self.clock.seconds() > until:
-                raise ClusterError(f"{trouble} after {READY_S:g} s")
-            await deferLater(self.clock, POLL_S)  # type: ignore[arg-type]
+            if self.clock.seconds() > deadline:
+                raise ClusterError(f"{timeout_message} after {READY_TIMEOUT_S:g} s")
+            await deferLater(self.clock, POLL_INTERVAL_S)  # type: ignore[arg-type]
 
     def _is_ready(self, node: NodeId) -> bool:
         driver = self.cluster.nodes[node].driver
-        return driver is not None and not driver.lack
+        return driver is not None and not driver.not_ready_reason
 
-    def _hand_over(self, node: NodeId) -> None:
-        self.cluster.nodes[node].ask(lambda driver: driver.engine.resign("asked"))
+    def _transfer_leadership(self, node: NodeId) -> None:
+        self.cluster.nodes[node].run_admin_request(lambda driver: driver.engine.resign("requested"))
 
-    def _status(self, machine: SimNode) -> NodeStatus | NodeError:
-        driver, state, events = machine.driver, machine.state, machine.events
+    def _get_status(self, host: SimNode) -> NodeStatus | NodeError:
+        driver, state, events = host.driver, host.state, host.events
         if driver is None or state is None or events is None:
-            return NobodyListens("nobody listens")
-        if machine.is_frozen:
-            return NodeUnreachable("it does not answer")
-        found = driver.status()
-        peers = found.get("peers", {})
-        found["commands"]["from_snapshot"] = state.from_snapshot
-        picture = ReplicatedState.photograph(state)  # nobody needs to know
-        while picture.next_piece() is not None:
+            return NodeNotListeningError("connection refused")
+        if host.is_paused:
+            return NodeUnreachableError("request timed out")
+        status = driver.status()
+        peers = status.get("peers", {})
+        status["commands"]["from_snapshot"] = state.slots_from_snapshot
+        # Bypass the instrumented override, which notifies the checker.
+        snapshot = ReplicatedState.begin_snapshot(state)
+        while snapshot.next_chunk() is not None:
             pass
-        more = {
+        extra_fields = {
             "cluster": self.config.shared.cluster,
-            "node": machine.node,
-            "uptime_s": (self.cluster.scheduler.now_ms - machine.started_ms) / 1000,
-            "ready": not driver.lack,
-            "not_ready": driver.lack,
+            "node": host.node,
+            "uptime_s": (self.cluster.scheduler.now_ms - host.started_ms) / 1000,
+            "ready": not driver.not_ready_reason,
+            "not_ready": driver.not_ready_reason,
             "peers": {
-                str(peer): {**peers.get(str(peer), {}), "up": driver.participation.speaks_with(peer)}
+                str(peer): {**peers.get(str(peer), {}), "up": driver.join_guard.is_established(peer)}
                 for peer in self.config.members
-                if peer != machine.node
+                if peer != host.node
             },
             "leader_changes": events.leader_changes,
-            "state_hash": {"slot": picture.slot, "digest": picture.digest()},
+            "state_hash": {"slot": snapshot.slot, "digest": snapshot.digest()},
         }
-        return msgspec.convert(found | more, NodeStatus)
+        return msgspec.convert(status | extra_fields, NodeStatus)
 
 
-async def _awaited(value: Awaitable[Value]) -> Value:
+async def _as_coroutine(value: Awaitable[Value]) -> Value:
     return await value

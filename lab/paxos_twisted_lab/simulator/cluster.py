@@ -1,10 +1,12 @@
-"""A whole cluster in one process: machines, network, clients, and the invariants watching. One seed, one run.
+"""A simulated cluster with its nodes, network, clients and invariant checkers. The seed determines the run.
 
-cluster = Cluster(seed=7, nodes=3)
-cluster.start()
-cluster.run(1000)                  # virtual milliseconds
-cluster.kill(cluster.leader())
-cluster.finish()                   # heal everything; LIV, DUR, EQ, LIN …
+For example::
+
+    cluster = SimCluster(seed=7, nodes=3)
+    cluster.start()
+    cluster.run(1000)  # Virtual milliseconds.
+    cluster.kill(cluster.leader())
+    cluster.finish()  # Heal all faults and run the final checks.
 """
 
 import random
@@ -18,37 +20,37 @@ from paxos_twisted.checker.history import History
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
-from paxos_twisted.consensus.records import Bridge, Record
+from paxos_twisted.consensus.records import EpochTransitionRecord, Record
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.observability.trace_types import CHANGE
-from paxos_twisted.server.peers.faults import FaultLayer, Rule
+from paxos_twisted.observability.trace_types import CHANGE, Transition
+from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator import final_checks
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.admin import Operator
-from paxos_twisted_lab.simulator.applications import NEXT, Habits, Workload
-from paxos_twisted_lab.simulator.clients import User
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, Workload, WorkloadProfile
+from paxos_twisted_lab.simulator.clients import SimClient
 from paxos_twisted_lab.simulator.disk import SimDisk
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.membership import Membership
-from paxos_twisted_lab.simulator.message_trace import Story
-from paxos_twisted_lab.simulator.model import Model
+from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.membership import MembershipTracker
+from paxos_twisted_lab.simulator.message_trace import MessageTrace
+from paxos_twisted_lab.simulator.model import ReferenceModel
 from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS, SimNetwork
 from paxos_twisted_lab.simulator.node import SimNode
 from paxos_twisted_lab.simulator.scheduler import Scheduler, VirtualClock
 from paxos_twisted_lab.simulator.trace import Trace
 
 EVENTS_MAX = 400_000
-"""A run that needs more is stuck in a circle of messages, which is a failure, too."""
+"""The event limit of a run. Exceeding it indicates a livelock and counts as a liveness violation."""
 
 
-def stream_of(seed: int | str, name: str) -> random.Random:
-    """An independent source of randomness. (Seeding with a string does not depend on `hash()`.)"""
+def make_rng(seed: int | str, name: str) -> random.Random:
+    """Create an independent random generator. String seeds are not affected by hash randomization."""
     return random.Random(f"{seed}/{name}")
 
 
-class Cluster:
-    """Machines, network and clients from one seed."""
+class SimCluster:
+    """The nodes, network and clients of one deterministic simulation run."""
 
     def __init__(
         self,
@@ -58,409 +60,418 @@ class Cluster:
         engine: str = "multipaxos",
         application: str | Workload = "bank",
         settings: Any = None,
-        snapshot_every: int = 100_000,
-        session_expiry: int = 10_000_000,
+        snapshot_interval_slots: int = 100_000,
+        session_ttl_slots: int = 10_000_000,
         latency_ms: tuple[int, int] = (1, 3),
         disk_ms: tuple[int, int] = (1, 3),
-        self_check_every: int = 1,
-        reads_take_slots: bool = False,
+        self_check_interval: int = 1,
+        reads_use_log: bool = False,
         limits: Limits = LIMITS,
         trace: Trace | None = None,
     ) -> None:
         self.seed = seed
-        self.ids = tuple(NodeId(number) for number in range(1, nodes + 1))
-        self.subject = SUBJECTS[engine]
+        self.ids = tuple(NodeId(node_id) for node_id in range(1, nodes + 1))
+        self.adapter = ADAPTERS[engine]
         self.workload = Workload(application) if isinstance(application, str) else application
         self.limits = limits
-        self.settings: Any = msgspec.structs.replace(settings or self.subject.settings, limits=limits)
-        self.snapshot_every = snapshot_every
-        self.session_expiry = session_expiry
-        self.self_check_every = self_check_every
-        """Turns of a node between two calls of its engine's own `check_invariants`, which walks over the whole log.
-        The invariants here are checked at every event all the same."""
+        self.settings: Any = msgspec.structs.replace(settings or self.adapter.settings, limits=limits)
+        self.snapshot_interval_slots = snapshot_interval_slots
+        self.session_ttl_slots = session_ttl_slots
+        self.self_check_interval = self_check_interval
+        """The number of reactor turns between calls of an engine's `check_invariants`, which scans the whole log.
+
+        The simulator's external invariants are checked at every event regardless.
+        """
         self.name = "simulated"
-        self.takes_reads = self.subject.has_leader and not reads_take_slots
+        self.uses_read_index = self.adapter.has_leader and not reads_use_log
         self.addresses = {node: f"127.0.0.1:{7100 + node}" for node in self.ids}
         self.trace = trace
         self.scheduler = Scheduler()
-        self.story = None if trace is None or trace.tell is None else Story(self, trace.tell)
+        self.message_trace = None if trace is None or trace.on_line is None else MessageTrace(self, trace.on_line)
         self.clock = VirtualClock(self.scheduler)
-        """What the programs of users take for their reactor."""
-        sample = self.workload.application()
-        self.model = Model(self.workload.application(NEXT))
-        self.invariants = self.subject.invariants(self.ids, self.model, sample, self.settings)
-        """Those of the newest epoch."""
-        self.membership = Membership(self)
+        """The reactor clock that simulated clients use."""
+        sample = self.workload.make_application()
+        self.model = ReferenceModel(self.workload.make_application(NEXT_FORMAT))
+        self.invariants = self.adapter.make_invariants(self.ids, self.model, sample, self.settings)
+        """The invariant checker of the latest epoch."""
+        self.membership = MembershipTracker(self)
         self.operator = Operator(self)
-        if sample.stamps:
-            self.invariants.unstamped = self.workload.unstamped
-        self.network = SimNetwork(self.scheduler, self.stream("network"), latency_ms, limits.frame_bytes)
+        if sample.uses_timestamps:
+            self.invariants.strip_timestamp = self.workload.strip_timestamp
+        self.network = SimNetwork(self.scheduler, self.make_rng("network"), latency_ms, limits.frame_bytes)
         self.nodes: dict[NodeId, SimNode] = {}
         for node in self.ids:
-            disk = SimDisk(node, self.scheduler, self.stream(f"disk {node}"), self._on_durable, disk_ms, limits)
+            disk = SimDisk(node, self.scheduler, self.make_rng(f"disk {node}"), self._on_durable, disk_ms, limits)
             disk.format(f"identity-{node}")
-            self.nodes[node] = SimNode(node, self, disk, self.stream(f"node {node}"))
+            self.nodes[node] = SimNode(node, self, disk, self.make_rng(f"node {node}"))
             if trace is not None:
-                disk.on_trace = self._note_text
+                disk.on_trace = self._log_text
         if trace is not None:
-            self.network.on_trace = self._note_text
+            self.network.on_trace = self._log_text
         self.network.add_hosts(self.nodes)
-        self.film = None if trace is None else trace.film
-        if self.film is not None:
-            self.story = self.film.watch(self)
-        self.clients: list[User] = []
+        self.recorder = None if trace is None else trace.recorder
+        if self.recorder is not None:
+            self.message_trace = self.recorder.attach(self)
+        self.clients: list[SimClient] = []
         self.history: History[Any, Any] = History()
         self.unreachable: set[tuple[int, NodeId]] = set()
-        """(client number, node): packets between them are lost."""
+        """The (client index, node) pairs between which packets are dropped."""
         self.stops: list[tuple[NodeId, str]] = []
-        """Processes that ended themselves, and why."""
+        """(node, reason) for each process that stopped itself."""
         self.allowed_stops: set[NodeId] = set()
-        """Nodes to which something was done that may make them stop or refuse to start."""
+        """Nodes that may stop or fail to start because of an injected fault."""
         self.banned: set[NodeId] = set()
-        """Nodes whose disk was lost or replaced by an old one: they may run, but nobody may listen to them."""
+        """Nodes that were removed, or whose disk was lost or rolled back. They may run, but peers must ignore them."""
         self.slowest_rate = 1.0
-        """Of all clocks so far."""
+        """The lowest clock rate that any node has had."""
         self.is_healed = False
-        self._rules: list[Rule] = []
-        self.client_rng = self.stream("clients")
+        self._rules: list[FaultRule] = []
+        self.client_rng = self.make_rng("clients")
 
-    # ---- set-up
+    # Setup
 
-    def stream(self, name: str) -> random.Random:
-        """A source of randomness, the same for the same seed and name."""
-        return stream_of(self.seed, name)
+    def make_rng(self, name: str) -> random.Random:
+        """Create a random generator that depends only on the cluster's seed and `name`."""
+        return make_rng(self.seed, name)
 
     def _on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
-        if self.film is not None:  # first: the next line may find that it is wrong
-            self.film.durable(node, records)
+        if self.recorder is not None:  # Record first, because the invariant check may raise.
+            self.recorder.on_durable(node, records)
         self.nodes[node].invariants.on_durable(node, records)
-        if records and type(bridge := records[-1]) is Bridge:
-            self.membership.entered(node, bridge.standing, bridge.standing.begins)
+        if records and type(transition := records[-1]) is EpochTransitionRecord:
+            self.membership.on_epoch_entered(node, transition.metadata, transition.metadata.epoch_base_slot)
 
-    def empty_state(self, format_no: int) -> ReplicatedState:
-        """One that nobody watches."""
-        application = self.workload.application(format_no)
-        application.format = format_no
-        is_ordered = ENGINES[self.subject.name].is_ordered
-        return ReplicatedState(application, self.session_expiry, is_ordered=is_ordered, limits=self.limits)
+    def make_empty_state(self, format_version: int) -> ReplicatedState:
+        """Create an empty replicated state that does not report to the invariant checker."""
+        application = self.workload.make_application(format_version)
+        application.format = format_version
+        is_ordered = ENGINES[self.adapter.name].is_totally_ordered
+        return ReplicatedState(application, self.session_ttl_slots, is_ordered=is_ordered, limits=self.limits)
 
     def start(self) -> None:
-        """All nodes start within a few milliseconds."""
-        rng = self.stream("start")
+        """Schedule all nodes to start within the next 20 ms."""
+        rng = self.make_rng("start")
         for node in self.nodes.values():
-            self.scheduler.after(int(rng.random() * 20), partial(_start_first, node))
+            self.scheduler.after(int(rng.random() * 20), partial(_start_if_down, node))
 
-    def add_clients(self, count: int, habits: Habits | None = None, start_ms: int = 0, name: str = "") -> list[User]:
-        """Add clients that begin `start_ms` from now, and return them. `name`: of their user, see `change_users`."""
+    def add_clients(
+        self, count: int, profile: WorkloadProfile | None = None, start_ms: int = 0, name: str = ""
+    ) -> list[SimClient]:
+        """Add and return clients that start in `start_ms` and authenticate as the user `name`."""
         added = []
         for _ in range(count):
-            user = User(len(self.clients), self, habits or Habits(), name)
-            user.start(start_ms + int(self.client_rng.random() * 30))
-            self.clients.append(user)
-            added.append(user)
+            client = SimClient(len(self.clients), self, profile or WorkloadProfile(), name)
+            client.start(start_ms + int(self.client_rng.random() * 30))
+            self.clients.append(client)
+            added.append(client)
         return added
 
-    # ---- running
+    # Running
 
     def run(self, ms: int) -> None:
-        """Let `ms` virtual milliseconds pass."""
+        """Advance virtual time by `ms` milliseconds."""
         self.scheduler.run(self.scheduler.now_ms + ms, EVENTS_MAX)
-        self._check_events()
+        self._check_event_limit()
 
-    def run_until(self, condition: Callable[[], bool], bound_ms: int, what: str) -> int:
-        """Run until `condition` holds and return how long it took.
+    def run_until(self, condition: Callable[[], bool], timeout_ms: int, description: str) -> int:
+        """Run until `condition` holds, and return the elapsed virtual milliseconds.
 
         Raises:
-            Violation: LIV, it does not hold within `bound_ms`.
+            InvariantError: The condition does not hold within `timeout_ms`, which is a liveness violation.
         """
         start = self.scheduler.now_ms
         step = self.scheduler.step
-        end = start + bound_ms
-        checked = -1
+        end = start + timeout_ms
+        last_checked_ms = -1
         while True:
-            if self.scheduler.now_ms != checked:  # once per virtual millisecond
-                checked = self.scheduler.now_ms
+            if self.scheduler.now_ms != last_checked_ms:  # Evaluate at most once per virtual millisecond.
+                last_checked_ms = self.scheduler.now_ms
                 if condition():
-                    return checked - start
+                    return last_checked_ms - start
             if not step(end):
-                raise Violation(f"LIV: {what}: not within {bound_ms} ms. {describe(self)}")
-            self._check_events()
+                raise InvariantError(
+                    f"liveness: timed out after {timeout_ms} ms waiting until {description}. {describe(self)}"
+                )
+            self._check_event_limit()
 
-    def _check_events(self) -> None:
+    def _check_event_limit(self) -> None:
         if self.scheduler.events >= EVENTS_MAX:
-            raise Violation(f"LIV: more than {EVENTS_MAX} events. {describe(self)}")
+            raise InvariantError(f"liveness: more than {EVENTS_MAX} events. {describe(self)}")
 
-    # ---- looking
+    # Inspection
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """Of the newest epoch."""
+        """The members of the latest epoch."""
         return self.invariants.nodes
 
-    def live(self) -> list[NodeId]:
-        """Nodes whose process runs and belongs to the cluster."""
-        return [number for number in self.members if self.nodes[number].is_running and number not in self.banned]
+    def get_live_nodes(self) -> list[NodeId]:
+        """Return the members that are running and not banned."""
+        return [node_id for node_id in self.members if self.nodes[node_id].is_running and node_id not in self.banned]
 
     def leader(self) -> NodeId | None:
-        """The running node that leads, as the engine's subject sees it; None when none does."""
-        return self.subject.leader(
-            {number: node.engine for number, node in self.nodes.items() if node.engine is not None}
+        """Return the running leader according to the engine adapter, or None if there is none."""
+        return self.adapter.find_leader(
+            {node_id: node.engine for node_id, node in self.nodes.items() if node.engine is not None}
         )
 
-    def need_leader(self, bound_ms: int = 5000) -> NodeId:
-        """Run until some node leads, and return it."""
-        self.run_until(lambda: self.leader() is not None, bound_ms, "somebody leads")
+    def wait_for_leader(self, timeout_ms: int = 5000) -> NodeId:
+        """Run until a leader is elected, and return it."""
+        self.run_until(lambda: self.leader() is not None, timeout_ms, "a leader is elected")
         leader = self.leader()
         assert leader is not None
         return leader
 
     def engine(self, node: NodeId) -> Engine:
-        """The engine of a node that is up."""
+        """Return the engine of a running node."""
         engine = self.nodes[node].engine
         assert engine is not None
         return engine
 
-    def serves(self) -> bool:
-        """Whether all nodes speak with each other, and clients are served: where there is no leader, by each."""
-        drivers = [machine.driver for machine in self.nodes.values()]
-        if not all(driver is not None and driver.participation.speaks_with_all for driver in drivers):
+    def is_serving(self) -> bool:
+        """Return whether all nodes are connected and the leader (in EPaxos, every node) can serve clients."""
+        drivers = [host.driver for host in self.nodes.values()]
+        if not all(driver is not None and driver.join_guard.is_fully_connected for driver in drivers):
             return False
-        if self.subject.has_leader:
+        if self.adapter.has_leader:
             return self.leader() is not None
-        return all(self.engine(node).takes_commands for node in self.ids)
+        return all(self.engine(node).accepts_proposals for node in self.ids)
 
     def followers(self) -> list[NodeId]:
-        """All nodes but the leader."""
+        """Return all nodes except the leader."""
         return [node for node in self.ids if node != self.leader()]
 
     def adu(self, node: NodeId) -> int:
-        """Last applied slot of a running node, -1 of one that is down."""
+        """Return the node's last applied slot, or -1 if the node is down."""
         state = self.nodes[node].state
         return -1 if state is None else state.applied
 
-    def answered(self) -> int:
-        """Requests answered so far, over all clients."""
-        return sum(client.answered_count for client in self.clients)
+    def count_replies(self) -> int:
+        """Return the number of successful requests across all clients."""
+        return sum(client.reply_count for client in self.clients)
 
     def leader_changes(self) -> int:
-        """How often leadership was won, less the first time."""
+        """Return the number of elections won after the first."""
         return self.invariants.leader_changes
 
     def disk(self, node: NodeId) -> SimDisk:
-        """The disk of a node."""
         return self.nodes[node].disk
 
-    def note(self, text: Callable[[], str]) -> None:
-        """Add a line to the trace, if there is one."""
+    def log(self, text: Callable[[], str]) -> None:
+        """Add a line to the raw trace. `text` is called only if tracing is enabled."""
         if self.trace is not None:
             self.trace.add(self.scheduler.now_ms, text())
 
-    def _note_text(self, text: str) -> None:
+    def _log_text(self, text: str) -> None:
         assert self.trace is not None
         self.trace.add(self.scheduler.now_ms, text)
 
-    # ---- faults
+    # Fault injection
 
-    def _strike(self, node: NodeId, what: str) -> None:
-        """Something is done to a node: it stands in the trace and in the story."""
-        self.note(lambda: f"node {node} {what}")
-        if self.story is not None:
-            self.story.struck(node, what)
+    def _trace_fault(self, node: NodeId, description: str, transition: Transition | None = None) -> None:
+        """Record a process fault in both the raw trace and the message trace."""
+        self.log(lambda: f"node {node} {description}")
+        if self.message_trace is not None:
+            self.message_trace.on_fault(node, description, transition)
 
-    def tell(self, node: NodeId, what: str) -> None:
-        """For the story: what is done to a node's disk, clock, users or messages."""
-        if self.story is not None:
-            self.story.struck(node, what, CHANGE)
+    def trace_change(self, node: NodeId, description: str, transition: Transition | None = None) -> None:
+        """Record a change to a node's disk, clock, users or messages in the message trace."""
+        if self.message_trace is not None:
+            self.message_trace.on_fault(node, description, transition, kind=CHANGE)
 
     def kill(self, node: NodeId) -> None:
-        """kill -9."""
-        machine = self.nodes[node]
-        if machine.is_running:
-            self._strike(node, "is killed")
-            machine.kill()
+        """Terminate the node's process immediately, as SIGKILL does."""
+        host = self.nodes[node]
+        if host.is_running:
+            self._trace_fault(node, "is killed")
+            host.kill()
 
     def stop(self, node: NodeId) -> None:
-        """SIGTERM: the process hands leadership over, writes what is to be written, and ends."""
-        machine = self.nodes[node]
-        if not machine.is_running or machine.is_frozen:
+        """Shut the node down gracefully, as SIGTERM does: transfer leadership, flush writes and exit."""
+        host = self.nodes[node]
+        if not host.is_running or host.is_paused:
             return
-        self._strike(node, "is asked to stop")
-        incarnation = machine.incarnation
-        machine.drain()
+        self._trace_fault(node, "is asked to stop")
+        incarnation = host.incarnation
+        host.drain()
 
-        def end() -> None:
-            if machine.is_running and machine.incarnation == incarnation:
-                machine.kill()
+        def terminate() -> None:
+            if host.is_running and host.incarnation == incarnation:
+                host.kill()
                 if self.is_healed:
                     self.restart(node)
 
-        self.scheduler.after(30, end)
+        self.scheduler.after(30, terminate)
 
     def cut_power(self, node: NodeId) -> None:
-        """The machine stops at once."""
-        machine = self.nodes[node]
-        if machine.is_powered:
-            self._strike(node, "loses power")
-            machine.is_powered = False
-            machine.disk.cut_power()
-            machine.end()
+        """Simulate a power loss on the node's host."""
+        host = self.nodes[node]
+        if host.is_powered:
+            self._trace_fault(node, "loses power")
+            host.is_powered = False
+            host.disk.cut_power()
+            host.terminate()
 
     def restart(self, node: NodeId) -> bool:
-        """Start the process again, if it is down. Returns whether it runs."""
-        machine = self.nodes[node]
-        if not machine.is_running and not machine.start() and node not in self.allowed_stops:
-            raise Violation(f"STOP: node {node} refuses to start: {machine.refused}")
-        return machine.is_running
+        """Start the node if it is down, and return whether it is running."""
+        host = self.nodes[node]
+        if not host.is_running and not host.start() and node not in self.allowed_stops:
+            raise InvariantError(f"unexpected-stop: node {node} fails to start: {host.start_error}")
+        return host.is_running
 
-    def stopped_itself(self, node: NodeId, reason: str) -> None:
-        """The process of `node` has ended itself."""
-        self._strike(node, f"stops: {reason}")
+    def on_self_stop(self, node: NodeId, reason: str) -> None:
+        """Handle a node that stops itself, which is a violation unless an injected fault explains it."""
+        self._trace_fault(node, f"stops: {reason}", None if node in self.members else Transition.REMOVED)
         self.stops.append((node, reason))
-        machine = self.nodes[node]
-        machine.kill()
-        if node not in self.allowed_stops and not machine.disk.has_failed:
-            raise Violation(f"STOP: node {node} stops: {reason}")
+        host = self.nodes[node]
+        host.kill()
+        if node not in self.allowed_stops and not host.disk.has_failed:
+            raise InvariantError(f"unexpected-stop: node {node} stops: {reason}")
 
-    def rejected(self, node: NodeId, reason: str) -> None:
-        """A peer refuses the data directory of `node`."""
-        self.note(lambda: f"node {node} is rejected: {reason}")
+    def on_rejected(self, node: NodeId, reason: str) -> None:
+        """Handle the rejection of a node's data directory, which is a violation unless a fault explains it."""
+        self.log(lambda: f"node {node} is rejected: {reason}")
         self.nodes[node].rejections += 1
         if node not in self.allowed_stops:
-            raise Violation(f"STOP: node {node} is rejected: {reason}")
+            raise InvariantError(f"unexpected-stop: node {node} is rejected: {reason}")
 
-    def freeze(self, node: NodeId) -> None:
-        """SIGSTOP."""
-        machine = self.nodes[node]
-        if machine.is_running:
-            self._strike(node, "is frozen")
-            machine.is_frozen = True
+    def pause(self, node: NodeId) -> None:
+        """Pause the node's process, as SIGSTOP does."""
+        host = self.nodes[node]
+        if host.is_running:
+            self._trace_fault(node, "is paused", Transition.PAUSED)
+            host.is_paused = True
 
-    def thaw(self, node: NodeId) -> None:
-        """SIGCONT."""
-        machine = self.nodes[node]
-        if machine.is_running and machine.is_frozen:
-            self._strike(node, "thaws")
-            machine.thaw()
+    def resume(self, node: NodeId) -> None:
+        """Resume a paused process, as SIGCONT does."""
+        host = self.nodes[node]
+        if host.is_running and host.is_paused:
+            self._trace_fault(node, "resumes", Transition.RESUMED)
+            host.resume()
 
     def cut(self, src: NodeId, dst: NodeId, mode: str = "drop") -> None:
-        """Cut one direction, see `SimNetwork.cut`."""
-        self.note(lambda: f"{src}->{dst} cut ({mode})")
-        if self.story is not None:
-            self.story.struck(src, f"can no longer reach node {dst}")
+        """Cut the link from `src` to `dst`. See `Link.cut` for the modes."""
+        self.log(lambda: f"{src}->{dst} cut ({mode})")
+        if self.message_trace is not None:
+            self.message_trace.on_fault(src, f"can no longer reach node {dst}", Transition.LINK_CUT, peer=dst)
         self.network.cut(src, dst, mode)
 
-    def mend(self, src: NodeId, dst: NodeId) -> None:
-        """End a cut."""
-        self.note(lambda: f"{src}->{dst} mended")
-        if self.story is not None:
-            self.story.struck(src, f"can reach node {dst} again")
-        self.network.mend(src, dst)
+    def heal(self, src: NodeId, dst: NodeId) -> None:
+        """Heal the link from `src` to `dst`."""
+        self.log(lambda: f"{src}->{dst} healed")
+        if self.message_trace is not None:
+            self.message_trace.on_fault(src, f"can reach node {dst} again", Transition.LINK_HEALED, peer=dst)
+        self.network.heal(src, dst)
 
     def cut_both(self, a: NodeId, b: NodeId, mode: str = "drop") -> None:
-        """Cut both directions."""
+        """Cut the link between two nodes in both directions."""
         self.cut(a, b, mode)
         self.cut(b, a, mode)
 
-    def mend_both(self, a: NodeId, b: NodeId) -> None:
-        """End both cuts."""
-        self.mend(a, b)
-        self.mend(b, a)
+    def heal_both(self, a: NodeId, b: NodeId) -> None:
+        """Heal the link between two nodes in both directions."""
+        self.heal(a, b)
+        self.heal(b, a)
 
     def isolate(self, node: NodeId, mode: str = "drop") -> None:
-        """Cut a node off from all others."""
+        """Partition a node from all other nodes."""
         for other in self.ids:
             if other != node:
                 self.cut_both(node, other, mode)
 
     def rejoin(self, node: NodeId) -> None:
-        """End `isolate`."""
+        """Heal all links of a node."""
         for other in self.ids:
             if other != node:
-                self.mend_both(node, other)
+                self.heal_both(node, other)
 
     def keep_links(self, pairs: Sequence[tuple[int, int]]) -> None:
-        """Cut all links but these."""
-        kept = {frozenset(pair) for pair in pairs}
+        """Cut all links except those between the given pairs."""
+        intact = {frozenset(pair) for pair in pairs}
         for a in self.ids:
             for b in self.ids:
-                if a < b and frozenset((a, b)) not in kept:
+                if a < b and frozenset((a, b)) not in intact:
                     self.cut_both(a, b)
 
-    def add_rule(self, rule: Rule) -> None:
-        """Set a rule of the message-fault layer."""
+    def add_rule(self, rule: FaultRule) -> None:
+        """Add a message fault rule."""
         self.set_rules([*self._rules, rule])
 
-    def remove_rule(self, rule: Rule) -> None:
-        """Take it out again."""
+    def remove_rule(self, rule: FaultRule) -> None:
+        """Remove a message fault rule if it is active."""
         if rule in self._rules:
             self._rules.remove(rule)
         self.set_rules(self._rules)
 
-    def set_rules(self, rules: list[Rule]) -> None:
-        """These, and no others."""
+    def set_rules(self, rules: list[FaultRule]) -> None:
+        """Replace all message fault rules."""
         self._rules = rules
-        self.note(lambda: f"message faults: {self._rules!r}")
+        self.log(lambda: f"message faults: {self._rules!r}")
         now_ms = self.scheduler.now_ms
-        self.network.faults = FaultLayer(self._rules, self.stream(f"faults {now_ms}"), now_ms) if self._rules else None
+        self.network.faults = (
+            FaultLayer(self._rules, self.make_rng(f"faults {now_ms}"), now_ms) if self._rules else None
+        )
 
     def set_clock_rate(self, node: NodeId, rate: float) -> None:
-        """The clock of a machine runs fast or slow."""
-        self.note(lambda: f"clock of node {node} runs at {rate:.2f}")
+        """Make the node's clock run at `rate` times the speed of virtual time."""
+        self.log(lambda: f"clock of node {node} runs at {rate:.2f}")
         self.slowest_rate = min(self.slowest_rate, rate)
         self.nodes[node].clock.set_rate(rate)
 
     def ban(self, node: NodeId, disk: str = "an older copy of its disk") -> None:
-        """The disk of `node` is not the one that it had: its peers must not listen to it any more."""
-        self.tell(node, f"gets {disk}")
+        """Record that the node's disk was replaced, so that its peers are expected to reject it."""
+        self.trace_change(node, f"gets {disk}")
         self.banned.add(node)
         self.allowed_stops.add(node)
-        for evidence in self.membership.epochs:
-            evidence.mute(node)
+        for checker in self.membership.epochs:
+            checker.mute(node)
 
     def lose_disk(self, node: NodeId) -> None:
-        """The machine dies, and somebody starts it again with an empty disk, as if it were its first start."""
+        """Power the host off and replace its disk with a newly initialized, empty one."""
         self.cut_power(node)
         self.ban(node, "an empty disk")
         self.disk(node).format(f"identity-{node}-{self.scheduler.now_ms}")
 
-    # ---- the end
+    # Final checks
 
-    def liveness_ms(self) -> int:
-        """LIV: within this time after the last fault everything that is open must be answered, and all nodes level.
+    def liveness_timeout_ms(self) -> int:
+        """Return the time after the last fault within which all requests must complete and all nodes converge.
 
-        What the engine's subject allows for an election, a connection that must time out, and clients that have just
-        begun to wait for a node that will not answer, twice; the rest is room for state transfer and a few round trips.
+        It allows for an election, a connection timeout and two client timeouts, plus one second for state transfer and
+        round trips.
         """
-        waits = [client.habits.timeout_ms for client in self.clients]
-        return self.subject.election_ms(self.settings) + CONNECTION_TIMEOUT_MS + 2 * max(waits, default=0) + 1000
+        timeouts = [client.profile.timeout_ms for client in self.clients]
+        return (
+            self.adapter.recovery_bound_ms(self.settings) + CONNECTION_TIMEOUT_MS + 2 * max(timeouts, default=0) + 1000
+        )
 
-    def finish(self, bound_ms: int | None = None) -> int:
-        """Heal everything and check what must hold at the end. Returns how long the cluster needed to get quiet.
+    def finish(self, timeout_ms: int | None = None) -> int:
+        """Heal all faults, run the final checks, and return the milliseconds that the cluster took to quiesce.
 
         Raises:
-            Violation: LIV, DUR, EQ or LIN.
+            InvariantError: Liveness, durability, state equality or linearizability is violated.
         """
         final_checks.heal(self)
-        needed = final_checks.come_to_rest(self, bound_ms or self.liveness_ms())
+        elapsed_ms = final_checks.quiesce(self, timeout_ms or self.liveness_timeout_ms())
         final_checks.check(self)
-        return needed
+        return elapsed_ms
 
 
-def describe(cluster: Cluster) -> str:
-    """The state of all nodes and clients in one line."""
+def describe(cluster: SimCluster) -> str:
+    """Summarize the state of all nodes and clients on one line."""
     parts = []
-    for number, node in cluster.nodes.items():
+    for node_id, node in cluster.nodes.items():
         engine = node.engine
         if engine is None:
-            parts.append(f"{number}: down {node.refused or node.stopped}")
+            parts.append(f"{node_id}: down {node.start_error or node.stop_reason}")
         else:
-            frozen = "frozen " if node.is_frozen else ""
-            parts.append(f"{number}: {frozen}{cluster.subject.describe(engine)}")
+            paused = "paused " if node.is_paused else ""
+            parts.append(f"{node_id}: {paused}{cluster.adapter.describe(engine)}")
     waiting = sum(client.pending for client in cluster.clients)
     done = sum(client.is_done for client in cluster.clients)
-    return f"[{'; '.join(parts)}; {done}/{len(cluster.clients)} clients done, {waiting} requests open]"
+    return f"[{'; '.join(parts)}; {done}/{len(cluster.clients)} clients done, {waiting} requests in flight]"
 
 
-def _start_first(node: SimNode) -> None:
+def _start_if_down(node: SimNode) -> None:
     if not node.is_running:
         node.start()

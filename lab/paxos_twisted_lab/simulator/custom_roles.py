@@ -1,4 +1,4 @@
-"""Roles of one's own in the shipped engine: a Python file with a class that inherits from one of them."""
+"""Loading of user-written acceptor, learner and proposer subclasses into the Multi-Paxos engine."""
 
 import inspect
 import re
@@ -14,44 +14,48 @@ from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted_lab.simulator.mutation import Mutant
 
 ROLES: Final[dict[type, Any]] = {Acceptor: restore, Learner: replica, Proposer: replica}
-"""The parts of Multi-Paxos that can be replaced, and the module that makes each."""
+"""The replaceable role classes, each with the module that instantiates it."""
 
 
-def own_roles(path: Path) -> Mutant:
-    """The engine with the roles of this file.
+def load_custom_roles(path: Path) -> Mutant:
+    """Return a mutant that substitutes the role subclasses defined in the file at `path`.
 
     Raises:
-        ValueError: there is none in it, a method is misspelt, or Python cannot read it.
+        ValueError: The file fails to run, defines no role subclass, or appears to misspell a method name.
     """
     try:
-        found = runpy.run_path(str(path), run_name=path.stem)
-    except Exception as error:  # whatever stands there
-        where = f", line {error.lineno}" if isinstance(error, SyntaxError) else place_in(path, error)
-        raise ValueError(f"{path}{where}: {type(error).__name__}: {error}") from None
-    own = {
-        role: one
+        namespace = runpy.run_path(str(path), run_name=path.stem)
+    except Exception as error:  # User code can raise anything.
+        location = f", line {error.lineno}" if isinstance(error, SyntaxError) else locate_error(path, error)
+        raise ValueError(f"{path}{location}: {type(error).__name__}: {error}") from None
+    subclasses = {
+        role: subclass
         for role in ROLES
-        for one in found.values()
-        if inspect.isclass(one) and issubclass(one, role) and one is not role
+        for subclass in namespace.values()
+        if inspect.isclass(subclass) and issubclass(subclass, role) and subclass is not role
     }
-    if not own:
+    if not subclasses:
         names = ", ".join(role.__name__ for role in ROLES)
         raise ValueError(f"{path} has no class that inherits from {names} (paxos_twisted.consensus.multipaxos)")
-    for role, one in own.items():
-        kept = [name for name in dir(role) if not name.startswith("_") and getattr(one, name) is getattr(role, name)]
-        for name in sorted(set(dir(one)) - set(dir(role))):
-            if not name.startswith("_") and (meant := get_close_matches(name, kept, 1, 0.9)):
-                raise ValueError(f"{path}: the engine never calls {one.__name__}.{name}; do you mean {meant[0]}?")
+    for role, subclass in subclasses.items():
+        inherited = [
+            name for name in dir(role) if not name.startswith("_") and getattr(subclass, name) is getattr(role, name)
+        ]
+        for name in sorted(set(dir(subclass)) - set(dir(role))):
+            if not name.startswith("_") and (suggestions := get_close_matches(name, inherited, 1, 0.9)):
+                raise ValueError(
+                    f"{path}: the engine never calls {subclass.__name__}.{name}; did you mean {suggestions[0]}?"
+                )
 
-    def patch(put: Any) -> None:
-        for role, one in own.items():
-            put(ROLES[role], role.__name__, one)
+    def patch(set_attribute: Any) -> None:
+        for role, subclass in subclasses.items():
+            set_attribute(ROLES[role], role.__name__, subclass)
 
     return Mutant(path.name, "", patch)
 
 
-def place_in(path: Path, error: Exception) -> str:
-    """The last line of this file that took part in an error."""
+def locate_error(path: Path, error: Exception) -> str:
+    """Return ", line N" for the innermost traceback frame in `path`, or "" if there is none."""
     trace, line = error.__traceback__, 0
     while trace is not None:
         line = trace.tb_lineno if trace.tb_frame.f_code.co_filename == str(path) else line
@@ -59,7 +63,7 @@ def place_in(path: Path, error: Exception) -> str:
     return f", line {line}" if line else ""
 
 
-def crash_in(path: Path, where: str) -> str:
-    """The same for an error that is a text: the end of a traceback, as one sentence."""
-    lines = re.findall(rf'File "{re.escape(str(path))}", line (\d+)', where)
-    return f"{path}, line {lines[-1]}: {where.strip().splitlines()[-1]}" if lines else ""
+def summarize_crash(path: Path, traceback: str) -> str:
+    """Summarize a formatted traceback by its innermost frame in `path`, or return "" if there is none."""
+    lines = re.findall(rf'File "{re.escape(str(path))}", line (\d+)', traceback)
+    return f"{path}, line {lines[-1]}: {traceback.strip().splitlines()[-1]}" if lines else ""

@@ -1,11 +1,11 @@
-"""The simulated disk of one node: sealed rows, one transaction at a time, and everything that can go wrong with them.
+"""A simulated disk with checksummed rows, group commit and fault injection.
 
-It keeps what SQLite keeps (rows, the row that names the last one, the snapshot and its pieces) and commits as the
-writer thread does: everything that has gathered since the last commit goes in as one transaction. What the shipped code
-seals and judges is sealed and judged by the shipped code: `paxos_twisted.storage.transaction` and `.recovery`.
+It stores the same data as the SQLite store: log rows, the log end marker, and the snapshot with its chunks. Like the
+writer thread, it commits all writes queued since the previous commit as one transaction. Encoding and recovery use the
+production code in `paxos_twisted.storage.transaction` and `paxos_twisted.storage.recovery`.
 
-A crash leaves more possibilities than SQLite does: of the transaction in flight, power loss keeps nothing, all of it,
-or any subset of its rows, some of them torn, but then never the row that names the last one.
+Its crash model is harsher than SQLite's. After a power loss, the transaction in flight may survive entirely, not at
+all, or as any subset of its rows, some of them torn. A partial transaction never includes the log end marker.
 """
 
 import random
@@ -15,76 +15,76 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.node_metadata import Standing
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import LogRecord, Record
-from paxos_twisted.storage.checksum import Last, Seal
-from paxos_twisted.storage.directory import FirstState
-from paxos_twisted.storage.errors import RotError, StoreMissing
-from paxos_twisted.storage.recovery import Recovered, Stored, StoredPiece, recover
-from paxos_twisted.storage.transaction import Planner, Transaction, Write
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker
+from paxos_twisted.storage.directory import InitialState
+from paxos_twisted.storage.errors import ChecksumError, StoreMissingError
+from paxos_twisted.storage.recovery import RecoveryResult, StoredChunk, StoredRows, recover
+from paxos_twisted.storage.transaction import Transaction, TransactionPlanner, Write
 from paxos_twisted_lab.simulator.scheduler import Scheduler
 
 CLUSTER = "sim"
 
-AMPLE = 1 << 50
-"""Bytes of space that a disk has until somebody says otherwise."""
+DEFAULT_FREE_BYTES = 1 << 50
+"""The default free space, which is effectively unlimited."""
 
 FULL_RETRY_MS = 50
-"""A full disk is asked again after this long."""
+"""The retry interval for a commit on a full disk."""
 
-READ_MS = 1
+READ_LATENCY_MS = 1
 
 
-class Image(msgspec.Struct):
-    """What lies on the platters. A copy of it is a backup."""
+class DiskImage(msgspec.Struct):
+    """The durable contents of a disk."""
 
-    identity: str
+    storage_id: str
     rows: dict[int, bytes]
-    last: bytes | None
-    taken: bytes | None
-    pieces: dict[tuple[Slot, int], tuple[bytes, int]]
-    standing: bytes | None = None
-    bridge: bytes | None = None
-    format: int = NEWEST
+    end_marker: bytes | None
+    snapshot_record: bytes | None
+    chunks: dict[tuple[Slot, int], tuple[bytes, int]]
+    metadata: bytes | None = None
+    transition: bytes | None = None
+    format: int = LATEST_FORMAT
 
-    def copy(self) -> "Image":
-        """A copy that does not change with the original."""
-        return msgspec.structs.replace(self, rows=dict(self.rows), pieces=dict(self.pieces))
+    def copy(self) -> "DiskImage":
+        """Return an independent copy."""
+        return msgspec.structs.replace(self, rows=dict(self.rows), chunks=dict(self.chunks))
 
 
-class Owner(Protocol):
-    """The process that has opened the disk."""
+class DiskObserver(Protocol):
+    """Callbacks of the process that has the disk open."""
 
-    def persisted(self, write_no: int) -> None:
-        """All writes up to this number are durable."""
+    def on_persisted(self, write_no: int) -> None:
+        """Handle the completion of all writes up to `write_no`."""
         ...
 
-    def disk_changed(self, state: DiskState) -> None:
-        """The disk is full, or it is good again."""
+    def on_disk_state(self, state: DiskState) -> None:
+        """Handle the disk becoming full or writable again."""
         ...
 
-    def disk_failed(self, reason: str) -> None:
-        """A write or sync has failed: what is on the disk now is unknown. The process must end."""
+    def on_disk_failure(self, reason: str) -> None:
+        """Handle a failed write or fsync. The disk contents are unknown, so the process must exit."""
         ...
 
-    def hand_over(self, action: Callable[[], None]) -> None:
-        """Run `action` in the process, as soon as it is not frozen."""
+    def dispatch(self, action: Callable[[], None]) -> None:
+        """Run `action` in the process, deferring it while the process is paused."""
         ...
 
 
-class Commit(NamedTuple):
-    """One commit under way."""
+class PendingCommit(NamedTuple):
+    """A transaction in flight and the records that it contains."""
 
     transaction: Transaction
     records: list[Record]
 
 
 class SimDisk:
-    """The disk, and the writer thread of the process that has it open."""
+    """A node's simulated disk and writer thread."""
 
     def __init__(
         self,
@@ -96,19 +96,19 @@ class SimDisk:
         limits: Limits = LIMITS,
     ) -> None:
         self.node = node
-        self.image: Image | None = None
-        """None: nothing there, as on a new or a replaced disk."""
-        self.place = ""
-        """Which file it is: a copy is another one."""
-        self.factor = 1
-        """Commits take this many times longer."""
+        self.image: DiskImage | None = None
+        """The disk contents, or None if the disk is blank."""
+        self.file_id = ""
+        """Simulated identity of the database file. Restoring a file-level copy changes it."""
+        self.latency_factor = 1
+        """The multiplier for commit latency."""
         self.is_full = False
-        self.room_bytes = AMPLE
-        """Space that is left, as the node sees it."""
+        self.free_bytes = DEFAULT_FREE_BYTES
+        """The free space that is reported to the node."""
         self.fails_next = False
-        """The next commit fails once, and the one after it would succeed."""
+        """Whether the next commit fails with a transient I/O error."""
         self.has_failed = False
-        """A write has failed since the process started: it may end itself."""
+        """Whether a write has failed since the process started, in which case it is allowed to stop."""
         self.commits = 0
         self.on_trace: Callable[[str], None] | None = None
         self._scheduler = scheduler
@@ -116,214 +116,242 @@ class SimDisk:
         self._on_durable = on_durable
         self._latency_ms = latency_ms
         self._limits = limits
-        self._owner: Owner | None = None
+        self._observer: DiskObserver | None = None
         self._queue: list[Write] = []
-        self._running: Commit | None = None
-        self._told_full = False
-        self._foreign = 0
-        self._places = 0
-        self._planner: Planner | None = None
-        self._first = 1  # number of the oldest row that is kept
+        self._in_flight: PendingCommit | None = None
+        self._reported_full = False
+        self._foreign_count = 0
+        self._file_count = 0
+        self._planner: TransactionPlanner | None = None
+        self._first_seq = 1  # Sequence number of the oldest retained row.
 
     @property
-    def identity(self) -> str:
-        """Of the data directory that is there."""
-        return "" if self.image is None else self.image.identity
+    def storage_id(self) -> str:
+        """The storage ID of the data directory, or "" if the disk is blank."""
+        return "" if self.image is None else self.image.storage_id
 
     @property
-    def format_no(self) -> int:
-        """The same."""
-        return NEWEST if self.image is None else self.image.format
+    def format_version(self) -> int:
+        """The format version of the data directory."""
+        return LATEST_FORMAT if self.image is None else self.image.format
 
     @property
     def is_busy(self) -> bool:
-        """A commit is under way."""
-        return self._running is not None
+        """Whether a commit is in flight."""
+        return self._in_flight is not None
 
-    # ---- starting
+    # Startup
 
-    def format(self, identity: str) -> None:
-        """The explicit first start: an empty log with this identity."""
-        self.restore(Image(identity, {}, Seal(CLUSTER, self.node, identity).seal_last(Last()), None, {}))
+    def format(self, storage_id: str) -> None:
+        """Initialize an empty log with the given storage ID."""
+        self.restore(
+            DiskImage(
+                storage_id,
+                {},
+                ChecksumCodec(CLUSTER, self.node, storage_id).encode_end_marker(LogEndMarker()),
+                None,
+                {},
+            )
+        )
 
-    def enter_epoch(self, standing: Standing, first: FirstState | None) -> None:
-        """As `paxos_twisted.storage.directory.enter_epoch`. Nobody uses the disk."""
+    def enter_epoch(self, metadata: NodeMetadata, initial_state: InitialState | None) -> None:
+        """Rewrite the closed disk for a new epoch, like `paxos_twisted.storage.directory.enter_epoch`."""
         assert self.image is not None
-        seal = Seal(CLUSTER, self.node, self.image.identity)
-        pieces, taken, last = {}, None, Last(seal.unseal_last(self.image.last or b"").seq)
-        if first is not None:
-            slot = first.taken.slot
-            pieces = {
-                (slot, index): (data, seal.piece_crc(slot, index, data)) for index, data in enumerate(first.pieces)
+        codec = ChecksumCodec(CLUSTER, self.node, self.image.storage_id)
+        chunks, snapshot_record, end_marker = (
+            {},
+            None,
+            LogEndMarker(codec.decode_end_marker(self.image.end_marker or b"").seq),
+        )
+        if initial_state is not None:
+            slot = initial_state.snapshot.slot
+            chunks = {
+                (slot, index): (data, codec.compute_chunk_crc(slot, index, data))
+                for index, data in enumerate(initial_state.chunks)
             }
-            taken, last = seal.seal_taken(first.taken), Last(last.seq, snapshot=slot)
-        self.restore(Image(self.image.identity, {}, seal.seal_last(last), taken, pieces))
-        placed = msgspec.structs.replace(standing, place=standing.place or self.place)
-        self.image.standing = seal.seal_standing(placed)
-        self.image.format = NEWEST if first is None else first.format
+            snapshot_record, end_marker = (
+                codec.encode_snapshot(initial_state.snapshot),
+                LogEndMarker(end_marker.seq, snapshot=slot),
+            )
+        self.restore(DiskImage(self.image.storage_id, {}, codec.encode_end_marker(end_marker), snapshot_record, chunks))
+        updated = msgspec.structs.replace(metadata, file_id=metadata.file_id or self.file_id)
+        self.image.metadata = codec.encode_metadata(updated)
+        self.image.format = LATEST_FORMAT if initial_state is None else initial_state.format
 
-    def open(self, owner: Owner) -> Recovered:
-        """Judge what is there, as a start-up does, and take writes from `owner` from now on.
+    def open(self, observer: DiskObserver) -> RecoveryResult:
+        """Run crash recovery, then accept writes and report their progress to `observer`.
 
         Raises:
-            StoreMissing: there is nothing.
-            StorageCorrupt: it cannot be told what this node has promised and voted.
+            `StoreMissingError`: The disk is blank.
+            `StorageCorruptError`: The node's promises and votes cannot be reconstructed.
         """
         image = self.image
         if image is None:
-            raise StoreMissing("the data directory holds no log")
-        seal = Seal(CLUSTER, self.node, image.identity)
-        pieces = [StoredPiece(slot, index, data, crc) for (slot, index), (data, crc) in sorted(image.pieces.items())]
-        stored = Stored(
-            sorted(image.rows.items()), image.last, image.taken, pieces, False, image.standing, image.bridge
+            raise StoreMissingError("the data directory contains no log")
+        codec = ChecksumCodec(CLUSTER, self.node, image.storage_id)
+        chunks = [StoredChunk(slot, index, data, crc) for (slot, index), (data, crc) in sorted(image.chunks.items())]
+        stored = StoredRows(
+            sorted(image.rows.items()),
+            image.end_marker,
+            image.snapshot_record,
+            chunks,
+            False,
+            image.metadata,
+            image.transition,
         )
-        recovered = recover(stored, seal, self._limits)
-        last = recovered.last
-        for seq in [seq for seq in image.rows if seq > last.seq or seq < last.first]:
+        recovered = recover(stored, codec, self._limits)
+        end_marker = recovered.end_marker
+        for seq in [seq for seq in image.rows if seq > end_marker.seq or seq < end_marker.first_seq]:
             del image.rows[seq]
-        for key in [key for key in image.pieces if key[0] != last.snapshot]:
-            del image.pieces[key]
-        self._planner = Planner(seal, recovered, sorted(image.pieces))
-        self._first = last.first
-        self._owner = owner
-        self._told_full = False
+        for key in [key for key in image.chunks if key[0] != end_marker.snapshot]:
+            del image.chunks[key]
+        self._planner = TransactionPlanner(codec, recovered, sorted(image.chunks))
+        self._first_seq = end_marker.first_seq
+        self._observer = observer
+        self._reported_full = False
         self.has_failed = False
         return recovered
 
-    # ---- what the driver calls
+    # Driver interface
 
     def submit(self, write_no: int, records: Sequence[Record]) -> None:
-        """Write `records`; `Owner.persisted` tells when they are durable."""
+        """Queue `records` for writing. The observer is notified when they are durable."""
         self._queue.append(Write(write_no, records, 0))
-        if self._running is None:
-            self._begin()
+        if self._in_flight is None:
+            self._start_commit()
 
-    def read_piece(self, slot: Slot, index: int, then: Callable[[bytes | None], None]) -> None:
-        """Read a piece of the durable snapshot; None when it is gone or has rotted."""
-        owner, image, planner = self._owner, self.image, self._planner
-        assert owner is not None
+    def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
+        """Read a chunk of the durable snapshot. The callback receives None if it is missing or corrupt."""
+        observer, image, planner = self._observer, self.image, self._planner
+        assert observer is not None
         assert image is not None
         assert planner is not None
-        data, crc = image.pieces.get((slot, index), (None, 0))
-        if data is not None and (slot != planner.snapshot or planner.seal.piece_crc(slot, index, data) != crc):
+        data, crc = image.chunks.get((slot, index), (None, 0))
+        if data is not None and (
+            slot != planner.snapshot_slot or planner.codec.compute_chunk_crc(slot, index, data) != crc
+        ):
             data = None
 
-        def tell() -> None:
-            if self._owner is owner:
-                owner.hand_over(lambda: then(data))
+        def deliver() -> None:
+            if self._observer is observer:
+                observer.dispatch(lambda: callback(data))
 
-        self._scheduler.after(READ_MS, tell)
+        self._scheduler.after(READ_LATENCY_MS, deliver)
 
-    # ---- commits
+    # Commits
 
-    def _begin(self) -> None:
-        """Seal what has gathered and start to write it."""
+    def _start_commit(self) -> None:
+        """Start a group commit of all queued writes."""
         assert self._planner is not None
         queue, self._queue = self._queue, []
-        commit = self._running = Commit(
+        commit = self._in_flight = PendingCommit(
             self._planner.plan(queue), [record for write in queue for record in write.records]
         )
         low, high = self._latency_ms
-        delay = (low + int(self._rng.random() * (high - low + 1))) * self.factor
-        self._scheduler.after(delay, lambda: self._end(commit))
+        delay = (low + int(self._rng.random() * (high - low + 1))) * self.latency_factor
+        self._scheduler.after(delay, lambda: self._finish_commit(commit))
 
-    def _end(self, commit: Commit) -> None:
-        if commit is not self._running:
-            return  # the process that wrote it has crashed; what became of it was decided then
-        owner = self._owner
-        assert owner is not None
+    def _finish_commit(self, commit: PendingCommit) -> None:
+        if commit is not self._in_flight:
+            return  # The process crashed, and the outcome of this commit was chosen then.
+        observer = self._observer
+        assert observer is not None
         if self.fails_next:
             self.fails_next = False
             self.has_failed = True
-            owner.hand_over(lambda: owner.disk_failed("a write failed: disk I/O error"))
+            observer.dispatch(lambda: observer.on_disk_failure("a write failed: disk I/O error"))
             return
         if self.is_full:
-            if not self._told_full:
-                self._told_full = True
-                owner.hand_over(lambda: owner.disk_changed(DiskState.FULL))
-            self._scheduler.after(FULL_RETRY_MS, lambda: self._end(commit))
+            if not self._reported_full:
+                self._reported_full = True
+                observer.dispatch(lambda: observer.on_disk_state(DiskState.FULL))
+            self._scheduler.after(FULL_RETRY_MS, lambda: self._finish_commit(commit))
             return
         self._apply(commit)
-        self._running = None
-        if self._told_full:
-            self._told_full = False
-            owner.hand_over(lambda: owner.disk_changed(DiskState.GOOD))
-        owner.hand_over(lambda: self._ended(owner, commit.transaction.write_no))
+        self._in_flight = None
+        if self._reported_full:
+            self._reported_full = False
+            observer.dispatch(lambda: observer.on_disk_state(DiskState.GOOD))
+        observer.dispatch(lambda: self._on_committed(observer, commit.transaction.write_no))
 
-    def _ended(self, owner: Owner, write_no: int) -> None:
-        """The process takes note of a commit, and its writer thread goes on with what has gathered."""
-        if self._owner is not owner:
+    def _on_committed(self, observer: DiskObserver, write_no: int) -> None:
+        """Start the next commit if there is work for one, and notify the process of the finished commit."""
+        if self._observer is not observer:
             return
-        if self._running is None and self._planner is not None and (self._queue or self._planner.has_leftovers):
-            self._begin()
+        if self._in_flight is None and self._planner is not None and (self._queue or self._planner.has_pending_deletes):
+            self._start_commit()
         if write_no:
-            owner.persisted(write_no)
+            observer.on_persisted(write_no)
 
-    def _apply(self, commit: Commit) -> None:
+    def _apply(self, commit: PendingCommit) -> None:
         image, transaction = self.image, commit.transaction
         assert image is not None
         image.rows.update(transaction.rows)
-        for slot, index, data, crc in transaction.pieces:
-            image.pieces[slot, index] = (data, crc)
-        if transaction.taken is not None:
-            image.taken = transaction.taken
-        if transaction.standing is not None:
-            image.standing = transaction.standing
-        if transaction.bridge is not None:
-            image.bridge = transaction.bridge
-        for piece in transaction.delete_pieces:
-            image.pieces.pop(piece, None)
-        while self._first <= transaction.delete_rows:
-            image.rows.pop(self._first, None)
-            self._first += 1
-        image.last = transaction.last
+        for slot, index, data, crc in transaction.chunks:
+            image.chunks[slot, index] = (data, crc)
+        if transaction.snapshot is not None:
+            image.snapshot_record = transaction.snapshot
+        if transaction.metadata is not None:
+            image.metadata = transaction.metadata
+        if transaction.transition is not None:
+            image.transition = transaction.transition
+        for chunk in transaction.delete_chunks:
+            image.chunks.pop(chunk, None)
+        while self._first_seq <= transaction.delete_through_seq:
+            image.rows.pop(self._first_seq, None)
+            self._first_seq += 1
+        image.end_marker = transaction.end_marker
         self.commits += 1
         if self.on_trace is not None:
             self.on_trace(f"node {self.node} wrote {commit.records!r}")
         self._on_durable(self.node, commit.records)
 
-    # ---- crashes
+    # Crashes
 
     def kill(self) -> None:
-        """The process ends; the machine lives. A commit in flight happens or does not; what waited is lost."""
-        if self._running is not None and self._rng.random() < 0.5 and not self.is_full:
-            self._apply(self._running)
+        """Simulate a process crash. The commit in flight is applied atomically or lost; queued writes are lost."""
+        if self._in_flight is not None and self._rng.random() < 0.5 and not self.is_full:
+            self._apply(self._in_flight)
         self._close()
 
     def cut_power(self) -> None:
-        """The machine stops. The rows of a commit in flight survive all, partly, some torn, or not at all."""
-        if self._running is not None and not self.is_full:
-            fate = self._rng.random()
-            if fate < 0.3:
-                self._apply(self._running)
-            elif fate < 0.75:
-                self._apply_partly(self._running.transaction)
+        """Simulate a power loss. Any subset of the rows in flight may survive, and some may be torn."""
+        if self._in_flight is not None and not self.is_full:
+            roll = self._rng.random()
+            if roll < 0.3:
+                self._apply(self._in_flight)
+            elif roll < 0.75:
+                self._apply_partially(self._in_flight.transaction)
         self._close()
 
-    def _apply_partly(self, transaction: Transaction) -> None:
+    def _apply_partially(self, transaction: Transaction) -> None:
         image, rand = self.image, self._rng.random
         assert image is not None
-        kept = []
+        surviving = []
         for seq, row in transaction.rows:
             if rand() < 0.6:
                 is_torn = rand() < 0.3
                 image.rows[seq] = row[: int(rand() * len(row))] if is_torn else row
-                kept.append(seq)
-        for slot, index, data, crc in transaction.pieces:
-            if rand() < 0.6 and (slot, index) not in image.pieces:
-                image.pieces[slot, index] = (data, crc)
+                surviving.append(seq)
+        for slot, index, data, crc in transaction.chunks:
+            if rand() < 0.6 and (slot, index) not in image.chunks:
+                image.chunks[slot, index] = (data, crc)
         if self.on_trace is not None:
-            self.on_trace(f"node {self.node} keeps rows {kept} of an unfinished write")
+            self.on_trace(f"node {self.node} keeps rows {surviving} of an unfinished write")
 
     def _close(self) -> None:
-        self._owner = None
-        self._running = None
+        self._observer = None
+        self._in_flight = None
         self._queue.clear()
 
-    # ---- damage
+    # Corruption and disk replacement
 
-    def rot(self, rng: random.Random, seq: int | None = None) -> str:
-        """Flip one bit in row `seq`, or in any row, snapshot piece or bridge. Returns what was hit, or ""."""
+    def corrupt(self, rng: random.Random, seq: int | None = None) -> str:
+        """Flip a bit in row `seq`, or in a random row, snapshot chunk or epoch transition record.
+
+        Returns:
+            A description of the corrupted item, or "" if there is nothing to corrupt.
+        """
         image = self.image
         if image is None:
             return ""
@@ -332,82 +360,86 @@ class SimDisk:
             targets = [("row", seq)]
         else:
             targets += [("row", number) for number in sorted(image.rows)]
-            targets += sorted(image.pieces)
-            targets += [("bridge", 0)] if image.bridge else []
+            targets += sorted(image.chunks)
+            targets += [("transition", 0)] if image.transition else []
         if not targets:
             return ""
         target = targets[int(rng.random() * len(targets))]
         kind, number = target
-        if kind == "bridge":
-            image.bridge = flip(image.bridge or b"", rng)
+        if kind == "transition":
+            image.transition = flip_bit(image.transition or b"", rng)
         elif isinstance(kind, str):
-            image.rows[number] = flip(image.rows[number], rng)
+            image.rows[number] = flip_bit(image.rows[number], rng)
         else:
-            data, crc = image.pieces[kind, number]
-            image.pieces[kind, number] = (flip(data, rng), crc)
+            data, crc = image.chunks[kind, number]
+            image.chunks[kind, number] = (flip_bit(data, rng), crc)
         if self.on_trace is not None:
-            self.on_trace(f"node {self.node} rots {target!r}")
+            self.on_trace(f"node {self.node}: corrupted {target!r}")
         return repr(target)
 
-    def lose(self) -> None:
-        """The disk is replaced by an empty one."""
+    def erase(self) -> None:
+        """Replace the disk with a blank one."""
         self.image = None
 
-    def backup(self) -> Image:
-        """A copy of what is there."""
+    def backup(self) -> DiskImage:
+        """Return a copy of the disk contents."""
         assert self.image is not None
         return self.image.copy()
 
-    def restore(self, image: Image, *, is_unnoticed: bool = False) -> None:
-        """Somebody puts a copy back. `is_unnoticed`: not the files, but the whole disk as it was."""
+    def restore(self, image: DiskImage, *, keep_file_id: bool = False) -> None:
+        """Restore a copy of the disk. `keep_file_id` simulates a block-level rollback, which the node cannot detect."""
         self.image = image.copy()
-        if not is_unnoticed:
-            self._places += 1
-            self.place = str(self._places)
+        if not keep_file_id:
+            self._file_count += 1
+            self.file_id = str(self._file_count)
 
-    def replace_by_foreign(self) -> None:
-        """Somebody puts the data directory in that this node has in another cluster of the same name."""
-        identity = f"foreign {self.node}" + " again" * self._foreign  # two directories never have one name
-        self._foreign += 1
-        self.format(identity)
+    def replace_with_foreign(self) -> None:
+        """Replace the data directory with that of the same node in another cluster of the same name."""
+        storage_id = f"foreign {self.node}" + " again" * self._foreign_count  # Storage IDs must be unique.
+        self._foreign_count += 1
+        self.format(storage_id)
         assert self.image is not None
-        standing = Standing(
-            founders=((self.node, identity),), is_member=True, lives=("foreign",), life_no=1, place=self.place
+        metadata = NodeMetadata(
+            initial_members=((self.node, storage_id),),
+            is_member=True,
+            incarnations=("foreign",),
+            incarnation_number=1,
+            file_id=self.file_id,
         )
-        self.image.standing = Seal(CLUSTER, self.node, identity).seal_standing(standing)
+        self.image.metadata = ChecksumCodec(CLUSTER, self.node, storage_id).encode_metadata(metadata)
 
     def swap(self, other: "SimDisk") -> None:
-        """Somebody mixes two disks up. To be called while nobody uses them."""
+        """Exchange the contents of two closed disks."""
         self.image, other.image = other.image, self.image
 
-    # ---- looking
+    # Inspection
 
-    def standing(self) -> Standing:
-        """What the data directory says of itself and of the others."""
-        return Standing() if self.image is None else self.standing_of(self.image)
+    def read_metadata(self) -> NodeMetadata:
+        """Return the node metadata stored on the disk."""
+        return NodeMetadata() if self.image is None else self.decode_metadata(self.image)
 
-    def standing_of(self, image: Image) -> Standing:
-        """The same of a copy."""
-        if image.standing is None:
-            return Standing()
-        return Seal(CLUSTER, self.node, image.identity).unseal_standing(image.standing)
+    def decode_metadata(self, image: DiskImage) -> NodeMetadata:
+        """Return the node metadata stored in `image`."""
+        if image.metadata is None:
+            return NodeMetadata()
+        return ChecksumCodec(CLUSTER, self.node, image.storage_id).decode_metadata(image.metadata)
 
-    def log(self) -> list[tuple[int, LogRecord]]:
-        """The readable rows, for the reports of scenarios and failures."""
+    def read_log(self) -> list[tuple[int, LogRecord]]:
+        """Return (sequence number, record) for each row with a valid checksum."""
         image = self.image
         if image is None:
             return []
-        seal = Seal(CLUSTER, self.node, image.identity)
+        codec = ChecksumCodec(CLUSTER, self.node, image.storage_id)
         records = []
         for seq, row in sorted(image.rows.items()):
-            with suppress(RotError):
-                records.append((seq, seal.unseal(row, seq)[1]))
+            with suppress(ChecksumError):
+                records.append((seq, codec.decode_record(row, seq)[1]))
         return records
 
 
-def flip(data: bytes, rng: random.Random) -> bytes:
-    """`data` with one bit changed."""
+def flip_bit(data: bytes, rng: random.Random) -> bytes:
+    """Return `data` with one random bit flipped."""
     if not data:
         return b"\x01"
-    at = int(rng.random() * len(data))
-    return data[:at] + bytes([data[at] ^ (1 << int(rng.random() * 8))]) + data[at + 1 :]
+    index = int(rng.random() * len(data))
+    return data[:index] + bytes([data[index] ^ (1 << int(rng.random() * 8))]) + data[index + 1 :]

@@ -1,4 +1,4 @@
-"""The shipped state and time of a replica; what they do is shown to the invariants."""
+"""Subclasses of production components that report their actions to the invariant checker."""
 
 import random
 from collections.abc import Callable
@@ -7,15 +7,15 @@ from typing import Any
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.replica.cluster_clock import AgreedTime
+from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.proposer_time import Proposal, ProposerTime
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.replicated_state import Assembly, Picture, ReplicatedState
-from paxos_twisted_lab.simulator.invariants import AnyCommand, Invariants, Violation
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, SnapshotLoader
+from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants
 
 
-class WatchedState(ReplicatedState):
-    """The shipped replicated state; whatever it applies or installs is shown to the invariants."""
+class InstrumentedState(ReplicatedState):
+    """A replicated state that reports applied commands and snapshots to the invariant checker."""
 
     def __init__(
         self,
@@ -31,57 +31,54 @@ class WatchedState(ReplicatedState):
         self._node = node
         self._invariants = invariants
         self.is_serving = False
-        """The start-up is over: a snapshot that is installed now came from a peer."""
+        """Whether startup has finished, after which any installed snapshot comes from a peer."""
 
     def apply(self, slot: Slot, commands: list[AnyCommand]) -> list[Any]:  # type: ignore[override]
-        """As in the base class."""
         results = super().apply(slot, commands)
-        counted = self.commands_applied + self.duplicates + self.noops + self.from_snapshot
-        if counted != self.applied + 1:
-            raise Violation(f"ADU: node {self._node} has counted {counted} commands in {self.applied + 1} slots")
+        total = self.commands_applied + self.duplicates + self.noops + self.slots_from_snapshot
+        if total != self.applied + 1:
+            raise InvariantError(
+                f"apply-order: node {self._node} has counted {total} commands in {self.applied + 1} slots"
+            )
         self._invariants.on_applied(self._node, slot, commands[: len(results)], results)
         return results
 
-    def photograph(self) -> Picture:
-        """As in the base class."""
-        self._invariants.on_photograph(self._node, list(self.tables().values()))
-        return super().photograph()
+    def begin_snapshot(self) -> SnapshotBuilder:
+        self._invariants.on_snapshot_started(self._node, list(self.tables().values()))
+        return super().begin_snapshot()
 
-    def take_over(self, assembly: Assembly) -> None:
-        """As in the base class."""
-        super().take_over(assembly)
-        self._invariants.on_installed(self._node, assembly.slot, assembly.digest, self.is_serving)
+    def install_from(self, loader: SnapshotLoader) -> None:
+        super().install_from(loader)
+        self._invariants.on_installed(self._node, loader.slot, loader.digest, self.is_serving)
 
 
-STAMP_WRONG_MS = 30_000
-"""What clocks that run fast or slow may add up to in a run."""
+TIMESTAMP_ERROR_MS_MAX = 30_000
+"""The maximum timestamp error that clock drift can explain within one run."""
 
 
-class WatchedTime(ProposerTime):
-    """The shipped one; what the node proposes by itself counts as asked for."""
+class InstrumentedProposerTime(ProposerTime):
+    """A proposer clock that checks timestamps and registers the node's own proposals as valid requests."""
 
     def __init__(
         self,
         application: Application,
-        date: AgreedTime,
+        cluster_clock: ClusterClock,
         rng: random.Random,
         invariants: Invariants,
         true_ms: Callable[[], int],
     ) -> None:
-        super().__init__(application, date, rng)
+        super().__init__(application, cluster_clock, rng)
         self._true_ms = true_ms
         self._invariants = invariants
 
     def stamp(self, command: Command[Any]) -> Proposal:
-        """As in the base class."""
-        wrong_ms = self.date() - self._true_ms()
-        if abs(wrong_ms) > STAMP_WRONG_MS:
-            raise Violation(f"TIME: {command!r} is stamped with a date that is {wrong_ms} ms off")
+        error_ms = self.cluster_clock() - self._true_ms()
+        if abs(error_ms) > TIMESTAMP_ERROR_MS_MAX:
+            raise InvariantError(f"timestamp-accuracy: the timestamp of {command!r} is off by {error_ms} ms")
         return super().stamp(command)
 
-    def due(self, now_ms: int, applied: Slot) -> list[Proposal]:
-        """As in the base class."""
-        proposals = super().due(now_ms, applied)
+    def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:
+        proposals = super().poll_due(now_ms, applied)
         for raw, _ in proposals:
             self._invariants.on_request(raw)
         return proposals

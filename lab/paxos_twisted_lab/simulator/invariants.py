@@ -1,16 +1,16 @@
-"""The invariants of docs/fault-injection.md that hold for every engine, checked from outside after every event.
+"""Engine-independent invariants, checked externally after every event.
 
-Nothing here asks an engine what it believes. The evidence is what leaves a node (messages, replies), what is durable
-(records, as the disk reports them synced), and which commands a replica applies with which results. What an engine
-promises beyond that is checked by its own class, see `paxos_twisted_lab.simulator.adapters`.
+The checks never trust an engine's internal state. They observe the messages and replies that a node sends, the records
+that its disk reports as durable, and the commands that it applies with their results. Engine-specific invariants are in
+`paxos_twisted_lab.simulator.adapters`.
 
-| name | broken when |
+| Invariant | Violated when |
 |--|--|
-| ADU | a replica skips, repeats or reorders slots |
-| VAL | something is applied that no client sent and that is no no-op |
-| XO, EQ | see `paxos_twisted_lab.simulator.model` |
-| SES | an answer for a request that is not applied, or with another request's result |
-| DUR | an answered request is not in the state in the end |
+| apply-order | a replica skips, repeats or reorders slots |
+| validity | a command other than a no-op is applied although no client sent it |
+| exactly-once, state-equality | a replica differs from `paxos_twisted_lab.simulator.model` |
+| reply-integrity | a node replies to a request that it has not applied, or with the wrong result |
+| durability | an acknowledged request is missing from the final state |
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -20,28 +20,72 @@ import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.events import Event
-from paxos_twisted.consensus.records import Record, SnapshotTaken
-from paxos_twisted.protocol.client import Answer, Answers, Bundle, Reply
-from paxos_twisted.protocol.command import NOOP, Command, Seal, Series
-from paxos_twisted.statemachine.table import Parts
-from paxos_twisted_lab.simulator.model import Model, ModelError
+from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
+from paxos_twisted.protocol.client import OpBatchReply, OpReply, Reply, RequestBatch
+from paxos_twisted.protocol.command import NOOP, Command, OpBatch, Reconfiguration
+from paxos_twisted.statemachine.table import ShardedTable
+from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 
-SEAL = msgspec.msgpack.encode(Seal(0, (), NO_SLOT))[:2]
-"""How the bytes of a seal begin, and of nothing that clients send."""
+RECONFIGURATION_PREFIX = msgspec.msgpack.encode(Reconfiguration(0, (), NO_SLOT))[:2]
+"""The prefix of an encoded reconfiguration command. No client command starts with it."""
 
-AnyCommand = Command[Any] | Series[Any] | None
-"""What stands in a slot. A series stands in the first one of as many as it has operations."""
-
-
-_BUNDLE_TAG: Final = Bundle.__struct_config__.tag
+AnyCommand = Command[Any] | OpBatch[Any] | None
+"""The content of a slot. A batch takes one slot per operation and is stored in the first."""
 
 
-class Violation(AssertionError):
-    """An invariant is broken. The text begins with its name."""
+_REQUEST_BATCH_TAG: Final = RequestBatch.__struct_config__.tag
+
+
+class Violation(msgspec.Struct, frozen=True):
+    """The structured description of a failed run."""
+
+    invariant: str
+    """The name of the violated invariant, or "crash" for an unexpected exception."""
+    summary: str
+    """A human-readable sentence, without debugging details."""
+    slots: tuple[str, ...] = ()
+    """The slots involved, such as "7", or the EPaxos instances, such as "0.4"."""
+    rounds: tuple[int, ...] = ()
+    request: str = ""
+    """The request involved, as "client/seq", or as "@" and the arrival time in milliseconds for a stale read."""
+
+    @classmethod
+    def from_exception(cls, error: Exception) -> "Violation":
+        """Describe any exception that ended a run."""
+        if isinstance(error, InvariantError):
+            return error.violation
+        return cls(
+            "crash", f"A node stops on an internal error: {str(error).removesuffix('.') or type(error).__name__}."
+        )
+
+
+class InvariantError(AssertionError):
+    """An invariant was violated.
+
+    Args:
+        message: Text of the form "invariant: summary [debugging details]". The details are optional.
+        slots: The slots, or (replica, slot) instances, that a counterexample should show.
+        rounds: The rounds involved. For a conflict, the round of the chosen value comes first.
+        request: The request involved. See `Violation.request`.
+    """
+
+    def __init__(
+        self, message: str, slots: Iterable[int | tuple[int, int]] = (), rounds: Iterable[int] = (), request: str = ""
+    ) -> None:
+        super().__init__(message)
+        invariant, _, description = message.partition(": ")
+        summary = (description or message).partition(" [")[0].strip(" .")
+        labels = []
+        for slot in slots:
+            labels.append(f"{slot[0]}.{slot[1]}" if isinstance(slot, tuple) else str(slot))
+            summary = summary.replace(str(slot), labels[-1])
+        self.violation = Violation(
+            invariant, f"{summary[:1].upper()}{summary[1:]}.", tuple(labels), tuple(rounds), request
+        )
 
 
 class NodeView:
-    """What the world knows of one node."""
+    """The externally observed state of one node."""
 
     def __init__(self) -> None:
         self.incarnation = 0
@@ -49,245 +93,268 @@ class NodeView:
         self.snapshot: Slot = NO_SLOT
         """Slot of the durable snapshot."""
         self.installs = 0
-        """Snapshots that came from a peer."""
+        """The number of snapshots installed from peers."""
 
 
 class Invariants:
-    """The evidence so far, and the checks on each new piece of it. All `on_…` methods raise Violation."""
+    """Base class for invariant checkers, which accumulate observations and validate each new one.
 
-    def __init__(self, nodes: Sequence[NodeId], model: Model) -> None:
+    Any `on_*` method may raise `InvariantError`.
+    """
+
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel) -> None:
         self.nodes = tuple(nodes)
         self.quorum_size = len(nodes) // 2 + 1
         self.model = model
         self.requests: set[bytes] = {NOOP}
-        """Every command that a client has sent, as bytes."""
-        self.unstamped: Callable[[bytes], bytes] | None = None
-        """Takes the time of its proposer out of a command, where the application has such times."""
+        """The encoded form of every command that a client has sent."""
+        self.strip_timestamp: Callable[[bytes], bytes] | None = None
+        """Removes the proposer's timestamp from a command, or None if the application uses no timestamps."""
         self._muted: dict[NodeId, list[Record]] = {}
-        self.is_patient = False
-        """Broken promises between nodes are passed over: only their harm counts."""
+        self.is_lenient = False
+        """Whether to tolerate breaches of protocol rules, so that the run continues to their visible consequences."""
 
-    def broken_promise(self, text: str) -> None:
-        """A node has broken a rule. Nobody outside has noticed it yet."""
-        if not self.is_patient:
-            raise Violation(text)
+    def report_rule_breach(
+        self, message: str, slots: Iterable[int | tuple[int, int]] = (), rounds: Iterable[int] = ()
+    ) -> None:
+        """Raise for a breach of a protocol rule that has had no visible effect yet, unless the checker is lenient."""
+        if not self.is_lenient:
+            raise InvariantError(message, slots, rounds)
 
-    def go_on(self, before: "Invariants") -> None:
-        """This is the evidence of the epoch after `before`: what clients have asked for and been told stays."""
-        self.requests, self.unstamped = before.requests, before.unstamped
+    def inherit_from(self, previous: "Invariants") -> None:
+        """Carry the observed client requests over from the checker of the previous epoch."""
+        self.requests, self.strip_timestamp = previous.requests, previous.strip_timestamp
 
-    def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
-        """The state of `node` is given to others, as a snapshot with this digest."""
+    def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:
+        """Observe that `node` exported its state at `slot` as a snapshot with this digest."""
 
-    # ---- what the subject's class adds
+    # Hooks for engine-specific subclasses
 
     def view(self, node: NodeId) -> NodeView:
-        """What is known of a node."""
+        """Return the observed state of a node."""
         raise NotImplementedError
 
     @property
     def leader_changes(self) -> int:
-        """How often leadership was won, less the first time; 0 for engines without a leader."""
+        """The number of elections won after the first, or 0 for a leaderless engine."""
         return 0
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """A message leaves `node`."""
+        """Observe a message that `node` sends."""
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """A record is durable at `node`."""
+        """Observe a record that has become durable on `node`."""
 
     def on_event(self, node: NodeId, event: Event) -> None:
-        """An engine tells a past fact. Only for counting: it is what the engine believes."""
+        """Observe an engine event. Events are self-reported, so use them only for statistics."""
 
-    def on_photograph(self, node: NodeId, tables: Sequence[Parts[Any, Any]]) -> None:
-        """A picture of the replica's state as it is now has been begun."""
+    def on_snapshot_started(self, node: NodeId, tables: Sequence[ShardedTable[Any, Any]]) -> None:
+        """Observe the start of a snapshot of the replica's current state."""
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
-        """A replica has applied these commands from `slot` on."""
+        """Observe the commands that a replica applied, starting at `slot`."""
         raise NotImplementedError
 
-    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
-        """A snapshot of `slot` has replaced the state of this replica. `is_foreign`: not its own one."""
+    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_from_peer: bool) -> None:
+        """Observe that a snapshot at `slot`, local or received from a peer, replaced the replica's state."""
         raise NotImplementedError
 
     def has_executed(self, node: NodeId, client: int, seq: int) -> bool:
-        """Whether the replica of `node` has applied the first occurrence of this request."""
+        """Return whether `node` has applied the first occurrence of this request."""
         raise NotImplementedError
 
-    def is_level(self, nodes: Iterable[NodeId]) -> bool:
-        """Whether these nodes have applied all that anybody has applied."""
+    def has_converged(self, nodes: Iterable[NodeId]) -> bool:
+        """Return whether each of `nodes` has applied every command that any node has applied."""
         raise NotImplementedError
 
-    # ---- requests and replies
+    # Requests and replies
 
     def on_frame(self, payload: bytes) -> None:
-        """A client has sent this frame."""
-        message = msgspec.msgpack.decode(payload) if payload[1] == _BUNDLE_TAG else None
+        """Register the requests in a frame that a client sent."""
+        message = msgspec.msgpack.decode(payload) if payload[1] == _REQUEST_BATCH_TAG else None
         for raw in (payload,) if message is None else map(msgspec.msgpack.encode, message[1]):
             self.on_request(raw)
 
     def on_request(self, raw: bytes) -> None:
-        """A client has sent this command."""
+        """Register an encoded command as valid to propose."""
         self.requests.add(raw)
 
-    def check_sent(self, raw: bytes, where: str) -> None:
-        """VAL: somebody has asked for this."""
-        if raw in self.requests or raw.startswith(SEAL):
+    def check_validity(self, raw: bytes, location: str) -> None:
+        """Check validity: the command must be a registered request or a reconfiguration."""
+        if raw in self.requests or raw.startswith(RECONFIGURATION_PREFIX):
             return
-        if self.unstamped is None or self.unstamped(raw) not in self.requests:
-            raise Violation(f"VAL: {where}: no client has sent {raw!r}")
+        if self.strip_timestamp is None or self.strip_timestamp(raw) not in self.requests:
+            raise InvariantError(f"validity: {location}: no client has sent {raw!r}")
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
-        """SES: an answer tells the result of that very request, which is applied at this node."""
-        if not isinstance(reply, Answer | Answers):
+        """Check that a reply carries the result of its request, and that `node` has applied that request."""
+        if not isinstance(reply, OpReply | OpBatchReply):
             return
-        told = result_of(reply)
-        first = self.model.effect(reply.client, reply.seq, told)
-        if first is None:
-            raise Violation(f"SES: node {node} answers a request that is not applied [{reply.client}/{reply.seq}]")
-        slot, result = first
-        if result != told:
-            raise Violation(f"SES: node {node} answers {reply.client}/{reply.seq} with {told!r}; it was {result!r}")
+        actual = extract_result(reply)
+        effect = self.model.find_effect(reply.client, reply.seq, actual)
+        if effect is None:
+            raise InvariantError(
+                f"reply-integrity: node {node} replies to a request that is not applied [{reply.client}/{reply.seq}]"
+            )
+        slot, result = effect
+        if result != actual:
+            raise InvariantError(
+                f"reply-integrity: node {node} replies to {reply.client}/{reply.seq} with {actual!r}, "
+                f"expected {result!r}"
+            )
         if not self.has_executed(node, reply.client, reply.seq):
-            raise Violation(
-                f"SES: node {node} answers {reply.client}/{reply.seq} of slot {slot}, "
-                f"and has applied {self.view(node).applied}"
+            raise InvariantError(
+                f"reply-integrity: node {node} replies to {reply.client}/{reply.seq} from slot {slot}, but has "
+                f"applied only up to {self.view(node).applied}",
+                slots=[slot],
             )
 
     def on_read(self, node: NodeId, slot: Slot, op: Any, client: int, result: Any) -> None:
-        """XO: a read that took no slot was answered after `slot`."""
+        """Check the result of a read that bypassed the log and was served from the state at `slot`."""
         try:
             self.model.check_read(slot, op, client, result)
         except ModelError as error:
-            raise Violation(f"{error} (node {node})") from error
+            raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
 
-    # ---- the disk
+    # Durability
 
     def mute(self, node: NodeId) -> None:
-        """The disk of `node` was replaced. What it does means nothing as long as nobody listens to it."""
+        """Defer the checks on a node whose disk was replaced, since it is harmless while no peer accepts it."""
         self._muted[node] = []
 
     def is_muted(self, node: NodeId) -> bool:
-        """Whether nobody has listened to `node` since its disk was replaced."""
+        """Return whether the node has reached no peer since its disk was replaced."""
         return node in self._muted
 
     def unmute(self, node: NodeId) -> None:
-        """Somebody listens to it again: now its new disk must fit what the old one promised."""
+        """Resume checking a node that reached a peer. Its new disk must now honor the promises on the old one."""
         self.on_durable(node, self._muted.pop(node))
 
     def on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
-        """Records that a crash cannot take back any more."""
+        """Observe records that will survive a crash."""
         if node in self._muted:
             self._muted[node].extend(records)
             return
         for record in records:
             self.on_record(node, record)
 
-    # ---- applying
+    # Process lifecycle
 
     def on_started(self, node: NodeId, incarnation: int) -> None:
-        """The process has started; its state is empty until `on_installed` or `on_applied`."""
+        """Observe a process start. Its state is empty until `on_installed` or `on_applied` is called."""
         view = self.view(node)
         view.incarnation = incarnation
         view.applied = NO_SLOT
 
-    # ---- the end
+    # Final checks
 
-    def check_answers(self, answers: Sequence[tuple[int, int, Any]]) -> None:
-        """DUR: what a client was told as done is in the state of all, with that result."""
-        for client, seq, result in answers:
-            first = self.model.effect(client, seq, result)
-            if first is None or first[1] != result:
-                raise Violation(f"DUR: request {client}/{seq} was answered {result!r} and is now {first!r}")
+    def check_durability(self, replies: Sequence[tuple[int, int, Any]]) -> None:
+        """Check durability: every acknowledged request must have taken effect with the result that the client saw."""
+        for client, seq, result in replies:
+            effect = self.model.find_effect(client, seq, result)
+            if effect is None or effect[1] != result:
+                raise InvariantError(
+                    f"durability: request {client}/{seq} returned {result!r}, but its final effect is {effect!r}"
+                )
 
 
 class LogInvariants(Invariants):
-    """Of engines with one log: all replicas apply the same commands in the same slots, in order."""
+    """Invariants of engines with a totally ordered log, in which all replicas apply the same command per slot."""
 
-    def __init__(self, nodes: Sequence[NodeId], model: Model) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel) -> None:
         super().__init__(nodes, model)
         self.views: dict[NodeId, NodeView] = {node: NodeView() for node in nodes}
         self.digests: dict[Slot, str] = {}
         self.commands: list[AnyCommand] = []
-        """What was applied, by slot."""
+        """The applied commands, indexed by slot."""
 
-    def go_on(self, before: Invariants) -> None:
-        """As in the base class: the log goes on."""
-        super().go_on(before)
-        assert isinstance(before, LogInvariants)
-        self.commands, self.digests = before.commands, before.digests
+    def inherit_from(self, previous: Invariants) -> None:
+        """Carry the requests, log and state hashes over from the previous epoch."""
+        super().inherit_from(previous)
+        assert isinstance(previous, LogInvariants)
+        self.commands, self.digests = previous.commands, previous.digests
 
     def view(self, node: NodeId) -> NodeView:
-        """As in the base class."""
         return self.views[node]
 
     def has_executed(self, node: NodeId, client: int, seq: int) -> bool:
-        """The replica has applied the slot."""
-        first = self.model.first.get((client, seq))
-        return first is not None and first[0] <= self.view(node).applied
+        effect = self.model.first_executions.get((client, seq))
+        return effect is not None and effect[0] <= self.view(node).applied
 
-    def is_level(self, nodes: Iterable[NodeId]) -> bool:
-        """All have applied the last slot."""
+    def has_converged(self, nodes: Iterable[NodeId]) -> bool:
         last = len(self.model.results) - 1
         return all(self.view(node).applied == last for node in nodes)
 
-    def check_first(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
-        """`node` is the first to apply `slot`: may anybody?"""
+    def check_decided(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
+        """Check that `command` is decided in `slot`, which `node` is the first to apply."""
         raise NotImplementedError
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """EQ for snapshots."""
-        if type(record) is SnapshotTaken:
+        """Track durable snapshots and check their state hashes."""
+        if type(record) is SnapshotCompleteRecord:
             view = self.view(node)
-            view.snapshot = max(view.snapshot, record.slot)  # storage keeps no older one than it has
-            self.on_copied(node, record.slot, record.digest)
+            view.snapshot = max(view.snapshot, record.slot)  # Storage keeps only the latest snapshot.
+            self.on_snapshot_exported(node, record.slot, record.digest)
 
-    def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
-        """EQ."""
+    def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:
+        """Check that all snapshots at a slot have the same state hash."""
         if self.digests.setdefault(slot, digest) != digest:
-            raise Violation(f"EQ: node {node} has another state hash after slot {slot} than others had")
+            raise InvariantError(
+                f"state-equality: the state hash of node {node} at slot {slot} differs from that of other nodes",
+                slots=[slot],
+            )
 
-    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
-        """ADU and EQ."""
+    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_from_peer: bool) -> None:
+        """Check that an installed snapshot does not move the replica backward and has the right state hash."""
         view = self.view(node)
         if slot < view.applied:
-            raise Violation(f"ADU: node {node} goes back from slot {view.applied} to a snapshot of slot {slot}")
+            raise InvariantError(
+                f"apply-order: node {node} rolls back from slot {view.applied} to a snapshot of slot {slot}",
+                slots=[view.applied, slot],
+            )
         if slot >= len(self.commands):
-            raise Violation(f"ADU: node {node} installs a snapshot of slot {slot}, which nobody has applied")
+            raise InvariantError(
+                f"apply-order: node {node} installs a snapshot of slot {slot}, which no node has applied", slots=[slot]
+            )
         if self.digests.setdefault(slot, digest) != digest:
-            raise Violation(f"EQ: node {node} installs a snapshot of slot {slot} with another hash than others had")
+            raise InvariantError(
+                f"state-equality: node {node} installs a snapshot of slot {slot} with a mismatched state hash",
+                slots=[slot],
+            )
         view.applied = slot
-        if is_foreign:
+        if is_from_peer:
             view.installs += 1
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
-        """AGR, ADU, XO and EQ."""
+        """Check agreement, apply order, exactly-once execution and state equality."""
         view = self.view(node)
         if slot != view.applied + 1:
-            raise Violation(f"ADU: node {node} applies slot {slot} after {view.applied}")
-        known = self.commands
+            raise InvariantError(f"apply-order: node {node} applies slot {slot} after {view.applied}", slots=[slot])
+        log = self.commands
         for command, result in zip(commands, results, strict=True):
-            if slot < len(known):
-                if known[slot] != command:
-                    raise Violation(
-                        f"AGR: node {node} differs from others in slot {slot} [{command!r}, {known[slot]!r}]"
+            if slot < len(log):
+                if log[slot] != command:
+                    raise InvariantError(
+                        f"agreement: node {node} applies a different command than its peers in slot {slot} "
+                        f"[{command!r}, {log[slot]!r}]",
+                        slots=[slot],
                     )
             else:
-                self.check_first(node, slot, command)
-                known.append(command)
+                self.check_decided(node, slot, command)
+                log.append(command)
             try:
                 self.model.check(slot, command, result)
             except ModelError as error:
-                raise Violation(f"{error} (node {node})") from error
+                raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
             slot += 1
         view.applied = slot - 1
 
 
-def result_of(reply: Answer[Any] | Answers[Any]) -> Any:
-    """What the request was told, as the model has it: of a series, the encoded list of its results."""
-    return reply.result if isinstance(reply, Answer) else bytes(cast(msgspec.Raw, reply.result))
+def extract_result(reply: OpReply[Any] | OpBatchReply[Any]) -> Any:
+    """Return a reply's result in the reference model's form, which for a batch is an encoded list."""
+    return reply.result if isinstance(reply, OpReply) else bytes(cast(msgspec.Raw, reply.result))
 
 
-def encoded(command: AnyCommand) -> bytes:
-    """The bytes of a command, as clients and nodes encode it."""
+def encode_command(command: AnyCommand) -> bytes:
+    """Encode a command as clients and nodes do."""
     return NOOP if command is None else msgspec.msgpack.encode(command)

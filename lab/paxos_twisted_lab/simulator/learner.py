@@ -1,4 +1,4 @@
-"""The shipped learner on a simulated machine. In place of the pages of other nodes it asks their drivers."""
+"""The production learner, adapted to call simulated nodes directly instead of over HTTP."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -6,83 +6,87 @@ from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
 from paxos_twisted.admin.admin_client import MemberStatus, NodeError, NodeStatus
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.config import Shared
-from paxos_twisted.protocol.command import Seat
+from paxos_twisted.config.config import ClusterSettings
+from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.server.learner import Learner
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.archive import Passage, seal_passage
-from paxos_twisted.storage.backup import Head
+from paxos_twisted.storage.archive import LogSegment, encode_segment
+from paxos_twisted.storage.backup import BackupHeader
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
     from paxos_twisted_lab.simulator.node import SimNode
 
 
-class Pages:
-    """What `asker` gets from the admin port of a node. As `paxos_twisted.server.web.admin_api`."""
+class SimAdminClient:
+    """An in-memory substitute for the admin API of `node`, as reachable from `caller`."""
 
-    def __init__(self, cluster: "Cluster", asker: "SimNode", node: NodeId) -> None:
+    def __init__(self, cluster: "SimCluster", caller: "SimNode", node: NodeId) -> None:
         self.node = node
         self._cluster = cluster
-        self._asker = asker
+        self._caller = caller
 
-    def with_timeout(self, timeout_s: float) -> "Pages":
-        """Answers come at once, or never."""
+    def with_timeout(self, timeout_s: float) -> "SimAdminClient":
+        """Ignore the timeout, because simulated requests succeed or fail immediately."""
         del timeout_s
         return self
 
     @contextmanager
-    def long_order(self, name: str, order: dict[str, Any]) -> Iterator[BytesIO]:
-        """A backup, or a passage of the log."""
-        machine = self._cluster.nodes[self.node]
-        driver = machine.driver
-        if driver is None or not self._asker.can_ask(machine):
-            raise NodeError("no answer")
+    def post_streaming(self, name: str, request: dict[str, Any]) -> Iterator[BytesIO]:
+        """Serve a request for a backup or a log segment."""
+        host = self._cluster.nodes[self.node]
+        driver = host.driver
+        if driver is None or not self._caller.can_reach(host):
+            raise NodeError("node is unreachable")
         if name == "backup":
-            yield BytesIO(b"".join(machine.backup()))
+            yield BytesIO(b"".join(host.backup()))
             return
-        behind = driver.tail.behind(order["log"], order["slot"], order["learner"])
-        if behind is None or (driver.lack and behind.is_all):
-            raise NodeError("it cannot tell")
-        yield BytesIO(seal_passage(Passage(order["log"], order["slot"], 0, *behind)))
+        tail = driver.tail.read_page(request["log"], request["slot"], request["learner"])
+        if tail is None or (driver.not_ready_reason and tail.is_complete):
+            raise NodeError("log segment is unavailable")
+        yield BytesIO(encode_segment(LogSegment(request["log"], request["slot"], 0, *tail)))
 
 
 class SimLearner(Learner):
-    """Of one process."""
+    """The learner of one simulated process."""
 
-    def __init__(self, cluster: "Cluster", machine: "SimNode") -> None:
-        engine, application = cluster.subject.name, cluster.workload.name
-        rest: Any = dict.fromkeys(("settings", "snapshot_every", "session_expiry", "state_mib", "members"))
-        shared = Shared(cluster=cluster.name, engine=engine, application=application, **rest)
-        super().__init__(machine.node, shared, self._pages_at, cluster.limits)
+    def __init__(self, cluster: "SimCluster", host: "SimNode") -> None:
+        engine, application = cluster.adapter.name, cluster.workload.name
+        unused_fields: Any = dict.fromkeys(
+            ("settings", "snapshot_interval_slots", "session_ttl_slots", "state_quota_mib", "members")
+        )
+        shared = ClusterSettings(cluster=cluster.name, engine=engine, application=application, **unused_fields)
+        super().__init__(host.node, shared, self._make_sim_clients, cluster.limits)
         self._cluster = cluster
-        self._machine = machine
+        self._host = host
 
-    def _pages_at(self, seats: Sequence[Seat]) -> dict[NodeId, Any]:
-        cluster, machine = self._cluster, self._machine
-        return {node: Pages(cluster, machine, node) for node in cluster.ids if node != machine.node}
+    def _make_sim_clients(self, members: Sequence[MemberInfo]) -> dict[NodeId, Any]:
+        cluster, host = self._cluster, self._host
+        return {node: SimAdminClient(cluster, host, node) for node in cluster.ids if node != host.node}
 
-    def _empty_state(self, head: Head) -> ReplicatedState:
-        return self._cluster.empty_state(head.format)
+    def _make_empty_state(self, header: BackupHeader) -> ReplicatedState:
+        return self._cluster.make_empty_state(header.format)
 
-    def look(self) -> None:
-        """Fetch the state, if somebody serves. It follows no format of the pretended next version."""
+    def poll(self) -> None:
+        """Fetch the state from a serving node, if any. Nodes in the hypothetical next format are skipped."""
         cluster = self._cluster
         statuses = [
             NodeStatus(
                 cluster.name,
-                other.node,
-                role="leader" if other.driver.leader == other.node else "follower",
-                ready=not other.driver.lack,
-                epoch=other.epoch,
-                members=[MemberStatus(seat.node, seat.address, seat.http, seat.identity) for seat in other.seats],
+                peer.node,
+                role="leader" if peer.driver.leader == peer.node else "follower",
+                ready=not peer.driver.not_ready_reason,
+                epoch=peer.epoch,
+                members=[
+                    MemberStatus(member.node, member.address, member.http, member.storage_id) for member in peer.members
+                ],
             )
-            for other in cluster.nodes.values()
-            if other.driver is not None and self._machine.can_ask(other) and other.disk.format_no == NEWEST
+            for peer in cluster.nodes.values()
+            if peer.driver is not None and self._host.can_reach(peer) and peer.disk.format_version == LATEST_FORMAT
         ]
-        self._fetched_s = float("-inf")  # its pause is one of the real clock
-        self.begin(statuses, self._machine.disk.identity)
+        self._fetched_s = float("-inf")  # Disable the retry delay, which uses the real clock.
+        self.fetch_state(statuses, self._host.disk.storage_id)
         if self.has_state:
-            cluster.tell(self._machine.node, "has fetched the state, and follows as a learner")
+            cluster.trace_change(self._host.node, "has fetched a snapshot and replicates as a learner")

@@ -1,9 +1,8 @@
-"""Linearizability by witness: the decided log is the order, so only real time is left to check.
+"""A linearizability check that uses the decided log as the witness order.
 
-The results are checked against the log by `paxos_twisted_lab.simulator.model`. What remains is that a request takes
-effect between its call and its answer: in a slot above those of all requests that were answered before it was called.
-This costs a few microseconds a request; the general search of `paxos_twisted.checker` needs no witness and is run on
-top now and then.
+`paxos_twisted_lab.simulator.model` checks results against the log, so only real-time order remains: each request must
+take effect in a later slot than every request that completed before it was invoked. This costs a few microseconds per
+request. The general search in `paxos_twisted.checker` needs no witness and also runs on a sample of seeds.
 """
 
 from bisect import bisect_left
@@ -15,108 +14,127 @@ from paxos_twisted.apps.model import Model as CheckModel
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.linearizability import check_linearizable
 from paxos_twisted.checker.verdict import Outcome
-from paxos_twisted.common.limits import SERIES_MAX
+from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.statemachine.application import Packed
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.model import Model
+from paxos_twisted.statemachine.application import PackedOps
+from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.model import ReferenceModel
 
 
-def check_order(history: History[Any, Any], model: Model, slowest_rate: float = 1.0) -> None:
-    """LIN: the order of the log respects real time, and what "certainly failed" has no effect.
+def check_order(history: History[Any, Any], model: ReferenceModel, slowest_rate: float = 1.0) -> None:
+    """Check that the log order respects real time and that rejected requests had no effect.
 
     Args:
-        history: what the clients saw.
-        model: which request took effect where, with which result.
-        slowest_rate: of the clocks by which nodes have measured how old their states are.
+        history: The operations that clients observed.
+        model: The slot and result of each request.
+        slowest_rate: The lowest rate of any clock that a node used to measure staleness.
 
     Raises:
-        Violation: it does not.
+        InvariantError: The log is not a valid linearization of the history.
     """
-    answered: Slot = NO_SLOT  # the highest slot of a request whose answer has been given
-    steps: list[tuple[int, Slot]] = []  # when it grew (ns)
-    called: dict[tuple[int, int], Slot] = {}  # what was answered when a request was called
+    acked_slot: Slot = NO_SLOT  # The highest slot of any completed request.
+    ack_times: list[tuple[int, Slot]] = []  # (time in ns, slot) for each advance of `acked_slot`.
+    acked_at_invocation: dict[tuple[int, int], Slot] = {}  # The value of `acked_slot` when each request was invoked.
     for event in history.events():
         operation = history.operations[event if event >= 0 else ~event]
         key = operation.client, operation.seq
         request = f"request {operation.client}/{operation.seq} ({operation.op!r})"
         if event >= 0:
-            called[key] = answered
-            effect = model.first.get(key)
-            if effect is not None and effect[0] <= answered:
-                raise Violation(
-                    f"LIN: {request} took effect in slot {effect[0]}, below slot {answered}, which had been answered"
+            acked_at_invocation[key] = acked_slot
+            effect = model.first_executions.get(key)
+            if effect is not None and effect[0] <= acked_slot:
+                raise InvariantError(
+                    f"linearizability: {request} took effect in slot {effect[0]}, below slot {acked_slot}, "
+                    "which was already acknowledged",
+                    slots=[effect[0], acked_slot],
+                    request=f"{operation.client}/{operation.seq}",
                 )
             continue
-        effect = model.effect(operation.client, operation.seq, operation.result)
+        effect = model.find_effect(operation.client, operation.seq, operation.result)
         if effect is None:
-            raise Violation(f"LIN: {request} was answered and has no effect")
+            raise InvariantError(
+                f"linearizability: {request} was acknowledged but has no effect",
+                request=f"{operation.client}/{operation.seq}",
+            )
         if effect[1] != operation.result:
-            raise Violation(f"LIN: {request} was answered {operation.result!r}; its slot gave {effect[1]!r}")
+            raise InvariantError(
+                f"linearizability: {request} returned {operation.result!r}, but its slot produced {effect[1]!r}",
+                request=f"{operation.client}/{operation.seq}",
+            )
         for slot, _ in model.reads.get(key, ()):
-            if slot < called[key]:
-                raise Violation(
-                    f"LIN: a client reads what was so after slot {slot}; slot {called[key]} had been answered before "
-                    f"[{request}]"
+            if slot < acked_at_invocation[key]:
+                raise InvariantError(
+                    f"linearizability: a client reads the state at slot {slot}, although slot "
+                    f"{acked_at_invocation[key]} was "
+                    f"already acknowledged [{request}]",
+                    slots=[slot, acked_at_invocation[key]],
+                    request=f"{operation.client}/{operation.seq}",
                 )
-        if effect[0] > answered:
-            answered = effect[0]
+        if effect[0] > acked_slot:
+            acked_slot = effect[0]
             assert operation.end is not None
-            steps.append((operation.end, answered))
-    _check_old_reads(steps, model, slowest_rate)
+            ack_times.append((operation.end, acked_slot))
+    _check_stale_reads(ack_times, model, slowest_rate)
     for operation in history.operations:
-        if operation.outcome == "fail" and (key := (operation.client, operation.seq)) in model.first:
-            raise Violation(f"LIN: a request was refused and yet took effect, in slot {model.first[key][0]} [{key}]")
-
-
-def _check_old_reads(steps: list[tuple[int, Slot]], model: Model, slowest_rate: float) -> None:
-    """LIN for reads that may be old: they have what was answered as long ago as they say."""
-    for time_ms, age_ms, slot in model.old_reads:
-        since_ns = int((time_ms - age_ms / slowest_rate) * 1_000_000)
-        place = bisect_left(steps, (since_ns, NO_SLOT))
-        if place and steps[place - 1][1] > slot:
-            raise Violation(
-                f"LIN: a read at {time_ms} ms might lack the last {age_ms} ms. It was made after slot {slot}, "
-                f"and slot {steps[place - 1][1]} had been answered before"
+        if operation.outcome == "fail" and (key := (operation.client, operation.seq)) in model.first_executions:
+            raise InvariantError(
+                "linearizability: a request was rejected but took effect in slot "
+                f"{model.first_executions[key][0]} [{key}]",
+                slots=[model.first_executions[key][0]],
             )
 
 
-def parts_of_series(history: History[Any, Any], series_type: type[Packed] | None) -> History[Any, Any]:
-    """The same history with a request of its own for each operation of a series, as the search takes them.
+def _check_stale_reads(ack_times: list[tuple[int, Slot]], model: ReferenceModel, slowest_rate: float) -> None:
+    """Check that each stale read reflects every request acknowledged before its staleness bound."""
+    for time_ms, max_staleness_ms, slot in model.stale_reads:
+        since_ns = int((time_ms - max_staleness_ms / slowest_rate) * 1_000_000)
+        index = bisect_left(ack_times, (since_ns, NO_SLOT))
+        if index and ack_times[index - 1][1] > slot:
+            raise InvariantError(
+                f"linearizability: a read at {time_ms} ms with a maximum staleness of {max_staleness_ms} "
+                f"ms saw slot {slot}, "
+                f"although slot {ack_times[index - 1][1]} was acknowledged before that bound",
+                slots=[slot, ack_times[index - 1][1]],
+                request=f"@{time_ms}",
+            )
 
-    They are called together and end together. That nothing comes between them is left to the model.
+
+def expand_batches(history: History[Any, Any], batch_type: type[PackedOps] | None) -> History[Any, Any]:
+    """Return the history with each batch split into one request per operation, as the search requires.
+
+    The operations share the batch's invocation and completion times. The reference model checks their atomicity.
     """
-    if series_type is None:
+    if batch_type is None:
         return history
-    parts: History[Any, Any] = History()
-    decode = msgspec.msgpack.Decoder(list[series_type.told_type]).decode  # type: ignore[name-defined]
+    expanded: History[Any, Any] = History()
+    decode = msgspec.msgpack.Decoder(list[batch_type.compact_result_type]).decode  # type: ignore[name-defined]
     for event in history.events():
         operation = history.operations[event if event >= 0 else ~event]
-        is_series = type(operation.op) is tuple
-        first = operation.seq * SERIES_MAX
+        is_batch = type(operation.op) is tuple
+        first_seq = operation.seq * OP_BATCH_MAX
         if event >= 0:
-            for seq, op in enumerate(operation.op if is_series else (operation.op,), first):
-                parts.invoke(operation.process, operation.client, seq, op, operation.call)
+            for seq, op in enumerate(operation.op if is_batch else (operation.op,), first_seq):
+                expanded.invoke(operation.process, operation.client, seq, op, operation.call)
         else:
             assert operation.end is not None
             results = (operation.result,)
-            if is_series:
-                results = series_type.of(operation.op).results(decode(cast(bytes, operation.result)))
-            for seq, result in enumerate(results, first):
-                parts.ok(operation.process, operation.client, seq, result, operation.end)
-    return parts
+            if is_batch:
+                results = batch_type.from_ops(operation.op).expand_results(decode(cast(bytes, operation.result)))
+            for seq, result in enumerate(results, first_seq):
+                expanded.ok(operation.process, operation.client, seq, result, operation.end)
+    return expanded
 
 
-SEARCH_STEPS = 100_000
-"""A history that needs more is left to the witness: usually a few hundred steps are enough."""
+SEARCH_STEPS_MAX = 100_000
+"""The step limit of the search. A few hundred steps usually suffice."""
 
 
-def search_order(history: History[Any, Any], model: CheckModel[Any, Any], steps: int = SEARCH_STEPS) -> None:
-    """LIN without a witness: some order explains all answers.
+def search_order(history: History[Any, Any], model: CheckModel[Any, Any], max_steps: int = SEARCH_STEPS_MAX) -> None:
+    """Search for any order of the requests that explains all replies.
 
     Raises:
-        Violation: there is none. (A search that gives up proves nothing and raises nothing.)
+        InvariantError: No such order exists. An inconclusive search does not raise.
     """
-    verdict = check_linearizable(model, history, steps)
+    verdict = check_linearizable(model, history, max_steps)
     if verdict.outcome is Outcome.VIOLATION:
-        raise Violation(f"LIN: no order of the requests explains the answers: {verdict.violation!r}")
+        raise InvariantError(f"linearizability: no order of the requests explains the replies: {verdict.violation!r}")

@@ -1,4 +1,4 @@
-"""`paxossim`: the simulator's command line."""
+"""The `paxossim` command-line interface."""
 
 import random
 import secrets
@@ -14,52 +14,57 @@ import click
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.cli_option import application_option
-from paxos_twisted.cli.click_group import Program
-from paxos_twisted.cli.watch import Screen, wanted, wanted_options
+from paxos_twisted.cli.click_group import ProgramGroup
+from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted.observability.recording import page_with
-from paxos_twisted.observability.trace_types import Line
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
-from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosSubject
-from paxos_twisted_lab.simulator.counterexample import Harm, film_of, harm_of, recorded
-from paxos_twisted_lab.simulator.custom_roles import crash_in, own_roles
-from paxos_twisted_lab.simulator.gallery import hang, page_of
-from paxos_twisted_lab.simulator.mutants import MUTANTS, hunt
-from paxos_twisted_lab.simulator.mutation import Mutant, applied, run_without
+from paxos_twisted.observability.recording import render_player
+from paxos_twisted.observability.trace_types import TraceLine
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter
+from paxos_twisted_lab.simulator.counterexample import (
+    Counterexample,
+    find_counterexample,
+    pack_counterexample,
+    record_counterexample,
+)
+from paxos_twisted_lab.simulator.custom_roles import load_custom_roles, summarize_crash
+from paxos_twisted_lab.simulator.gallery import build_entries, render_gallery
+from paxos_twisted_lab.simulator.mutants import MUTANTS, find_failing_run
+from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, run_mutated
 from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
-from paxos_twisted_lab.simulator.swarm import Run, Summary, World, draw_plan, run_seed, run_swarm
+from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, SwarmSummary, generate_plan, run_seed, run_swarm
 from paxos_twisted_lab.simulator.trace import Trace
 
-FAILED = 3
-"""Exit code: a property is violated."""
+EXIT_VIOLATION = 3
+"""The exit code for an invariant violation or an undetected mutant."""
 
-OWN_SEEDS = 100
-"""Clusters that somebody's own role must stand. About half a minute."""
+CUSTOM_ROLE_RUNS = 100
+"""The number of runs that custom roles must pass, which takes about 30 seconds."""
 
-TAUGHT = (
+CORE_RULES = (
     "phase1-minority",
     "phase1-binds-nothing",
     "any-vrnd",
     "accept-below-promise",
     "learner-minority",
-    "restart-forgets-votes",
+    "restart-loses-votes",
 )
-"""Rules of Multi-Paxos that everybody should know, and whose absence one recognises in a short run."""
+"""The mutants of the core Multi-Paxos rules. Each has a short counterexample that is suitable for teaching."""
 
 
-def _world_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """What is simulated."""
+def _add_config_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that select the engine, application and cluster size."""
     for option in (
         click.option(
             "--nodes",
             default="0",
             type=click.Choice(["0", "3", "5", "7"]),
-            help="Nodes. 0: the seed decides.",
+            help="Cluster size. With 0, the seed determines it.",
         ),
         application_option,
-        click.option("--engine", default="multipaxos", show_default=True, type=click.Choice(sorted(SUBJECTS))),
+        click.option("--engine", default="multipaxos", show_default=True, type=click.Choice(sorted(ADAPTERS))),
     ):
         command = option(command)
     return command
@@ -67,301 +72,325 @@ def _world_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 EXIT_CODES = """\b
 Exit codes:
-  0  no property was violated
-  2  wrong arguments
-  3  a property was violated, or a mutant was not noticed
+  0  no invariant was violated
+  2  invalid arguments
+  3  an invariant was violated, or a mutant was not detected
 """
 
 
 @click.group(
-    cls=Program,
+    cls=ProgramGroup,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES,
     invoke_without_command=True,
 )
 @click.version_option(__version__, "-V", "--version", prog_name="paxossim")
 @click.option(
-    "--with",
-    "own",
+    "--roles",
+    "roles_file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Put an acceptor, learner or proposer of your own into Multi-Paxos. Without a command: look for what it does "
-    "wrong.",
+    help=(
+        "Python file with a custom Multi-Paxos acceptor, learner or proposer. Without a command, search for "
+        "a run in which it violates an invariant."
+    ),
 )
 @click.pass_context
-def cli(context: click.Context, own: Path | None) -> None:
-    """Simulate whole clusters in one process, in virtual time.
+def cli(context: click.Context, roles_file: Path | None) -> None:
+    """Run deterministic cluster simulations in virtual time.
 
     \b
-      paxossim swarm --seeds 10           try ten random clusters
-      paxossim replay 7 --trace           read what happens in one of them
-      paxossim mutants any-vrnd           break a rule, and see the harm
-    """
-    if own is None:
+      paxossim swarm --seeds 10           run ten randomized simulations
+      paxossim replay 7 --trace           print the message trace of one run
+      paxossim mutants any-vrnd           disable a rule and show a counterexample
+    """  # noqa: D301 - Click needs a literal backspace character.
+    if roles_file is None:
         if context.invoked_subcommand is None:
             raise click.exceptions.NoArgsIsHelpError(context)
         return
     try:
-        mutant = own_roles(own)
+        mutant = load_custom_roles(roles_file)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     if context.invoked_subcommand is None:
-        _try_own(own, mutant)
-    context.with_resource(applied(mutant))
+        _test_custom_roles(roles_file, mutant)
+    context.with_resource(apply_mutant(mutant))
 
 
-def _try_own(own: Path, mutant: Mutant) -> NoReturn:
-    """Simulate clusters with roles of somebody's own until something goes wrong, and show it."""
-    # A hunt leaves out the life of a cluster, and `replay` does not: only without one do both run the same.
-    seeds = islice((seed for seed in count() if not draw_plan(seed).has_life), OWN_SEEDS)
-    found = next(filter(None, (hunt(mutant, seed, 1) for seed in seeds)), None)
-    if found is None:
-        click.echo(f"{OWN_SEEDS} clusters have run with {own}, and every invariant held.")
+def _test_custom_roles(roles_file: Path, mutant: Mutant) -> NoReturn:
+    """Run simulations with custom roles, print the first violation if there is one, and exit."""
+    # Mutant runs disable maintenance operations but `replay` does not, so use only seeds that have none.
+    seeds = islice((seed for seed in count() if not generate_plan(seed).has_maintenance), CUSTOM_ROLE_RUNS)
+    detection = next(filter(None, (find_failing_run(mutant, seed, 1) for seed in seeds)), None)
+    if detection is None:
+        click.echo(f"All invariants held in {CUSTOM_ROLE_RUNS} runs with {roles_file}.")
         sys.exit(0)
-    run = found[1]
-    if crash := crash_in(own, run.where):
+    run = detection[1]
+    if crash := summarize_crash(roles_file, run.traceback):
         click.echo(crash)
     else:
-        click.echo(f"With {own} something goes wrong. Looking for a short run that shows it ...", err=True)
-        _tell(harm_of(mutant) or recorded(partial(run_without, mutant, run.seed), mutant), None)
-    click.echo(f"A longer run: paxossim --with {own} replay {run.seed} --trace", err=True)
-    sys.exit(FAILED)
+        click.echo(f"{roles_file} violates an invariant. Searching for a short counterexample...", err=True)
+        _print_counterexample(
+            find_counterexample(mutant) or record_counterexample(partial(run_mutated, mutant, run.seed), mutant), None
+        )
+    click.echo(f"To replay the original failure: paxossim --roles {roles_file} replay {run.seed} --trace", err=True)
+    sys.exit(EXIT_VIOLATION)
 
 
 @cli.command()
 @click.option("--seeds", default=1000, show_default=True, type=click.IntRange(1), help="Number of runs.")
-@click.option("--start", default=0, show_default=True, type=click.IntRange(0), help="First seed.")
-@click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Processes.")
-@click.option("--failures", default=5, show_default=True, type=click.IntRange(1), help="Stop after so many failures.")
-@_world_options
-def swarm(seeds: int, start: int, jobs: int, failures: int, engine: str, application: str, nodes: str) -> None:
-    """Run many random clusters, loads and faults."""
-    world = World(engine, application, int(nodes))
-    shown = 0.0
+@click.option("--first-seed", default=0, show_default=True, type=click.IntRange(0), help="First seed.")
+@click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Number of worker processes.")
+@click.option(
+    "--max-failures", default=5, show_default=True, type=click.IntRange(1), help="Stop after this many failed runs."
+)
+@_add_config_options
+def swarm(seeds: int, first_seed: int, jobs: int, max_failures: int, engine: str, application: str, nodes: str) -> None:
+    """Run randomized simulations with fault injection."""
+    config = SimConfig(engine, application, int(nodes))
+    last_report_s = 0.0
 
-    def on_run(run: Run, summary: Summary) -> None:
-        nonlocal shown
+    def on_run(run: RunResult, summary: SwarmSummary) -> None:
+        nonlocal last_report_s
         if run.error:
-            click.echo(f"seed {run.seed} FAILED: {run.error}\n    replay it: {_replay(run.seed, world)}")
-        elif summary.seconds - shown >= 10:
-            shown = summary.seconds
-            click.echo(summary.text(), err=True)
+            click.echo(
+                f"seed {run.seed} FAILED: {run.error}\n    to replay: {_format_replay_command(run.seed, config)}"
+            )
+        elif summary.seconds - last_report_s >= 10:
+            last_report_s = summary.seconds
+            click.echo(summary.format(), err=True)
 
-    summary = run_swarm(range(start, start + seeds), jobs, on_run, failures, world)
-    click.echo(summary.text())
+    summary = run_swarm(range(first_seed, first_seed + seeds), jobs, on_run, max_failures, config)
+    click.echo(summary.format())
     if not summary.failures:
-        click.echo(f"To read one of these runs: {_replay(start, world)}", err=True)
-    sys.exit(FAILED if summary.failures else 0)
+        click.echo(f"To trace one of these runs: {_format_replay_command(first_seed, config)}", err=True)
+    sys.exit(EXIT_VIOLATION if summary.failures else 0)
 
 
 @cli.command()
 @click.argument("seed", type=int)
-@click.option("--trace", "is_told", is_flag=True, help="Tell the run in sentences, as `paxosctl watch` does.")
-@wanted_options
-@click.option("--raw", "is_raw", is_flag=True, help="Print every event, also of clients and disks.")
-@click.option("--tail", default=60, show_default=True, help="Events shown before a failure.")
-@click.option("--film", type=click.Path(dir_okay=False, path_type=Path), help="Write a page that plays the run.")
-@_world_options
+@click.option("--trace", "show_trace", is_flag=True, help="Print the message trace, as `paxosctl watch` does.")
+@filter_options
+@click.option("--raw", "is_raw", is_flag=True, help="Print every simulation event, including client and disk events.")
+@click.option("--tail", default=60, show_default=True, help="Number of events to print before a failure.")
+@click.option(
+    "--record", "record_path", type=click.Path(dir_okay=False, path_type=Path), help="Write an HTML replay of the run."
+)
+@_add_config_options
 def replay(
     seed: int,
-    is_told: bool,
+    show_trace: bool,
     is_raw: bool,
     tail: int,
-    film: Path | None,
+    record_path: Path | None,
     engine: str,
     application: str,
     nodes: str,
-    **only: str,
+    **filters: str,
 ) -> None:
-    """Repeat one run of the swarm."""
-    world = World(engine, application, int(nodes))
-    screen = Screen(range(1, draw_plan(seed, world).nodes + 1), wanted(**only))
-    teller = _teller(screen) if is_told or any(only.values()) else None
-    trace = Trace(tail, click.echo if is_raw else None, teller)
-    run = run_seed(seed, trace, world=world)
-    if film is not None:
+    """Replay the swarm run with the given seed."""
+    config = SimConfig(engine, application, int(nodes))
+    screen = TracePrinter(range(1, generate_plan(seed, config).nodes + 1), parse_filter(**filters))
+    on_line = _make_line_printer(screen) if show_trace or any(filters.values()) else None
+    trace = Trace(tail, click.echo if is_raw else None, on_line)
+    run = run_seed(seed, trace, config=config)
+    if record_path is not None:
         recorder = Recorder(f"seed {seed}")
-        run_seed(seed, Trace(film=recorder), world=world)  # a run is either told or filmed
-        film.write_text(recorder.film().page(), encoding="utf-8")
-        click.echo(f"{film}: the run as a film. Open it in a browser.")
+        run_seed(seed, Trace(recorder=recorder), config=config)  # A run cannot be traced and recorded at once.
+        record_path.write_text(recorder.get_recording().render_html(), encoding="utf-8")
+        click.echo(f"Wrote {record_path}. Open it in a browser.")
     if run.error and not is_raw:
         click.echo("\n".join(run.tail))
     click.echo(
         f"seed {seed}: {run.nodes} nodes, {run.slots} slots, {run.faults} faults, {run.leader_changes} leader changes, "
         f"{run.events} events, {run.virtual_ms} ms of virtual time, trace {trace.lines} lines, sha256 {trace.digest()}"
     )
-    if run.error:
-        click.echo(run.where if run.error.startswith("CRASH") else "", err=True)
+    if run.violation:
+        click.echo(run.traceback if run.violation.invariant == "crash" else "", err=True)
         click.echo(run.error)
-        sys.exit(FAILED)
-    click.echo("everything held")
+        sys.exit(EXIT_VIOLATION)
+    click.echo("all invariants held")
 
 
 @cli.command()
 @click.argument("name", required=False)
-@click.option("--seeds", default=3, show_default=True, type=click.IntRange(1), help="Runs of each scenario.")
-@click.option("--start", default=0, show_default=True, help="First seed.")
-@click.option("--trace", "is_told", is_flag=True, help="Tell each run in sentences, as `paxosctl watch` does.")
-def scenario(name: str | None, seeds: int, start: int, is_told: bool) -> None:
-    """Run a named scenario, or all of them."""
+@click.option("--seeds", default=3, show_default=True, type=click.IntRange(1), help="Number of runs per scenario.")
+@click.option("--first-seed", default=0, show_default=True, help="First seed.")
+@click.option("--trace", "show_trace", is_flag=True, help="Print the message trace, as `paxosctl watch` does.")
+def scenario(name: str | None, seeds: int, first_seed: int, show_trace: bool) -> None:
+    """Run the scenario NAME, or all scenarios."""
     if name is not None and name not in SCENARIOS:
-        raise click.UsageError(f"there is no scenario {name!r}; there are: {', '.join(SCENARIOS)}")
+        raise click.UsageError(f"unknown scenario {name!r}; choose from: {', '.join(SCENARIOS)}")
     failed = 0
-    told: tuple[str, ...] = ()
-    for one in SCENARIOS.values() if name is None else [SCENARIOS[name]]:
-        for seed in range(start, start + seeds):
-            outcome = run_scenario(one, seed, Trace(60, tell=_teller(Screen()) if is_told else None))
-            if name is not None and outcome.told != told:
-                told = outcome.told
-                click.echo("\n".join(told))
+    notes: tuple[str, ...] = ()
+    for selected in SCENARIOS.values() if name is None else [SCENARIOS[name]]:
+        for seed in range(first_seed, first_seed + seeds):
+            outcome = run_scenario(
+                selected, seed, Trace(60, on_line=_make_line_printer(TracePrinter()) if show_trace else None)
+            )
+            if name is not None and outcome.notes != notes:
+                notes = outcome.notes
+                click.echo("\n".join(notes))
             if outcome.error:
                 failed += 1
                 click.echo("\n".join(outcome.tail))
-                click.echo(f"{one.number:>3} {one.name}: seed {seed} FAILED: {outcome.error}")
-        click.echo(f"{one.number:>3} {one.name:26} {one.must_hold}")
-    verdict = f"Runs that failed: {failed}" if failed else "These properties hold"
-    click.echo(f"{verdict}. To see a run, type: paxossim film --scenario {name or 'NAME'}", err=True)
-    sys.exit(FAILED if failed else 0)
+                click.echo(f"{selected.number:>3} {selected.name}: seed {seed} FAILED: {outcome.error}")
+        click.echo(f"{selected.number:>3} {selected.name:38} {selected.properties}")
+    verdict = f"Failed runs: {failed}" if failed else "All runs passed"
+    click.echo(f"{verdict}. To record a run: paxossim record --scenario {name or 'NAME'}", err=True)
+    sys.exit(EXIT_VIOLATION if failed else 0)
 
 
 @cli.command()
-@click.argument("file", type=click.Path(path_type=Path), default="film.html")
-@click.option("--scenario", "name", default="failover", show_default=True, help="What happens.")
-def film(file: Path, name: str) -> None:
-    """Write a page that plays a scenario.
+@click.argument("file", type=click.Path(path_type=Path), default="recording.html")
+@click.option("--scenario", "name", default="failover", show_default=True, help="Scenario to record.")
+def record(file: Path, name: str) -> None:
+    """Record a scenario as an HTML replay.
 
-    Open it in a browser. It plays forwards and backwards; click on a message to see what led to it. For a run of the
-    swarm: `paxossim replay SEED --film FILE`.
+    Open FILE in a browser to play the run in either direction, and click a message to see its causes. To record a swarm
+    run, use `paxossim replay SEED --record FILE`.
     """
     if name not in SCENARIOS:
-        raise click.UsageError(f"there is no scenario {name!r}; there are: {', '.join(SCENARIOS)}")
+        raise click.UsageError(f"unknown scenario {name!r}; choose from: {', '.join(SCENARIOS)}")
     recorder = Recorder(name)
-    run = run_scenario(SCENARIOS[name], 0, Trace(film=recorder))
+    run = run_scenario(SCENARIOS[name], 0, Trace(recorder=recorder))
     if not run.nodes:
-        raise click.ClickException(f"{name} has no cluster that one could film; type: paxossim scenario {name}")
-    file.write_text(recorder.film().page(), encoding="utf-8")
-    click.echo(f"{file}: {run.virtual_ms} ms of a simulated cluster. Open it in a browser.")
+        raise click.ClickException(
+            f"{name} does not run a cluster, so it cannot be recorded; run: paxossim scenario {name}"
+        )
+    file.write_text(recorder.get_recording().render_html(), encoding="utf-8")
+    click.echo(f"Wrote {file} ({run.virtual_ms} ms of virtual time). Open it in a browser.")
 
 
 @cli.command()
 @click.argument("names", nargs=-1, metavar="[RULE]...")
-@click.option("--engine", type=click.Choice(sorted(SUBJECTS)), help="Only rules of this engine.")
-@click.option("--all", "is_all", is_flag=True, help="Switch off all rules, one after the other.")
-@click.option("--film", type=click.Path(path_type=Path), help="Write a page that plays the run. For one rule.")
-def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, film: Path | None) -> None:
-    """List the safety rules, or switch off those that are named. The first ones are those that everybody should know.
+@click.option("--engine", type=click.Choice(sorted(ADAPTERS)), help="Include only this engine's rules.")
+@click.option("--all", "is_all", is_flag=True, help="Disable each rule in turn.")
+@click.option(
+    "--record",
+    "record_path",
+    type=click.Path(path_type=Path),
+    help="Write an HTML replay of the counterexample. Requires exactly one RULE.",
+)
+def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, record_path: Path | None) -> None:
+    """List the safety rules, or disable some to test them.
 
-    Then clusters are simulated until something goes wrong. For a named rule, the shortest run that was found is told.
+    The core rules are listed first. For each RULE, simulations run without it until an invariant is violated, and the
+    shortest counterexample found is printed.
     """
     if unknown := set(names) - MUTANTS.keys():
-        raise click.UsageError(f"there is no rule {min(unknown)!r}; without a name this lists them")
-    if film is not None and len(names) != 1:
-        raise click.UsageError("--film needs the name of one rule")
+        raise click.UsageError(f"unknown rule {min(unknown)!r}; run `paxossim mutants` to list the rules")
+    if record_path is not None and len(names) != 1:
+        raise click.UsageError("--record requires exactly one rule")
     missed = 0
-    for one in _rules():
-        if (engine is not None and one.engine != engine) or (names and one.name not in names):
+    for mutant in _sort_mutants():
+        if (engine is not None and mutant.engine != engine) or (names and mutant.name not in names):
             continue
         if not (names or is_all):
-            click.echo(f"{one.name:34} {one.rule}")
+            click.echo(f"{mutant.name:38} {mutant.rule}")
             continue
         if names:
-            click.echo(f"The rule: {one.rule}\nLooking for a short run without it ...", err=True)
-            if harm := harm_of(one):
-                _tell(harm, film)
+            click.echo(f"Rule: {mutant.rule}\nSearching for a short counterexample...", err=True)
+            if counterexample := find_counterexample(mutant):
+                _print_counterexample(counterexample, record_path)
                 continue
-        found = hunt(one)
-        if found is None:
+        detection = find_failing_run(mutant)
+        if detection is None:
             missed += 1
-            click.echo(f"{one.name:34} NOT CAUGHT in {one.seeds_max} seeds")
-        elif film is not None:
-            raise click.ClickException("no run of a cluster was found that misses this rule")
+            click.echo(f"{mutant.name:38} NOT CAUGHT in {mutant.seeds_max} seeds")
+        elif record_path is not None:
+            raise click.ClickException("no cluster run exposes this mutant, so there is nothing to record")
         else:
-            click.echo(f"{one.name:34} {found[0]:>4} seeds   {found[1].error[:100]}")
+            click.echo(f"{mutant.name:38} {detection[0]:>4} seeds   {detection[1].error[:100]}")
     if not (names or is_all):
-        click.echo("\nWhat happens without one of them? Type: paxossim mutants any-vrnd", err=True)
-    elif len(names) == 1 and film is None and not missed:
-        click.echo(f"\nThe same as a film: paxossim mutants {names[0]} --film harm.html", err=True)
-    sys.exit(FAILED if missed else 0)
+        click.echo("\nTo see why a rule is needed, run for example: paxossim mutants any-vrnd", err=True)
+    elif len(names) == 1 and record_path is None and not missed:
+        click.echo(f"\nTo record this run: paxossim mutants {names[0]} --record counterexample.html", err=True)
+    sys.exit(EXIT_VIOLATION if missed else 0)
 
 
 @cli.command()
-@click.option("--runs", default=4, show_default=True, type=click.IntRange(1, len(TAUGHT)), help="Number of questions.")
-@click.option("--seed", type=int, help="The same sheet again.")
+@click.option(
+    "--runs", default=4, show_default=True, type=click.IntRange(1, len(CORE_RULES)), help="Number of questions."
+)
+@click.option("--seed", type=int, help="Seed, to reproduce a sheet.")
 def exercise(runs: int, seed: int | None) -> None:
-    """Print an exercise sheet: which rule is switched off?
+    """Print an exercise sheet on the Paxos safety rules.
 
-    Each question is a short run without one of six rules. The solution goes to standard error.
+    Each question is a short trace in which one of six rules is disabled. The solution is printed to standard error.
     """
     seed = secrets.randbelow(10**6) if seed is None else seed
     rng = random.Random(seed)
-    rules = dict(zip(rng.sample(TAUGHT, len(TAUGHT)), ascii_uppercase, strict=False))
-    click.echo("# Which rule is switched off?\n\nThe nodes follow all of these rules but one, each time another one:\n")
+    rules = dict(zip(rng.sample(CORE_RULES, len(CORE_RULES)), ascii_uppercase, strict=False))
+    click.echo("# Which rule is disabled?\n\nIn each run, the nodes follow all but one of these rules:\n")
     for name, letter in rules.items():
         click.echo(f"- **{letter}** {MUTANTS[name].rule}")
-    chosen = rng.sample(TAUGHT, runs)
+    chosen = rng.sample(CORE_RULES, runs)
     for number, name in enumerate(chosen, 1):
-        click.echo(f"Looking for run {number} of {runs} ...", err=True)
+        click.echo(f"Generating run {number} of {runs}...", err=True)
         click.echo(f"\n## Run {number}\n\n```")
-        harm = harm_of(MUTANTS[name])
-        assert harm is not None
-        _tell(harm, None)
+        counterexample = find_counterexample(MUTANTS[name])
+        assert counterexample is not None
+        _print_counterexample(counterexample, None)
         click.echo("```")
     solution = ", ".join(f"{number} {rules[name]}" for number, name in enumerate(chosen, 1))
-    click.echo(f"Solution: {solution}. The same sheet again: --seed {seed}", err=True)
+    click.echo(f"Solution: {solution}. To reproduce this sheet: --seed {seed}", err=True)
 
 
 @cli.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path), default="gallery.html")
-@click.option("--engine", type=click.Choice(sorted(SUBJECTS)), help="Only rules of this engine.")
-@click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Processes.")
+@click.option("--engine", type=click.Choice(sorted(ADAPTERS)), help="Include only this engine's rules.")
+@click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Number of worker processes.")
 def gallery(file: Path, engine: str | None, jobs: int) -> None:
-    """Write a page with a film for each safety rule.
+    """Write an HTML gallery of counterexamples.
 
-    Each film is the shortest run that was found in which the missing rule does harm. All take five minutes of
-    processor time.
+    For each safety rule, it replays the shortest run found that fails without the rule. The full gallery takes about
+    five minutes of CPU time.
     """
-    names = [one.name for one in _rules() if engine in (None, one.engine)]
-    pictures = []
-    for picture in hang(names, jobs):
-        pictures.append(picture)
-        told = f"{picture.sentences} sentences" if picture.film else "no run of a cluster misses this rule"
-        click.echo(f"{picture.name:34} {told}")
-    file.write_text(page_of(pictures), encoding="utf-8")
-    click.echo(f"{file}: open it in a browser.")
+    names = [mutant.name for mutant in _sort_mutants() if engine in (None, mutant.engine)]
+    entries = []
+    for entry in build_entries(names, jobs):
+        entries.append(entry)
+        summary = f"{entry.sentences} sentences" if entry.recording else "no cluster run exposes this mutant"
+        click.echo(f"{entry.name:38} {summary}")
+    file.write_text(render_gallery(entries), encoding="utf-8")
+    click.echo(f"Wrote {file}. Open it in a browser.")
 
 
-def _rules() -> list[Mutant]:
-    """First those that everybody should know."""
-    return sorted(MUTANTS.values(), key=lambda one: (one.name not in TAUGHT, one.engine != MultiPaxosSubject.name))
+def _sort_mutants() -> list[Mutant]:
+    """Return all mutants, starting with the core rules and then the other Multi-Paxos rules."""
+    return sorted(
+        MUTANTS.values(), key=lambda mutant: (mutant.name not in CORE_RULES, mutant.engine != MultiPaxosAdapter.name)
+    )
 
 
-def _tell(harm: Harm, film: Path | None) -> None:
-    """How it came to that: line by line, or in the sentences of a film."""
-    if film is None:
-        Screen(harm.recorder.film().nodes).show(harm.lines)
-        click.echo(f"\n✗ {harm.end}")
+def _print_counterexample(counterexample: Counterexample, record_path: Path | None) -> None:
+    """Print a counterexample, and write its HTML replay if `record_path` is set."""
+    if record_path is None:
+        TracePrinter(counterexample.recorder.get_recording().nodes).show(counterexample.lines)
+        click.echo(f"\n✗ {counterexample.conclusion}")
         return
-    told = film_of(harm)
-    *steps, end = (event.text for event in told["events"])
-    click.echo("\n".join((*steps, f"\n✗ {end}")))
-    film.write_text(page_with(told), encoding="utf-8")
-    click.echo(f"{film}: the same as a film. Open it in a browser.", err=True)
+    recording = pack_counterexample(counterexample)
+    *steps, conclusion = (event.text for event in recording["events"])
+    click.echo("\n".join((*steps, f"\n✗ {conclusion}")))
+    record_path.write_text(render_player(recording), encoding="utf-8")
+    click.echo(f"Wrote {record_path}. Open it in a browser.", err=True)
 
 
-def _teller(screen: Screen) -> Callable[[Line], None]:
-    """Shows the lines as they come."""
+def _make_line_printer(screen: TracePrinter) -> Callable[[TraceLine], None]:
+    """Return a callback that prints each trace line immediately."""
     return lambda line: screen.show((line,))
 
 
-def _replay(seed: int, world: World) -> str:
-    """The command that tells a run."""
-    own = click.get_current_context().find_root().params["own"]
-    program = "paxossim" if own is None else f"paxossim --with {own}"
-    return f"{program} replay {seed}{world.options()} --trace"
+def _format_replay_command(seed: int, config: SimConfig) -> str:
+    """Return the command line that replays a seed with tracing."""
+    roles_file = click.get_current_context().find_root().params["roles_file"]
+    program = "paxossim" if roles_file is None else f"paxossim --roles {roles_file}"
+    return f"{program} replay {seed}{config.format_options()} --trace"
 
 
 @standard_streams()
 def main() -> None:
-    """The console script."""
+    """Run `paxossim`."""
     cli.main(prog_name="paxossim")
 
 

@@ -1,71 +1,87 @@
-"""Who the members of a simulated cluster are, epoch by epoch, as an observer of all nodes knows it."""
+"""The global view of a simulated cluster's membership across epochs."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.node_metadata import Standing, has_taken_over
-from paxos_twisted.protocol.command import Seal
-from paxos_twisted_lab.simulator.invariants import Violation
+from paxos_twisted.consensus.node_metadata import NodeMetadata, has_quorum_joined
+from paxos_twisted.protocol.command import Reconfiguration
+from paxos_twisted_lab.simulator.invariants import InvariantError
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 
-class Membership:
-    """Each seal ends an epoch. All nodes must apply the same one, and only whom it names may take part afterwards."""
+class MembershipTracker:
+    """Checker for membership changes.
 
-    def __init__(self, cluster: "Cluster") -> None:
+    A reconfiguration ends each epoch. All nodes must apply the same one, and only the members that it names may
+    participate in the next epoch.
+    """
+
+    def __init__(self, cluster: "SimCluster") -> None:
         self.epochs = [cluster.invariants]
-        """Of each epoch the evidence. What clients have asked for and were told is the same in all."""
-        self.seals: list[Seal] = []
-        """What has ended each epoch."""
-        self.wishes: list[Sequence[NodeId]] = []
-        """The members that were asked for in the newest epoch: each of these may still be decided."""
-        self._arrived: set[str] = set()  # the data directories that have got to the newest epoch
+        """The invariant checker of each epoch. They share the set of client requests and the reference model."""
+        self.reconfigurations: list[Reconfiguration] = []
+        """The reconfiguration that ended each past epoch."""
+        self.requested: list[Sequence[NodeId]] = []
+        """The memberships requested in the current epoch, any of which may still be decided."""
+        self._entered_storage_ids: set[str] = set()  # Storage IDs that have entered the current epoch.
         self._cluster = cluster
 
     @property
     def epoch(self) -> int:
-        """The newest one."""
-        return len(self.seals)
+        """The current epoch number."""
+        return len(self.reconfigurations)
 
-    def on_sealed(self, seal: Seal) -> None:
-        """A replica has applied a seal."""
+    def on_reconfiguration(self, reconfiguration: Reconfiguration) -> None:
+        """Start the next epoch, or check that a replica applied the same reconfiguration as the others."""
         cluster = self._cluster
-        if seal.epoch == self.epoch:
-            cluster.note(lambda: f"epoch {seal.epoch + 1} begins: {seal!r}")
-            members = sorted(seat.node for seat in seal.members)
-            after = cluster.subject.invariants(members, cluster.model, cluster.workload.application(), cluster.settings)
-            after.go_on(cluster.invariants)
-            self.wishes, self._arrived = [], set()
-            self.epochs.append(after)
-            cluster.invariants = after
-            self.seals.append(seal)
-            cluster.model.application.format = seal.format
+        if reconfiguration.epoch == self.epoch:
+            cluster.log(lambda: f"epoch {reconfiguration.epoch + 1} begins: {reconfiguration!r}")
+            members = sorted(member.node for member in reconfiguration.members)
+            next_checker = cluster.adapter.make_invariants(
+                members, cluster.model, cluster.workload.make_application(), cluster.settings
+            )
+            next_checker.inherit_from(cluster.invariants)
+            self.requested, self._entered_storage_ids = [], set()
+            self.epochs.append(next_checker)
+            cluster.invariants = next_checker
+            self.reconfigurations.append(reconfiguration)
+            cluster.model.application.format = reconfiguration.format
             for node in cluster.ids:
                 if node not in members:
                     cluster.banned.add(node)
                     cluster.allowed_stops.add(node)
-        elif self.seals[seal.epoch] != seal:
-            one, other = ([seat.node for seat in each.members] for each in (seal, self.seals[seal.epoch]))
-            raise Violation(f"AGR: epoch {seal.epoch} ends with two different seals, for the nodes {one} and {other}")
+        elif self.reconfigurations[reconfiguration.epoch] != reconfiguration:
+            actual, expected = (
+                [member.node for member in command.members]
+                for command in (reconfiguration, self.reconfigurations[reconfiguration.epoch])
+            )
+            raise InvariantError(
+                f"agreement: epoch {reconfiguration.epoch} ends with two different reconfigurations, to "
+                f"nodes {actual} and {expected}"
+            )
 
-    def entered(self, node: NodeId, standing: Standing, slot: Slot) -> None:
-        """The disk of a node is in another epoch, and has the state after this slot."""
+    def on_epoch_entered(self, node: NodeId, metadata: NodeMetadata, slot: Slot) -> None:
+        """Observe that a node has durably entered an epoch with the state at `slot`."""
         cluster = self._cluster
-        cluster.note(lambda: f"node {node} enters epoch {standing.epoch}")
-        if standing.epoch == self.epoch:
-            self._arrived.add(cluster.disk(node).identity)
-        if standing.is_member:
-            seats = self.seals[standing.epoch - 1].members if standing.epoch else ()
-            if (node, cluster.disk(node).identity) not in [(seat.node, seat.identity) for seat in seats]:
-                raise Violation(f"AGR: node {node} takes part in epoch {standing.epoch}, and no seal has let it in")
-            self.epochs[standing.epoch].view(node).snapshot = slot
+        cluster.log(lambda: f"node {node} enters epoch {metadata.epoch}")
+        if metadata.epoch == self.epoch:
+            self._entered_storage_ids.add(cluster.disk(node).storage_id)
+        if metadata.is_member:
+            members = self.reconfigurations[metadata.epoch - 1].members if metadata.epoch else ()
+            if (node, cluster.disk(node).storage_id) not in [(member.node, member.storage_id) for member in members]:
+                raise InvariantError(
+                    f"agreement: node {node} participates in epoch {metadata.epoch}, but no reconfiguration admitted it"
+                )
+            self.epochs[metadata.epoch].view(node).snapshot = slot
             cluster.banned.discard(node)
 
     def is_changing(self) -> bool:
-        """Whether the members have changed, and `paxosctl members` would not yet say that it is done."""
-        if not self.seals:
+        """Return whether a membership change is decided but not yet complete by the criterion of `paxosctl member`."""
+        if not self.reconfigurations:
             return False
-        return not has_taken_over([seat.identity for seat in self.seals[-1].members], self._arrived)
+        return not has_quorum_joined(
+            [member.storage_id for member in self.reconfigurations[-1].members], self._entered_storage_ids
+        )

@@ -1,57 +1,59 @@
-"""A simulated run in the sentences in which `paxosctl watch` tells a live one."""
+"""Message traces of simulation runs, in the format of `paxosctl watch`."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.events import Event
-from paxos_twisted.observability.event_log import Happening, happening_of
-from paxos_twisted.observability.trace_formatter import Narrator
-from paxos_twisted.observability.trace_types import FAULT, READ, Line
+from paxos_twisted.observability.event_log import NodeEvent, to_node_event
+from paxos_twisted.observability.trace_formatter import TraceFormatter
+from paxos_twisted.observability.trace_types import FAULT, READ, TraceLine, Transition
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 
-class Story:
-    """Tells what all nodes say, decide and go through, and what is done to them."""
+class MessageTrace:
+    """Producer of trace lines for the messages, decisions, events and faults of all simulated nodes."""
 
-    def __init__(self, cluster: "Cluster", tell: Callable[[Line], object]) -> None:
-        self._tell = tell
+    def __init__(self, cluster: "SimCluster", emit: Callable[[TraceLine], object]) -> None:
+        self._emit = emit
 
         def now_ns() -> int:
             return cluster.scheduler.now_ms * 1_000_000
 
         self._now_ns = now_ns
-        # No node's own state: it only knows how commands are read.
-        self._is_ordered = cluster.subject.has_leader
-        state = ReplicatedState(cluster.workload.application(), 1, is_ordered=self._is_ordered)
-        self._narrators = {node: Narrator(node, state, now_ns, tell) for node in cluster.ids}
+        # This state is used only to decode and describe commands.
+        self._is_ordered = cluster.adapter.has_leader
+        state = ReplicatedState(cluster.workload.make_application(), 1, is_ordered=self._is_ordered)
+        self._formatters = {node: TraceFormatter(node, state, now_ns, emit) for node in cluster.ids}
 
-    def sent(self, node: NodeId, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """A message leaves."""
-        self._narrators[node].sent(receivers, message)
+    def on_send(self, node: NodeId, receivers: tuple[NodeId, ...], message: Any) -> None:
+        """Trace an outgoing message."""
+        self._formatters[node].on_send(receivers, message)
 
-    def applied(self, node: NodeId, slot: Slot, commands: Sequence[Any]) -> None:
-        """Commands were decided, and are applied."""
+    def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[Any]) -> None:
+        """Trace applied commands, if the engine has a totally ordered log."""
         if self._is_ordered:
-            self._narrators[node].applied(slot, commands)
+            self._formatters[node].on_applied(slot, commands)
 
-    def happened(self, node: NodeId, event: Event) -> None:
-        """An engine tells something."""
-        happening = happening_of(event)
-        if happening is not None:
-            self._narrators[node].happened(happening)
+    def on_event(self, node: NodeId, event: Event) -> None:
+        """Trace an engine event."""
+        node_event = to_node_event(event)
+        if node_event is not None:
+            self._formatters[node].on_event(node_event)
 
-    def linked(self, node: NodeId, peer: NodeId, state: str) -> None:
-        """The stream to a peer has changed."""
-        self._narrators[node].happened(Happening(0, f"link_{state}", peer))
+    def on_link(self, node: NodeId, peer: NodeId, state: str) -> None:
+        """Trace a link state change."""
+        self._formatters[node].on_event(NodeEvent(0, f"link_{state}", peer))
 
-    def struck(self, node: NodeId, what: str, kind: str = FAULT) -> None:
-        """Something is done to a node."""
-        self._tell(Line(self._now_ns(), node, kind, what))
+    def on_fault(
+        self, node: NodeId, description: str, transition: Transition | None = None, *, kind: str = FAULT, peer: int = -1
+    ) -> None:
+        """Trace a fault or an operator action."""
+        self._emit(TraceLine(self._now_ns(), node, kind, description, peer=peer, transition=transition))
 
-    def read(self, node: NodeId, slot: Slot, *names: str) -> None:
-        """A read is answered. `names`: what a violation would call it."""
-        self._tell(Line(self._now_ns(), node, READ, f"answers a read with its state after slot {slot}", clients=names))
+    def on_read(self, node: NodeId, slot: Slot, *names: str) -> None:
+        """Trace a served read. `names` are the labels by which a violation can refer to it."""
+        self._emit(TraceLine(self._now_ns(), node, READ, f"serves a read from its state at slot {slot}", clients=names))

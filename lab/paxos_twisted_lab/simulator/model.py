@@ -1,9 +1,8 @@
-"""What the cluster should say, worked out a second time by the plainest possible code.
+"""A minimal reference model that computes the results that the cluster should return.
 
-The commands are executed once, in the order in which somebody executed them first, by a state machine of the same kind
-that nobody replicates: without engine, sessions, snapshots, and anything undone. Nothing is shared with
-`statemachine/sessions.py`. Whether an application keeps its own rules is judged by those of the checker, which are
-written down apart from it (`rules` in its folder): here by `search_order`, and in the tests of applications.
+It executes each command once, in order of first execution, on an unreplicated instance of the application with no
+engine, sessions, snapshots or rollback. It shares no code with `statemachine/sessions.py`. The application's own logic
+is verified separately against its checker model, by `search_order` and in the application's tests.
 """
 
 from collections.abc import Iterable
@@ -13,150 +12,184 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, Own, Series, UserChange
+from paxos_twisted.protocol.command import Command, InternalCommand, OpBatch, UserChange
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.replicated_state import is_refusal
-from paxos_twisted.statemachine.users import ALL, SPEAK_AS, covers, user_of
+from paxos_twisted.statemachine.replicated_state import is_rejection
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS, extract_user_id, implies
 
 
 class ModelError(AssertionError):
-    """A replica differs from what the order of the commands demands."""
+    """A replica's result or state differs from the reference model."""
+
+    def __init__(self, message: str, slots: Iterable[Slot] = ()) -> None:
+        super().__init__(message)
+        self.slots = tuple(slots)
 
 
-class Model:
-    """The commands in the order in which they were executed first, and what each was told."""
+class ReferenceModel:
+    """The expected state and results for the commands, in order of first execution."""
 
     def __init__(self, application: Application) -> None:
-        """`application`: a new one, for nobody else."""
+        """Create a model that has exclusive use of a fresh `application`."""
         self.application = application
-        self.first: dict[tuple[int, int], tuple[Slot, Any]] = {}
-        """(client, seq) -> where it changed the state, and what it was told: of a series, the encoded list."""
+        self.first_executions: dict[tuple[int, int], tuple[Slot, Any]] = {}
+        """Maps (client, seq) to the slot and result of its first execution. A batch's result is an encoded list."""
         self.rereads: dict[tuple[int, int], list[tuple[Slot, Any]]] = {}
-        """(client, seq) of reads that were executed again -> where, and with which results."""
+        """Maps (client, seq) of a logged read to the slot and result of each repeated execution."""
         self.reads: dict[tuple[int, int], list[tuple[Slot, Any]]] = {}
-        """(client, seq) of reads that took no slot -> up to which one the replica had applied all, and the result."""
-        self.old_reads: list[tuple[int, int, Slot]] = []
-        """Of those that may be old: when they came, what they might lack (both in ms), and the same slot."""
+        """Maps (client, seq) of a read that bypassed the log to the applied slot and result of each execution."""
+        self.stale_reads: list[tuple[int, int, Slot]] = []
+        """(arrival time in ms, maximum staleness in ms, applied slot) for each stale read."""
         self.results: list[Any] = []
-        """What the command of each place was told; None for a no-op."""
-        self.refused_reasons: dict[tuple[int, int], str] = {}
-        """Requests that the session table refused, at least once, and why."""
+        """The result of each slot, or None for a no-op."""
+        self.rejection_reasons: dict[tuple[int, int], str] = {}
+        """The latest rejection reason of each request that the replicated state rejected."""
         self._read_types = application.read_types
-        self._rights: list[tuple[str, ...]] = [(ALL,)]
-        """Of each user who has ever been there, by number."""
-        self._names: dict[str, int] = {}
-        """Who is there now."""
+        self._permissions: list[tuple[str, ...]] = [(ALL_PERMISSIONS,)]
+        """The permissions of every user ever created, indexed by user ID."""
+        self._user_ids: dict[str, int] = {}
+        """The IDs of the current users, by name."""
         self._forbidden: set[tuple[int, int]] = set()
 
-    def check(self, slot: Slot, command: Command[Any] | Series[Any] | Own | None, result: Any) -> None:
-        """Compare a replica's `result` for `slot` with the model; the first replica there moves the model on.
+    def check(self, slot: Slot, command: Command[Any] | OpBatch[Any] | InternalCommand | None, result: Any) -> None:
+        """Compare a replica's result with the model. The first replica to reach a slot advances the model.
 
         Raises:
-            ModelError: XO or EQ is broken; the text says how.
+            ModelError: Exactly-once execution, authorization or state equality is violated.
         """
         results = self.results
         if slot < len(results):
             if results[slot] != result:
-                raise ModelError(f"EQ: slot {slot} has different results on two nodes [{results[slot]!r}, {result!r}]")
+                raise ModelError(
+                    f"state-equality: slot {slot} has different results on two nodes [{results[slot]!r}, {result!r}]",
+                    slots=[slot],
+                )
             return
         assert slot == len(results)
         results.append(result)
-        if not isinstance(command, Command | Series):
+        if not isinstance(command, Command | OpBatch):
             if result is not None:
-                raise ModelError(f"a no-op in slot {slot} had the result {result!r}")
+                raise ModelError(f"a no-op in slot {slot} had the result {result!r}", slots=[slot])
             if isinstance(command, UserChange):
                 self._change_users(command)
             return
         key = (command.client, command.seq)
-        known = self.first.get(key)
-        is_kept = isinstance(command, Series) or type(command.op) not in self._read_types
-        ops = command.ops if isinstance(command, Series) else (command.op,)
-        if is_refusal(result):
-            self.refused_reasons[key] = result.reason
-            if result.reason == "forbidden" and not (is_kept and key in self._forbidden):
-                if self._may(command.client, ops) or (is_kept and known is not None):
+        previous = self.first_executions.get(key)
+        is_cached = isinstance(command, OpBatch) or type(command.op) not in self._read_types
+        ops = command.ops if isinstance(command, OpBatch) else (command.op,)
+        if is_rejection(result):
+            self.rejection_reasons[key] = result.reason
+            if result.reason == "forbidden" and not (is_cached and key in self._forbidden):
+                if self._is_authorized(command.client, ops) or (is_cached and previous is not None):
                     raise ModelError(
-                        f"XO: in slot {slot} something is forbidden to a user who has the right to it [{command!r}]"
+                        f"exactly-once: slot {slot} denies an operation to a user who has permission for "
+                        f"it [{command!r}]",
+                        slots=[slot],
                     )
                 self._forbidden.add(key)
             return
-        is_again = known is not None and not is_kept
-        if known is not None and not is_again:
-            if result != known[1]:
+        is_reread = previous is not None and not is_cached
+        if previous is not None and not is_reread:
+            if result != previous[1]:
                 raise ModelError(
-                    f"XO: a request takes effect in slot {known[0]}, and again in slot {slot} "
-                    f"[{key}: {known[1]!r}, {result!r}]"
+                    f"exactly-once: a request takes effect in slot {previous[0]}, and again in slot {slot} "
+                    f"[{key}: {previous[1]!r}, {result!r}]",
+                    slots=[previous[0], slot],
                 )
             return
-        if (is_kept and key in self._forbidden) or not self._may(command.client, ops):
-            raise ModelError(f"XO: in slot {slot} a user does what he has no right to [{command!r}: {result!r}]")
+        if (is_cached and key in self._forbidden) or not self._is_authorized(command.client, ops):
+            raise ModelError(
+                f"exactly-once: slot {slot} executes an operation without the required permission "
+                f"[{command!r}: {result!r}]",
+                slots=[slot],
+            )
         execute = self._execute
-        if isinstance(command, Series):  # all of it here, whatever the slots behind this one hold
-            expected = msgspec.msgpack.encode([command.ops.brief(execute(op, command.client)) for op in command.ops])
+        if isinstance(command, OpBatch):  # The whole batch executes in its first slot.
+            expected = msgspec.msgpack.encode(
+                [command.ops.compact_result(execute(op, command.client)) for op in command.ops]
+            )
         else:
             expected = execute(command.op, command.client)
         if result != expected:
-            raise ModelError(f"XO: slot {slot} ({command!r}) gave {result!r}, and the log demands {expected!r}")
-        if is_again:
+            raise ModelError(
+                f"exactly-once: slot {slot} ({command!r}) returned {result!r}, expected {expected!r}", slots=[slot]
+            )
+        if is_reread:
             self.rereads.setdefault(key, []).append((slot, result))
         else:
-            self.first[key] = (slot, result)
+            self.first_executions[key] = (slot, result)
 
     def _change_users(self, change: UserChange) -> None:
-        number = self._names.get(change.name)
-        if change.kind == "set" and number is None:
-            self._names[change.name] = number = len(self._rights)
-            self._rights.append(())
-        if change.kind == "set" and number is not None:
-            self._rights[number] = (*change.rights, SPEAK_AS + change.name)
-        elif change.kind == "remove" and number is not None:
-            self._rights[number] = ()
-            del self._names[change.name]
+        user_id = self._user_ids.get(change.name)
+        if change.kind == "set" and user_id is None:
+            self._user_ids[change.name] = user_id = len(self._permissions)
+            self._permissions.append(())
+        if change.kind == "set" and user_id is not None:
+            self._permissions[user_id] = (*change.permissions, SPEAK_AS + change.name)
+        elif change.kind == "delete" and user_id is not None:
+            self._permissions[user_id] = ()
+            del self._user_ids[change.name]
 
     def _execute(self, op: Any, client: int) -> Any:
         application = self.application
         result = application.apply(op, client)
-        return result if self._has(client, application.needs_to_see(op)) else application.censored(op, result)
+        return (
+            result
+            if self._has_permissions(client, application.result_permissions(op))
+            else application.redact(op, result)
+        )
 
-    def _may(self, client: int, ops: Iterable[Any]) -> bool:
-        return self._has(client, [right for op in ops for right in self.application.needs(op)])
+    def _is_authorized(self, client: int, ops: Iterable[Any]) -> bool:
+        return self._has_permissions(
+            client, [permission for op in ops for permission in self.application.required_permissions(op)]
+        )
 
-    def _has(self, client: int, needed: Iterable[str]) -> bool:
-        number = user_of(client)
-        if number and number not in self._names.values():
+    def _has_permissions(self, client: int, required: Iterable[str]) -> bool:
+        user_id = extract_user_id(client)
+        if user_id and user_id not in self._user_ids.values():
             return False
-        return all(any(covers(right, need) for right in self._rights[number]) for need in needed)
+        return all(
+            any(implies(permission, requirement) for permission in self._permissions[user_id])
+            for requirement in required
+        )
 
     def check_read(self, slot: Slot, op: Any, client: int, result: Any) -> None:
-        """Compare the result of a read after `slot`, if that is where the model stands, too.
+        """Check the result of a read served at `slot`, if that is also the model's latest slot.
 
         Raises:
-            ModelError: it differs.
+            ModelError: The result is wrong, or the user lacks permission.
         """
-        if slot == len(self.results) - 1 and not is_refusal(result):
+        if slot == len(self.results) - 1 and not is_rejection(result):
             expected = self._execute(op, client)
-            if result != expected or not self._may(client, (op,)):
+            if result != expected or not self._is_authorized(client, (op,)):
                 raise ModelError(
-                    f"XO: a read after slot {slot} gives something else than the log [{op!r}: {result!r}, {expected!r}]"
+                    f"exactly-once: a read at slot {slot} is inconsistent with the log [{op!r}: "
+                    f"{result!r}, {expected!r}]",
+                    slots=[slot],
                 )
 
     def check_state(self, replica: Application) -> None:
-        """EQ: a replica that has executed everything holds the same rows.
+        """Check that a fully caught-up replica has the same rows as the model.
 
         Raises:
-            ModelError: it does not.
+            ModelError: A table differs.
         """
-        for own, table in zip(self.application.tables(), replica.tables(), strict=True):
-            wanted, held = dict(own.items()), dict(table.items())
-            if held != wanted:
-                raise ModelError(f"EQ: {own.name}: {sorted(held.items())} instead of {sorted(wanted.items())}")
+        for model_table, table in zip(self.application.tables(), replica.tables(), strict=True):
+            expected, actual = dict(model_table.items()), dict(table.items())
+            if actual != expected:
+                raise ModelError(
+                    f"state-equality: {model_table.name}: {sorted(actual.items())} instead of "
+                    f"{sorted(expected.items())}"
+                )
 
-    def effect(self, client: int, seq: int, result: Any) -> tuple[Slot, Any] | None:
-        """Where a request had its effect, and its result: of a read that was executed several times, the first time
-        that gave `result`."""
+    def find_effect(self, client: int, seq: int, result: Any) -> tuple[Slot, Any] | None:
+        """Return the slot and result of a request's execution, or None if it had none.
+
+        For a read that was executed repeatedly, return the earliest execution that produced `result`.
+        """
         if (client, seq) in self.reads:
-            return min((one for one in self.reads[client, seq] if one[1] == result), key=itemgetter(0), default=None)
-        first = self.first.get((client, seq))
+            return min((read for read in self.reads[client, seq] if read[1] == result), key=itemgetter(0), default=None)
+        first = self.first_executions.get((client, seq))
         if first is None or first[1] == result:
             return first
-        return next((again for again in self.rereads.get((client, seq), ()) if again[1] == result), first)
+        return next((reread for reread in self.rereads.get((client, seq), ()) if reread[1] == result), first)

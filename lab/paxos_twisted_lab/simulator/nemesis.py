@@ -1,4 +1,4 @@
-"""Faults drawn from a seed: what breaks, when, for how long; and the healing of all of it at the end."""
+"""Randomized fault injection. The seed determines the type, time and duration of each fault."""
 
 import random
 from collections.abc import Callable
@@ -8,67 +8,66 @@ from itertools import combinations, islice, product
 
 import msgspec
 
-from paxos_twisted.common.format_version import NEWEST
-from paxos_twisted.common.limits import DISK_RESERVE_BYTES, ORDERS_ROOM_BYTES
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import ADMIN_RESERVE_BYTES, DISK_RESERVE_BYTES
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.server.peers.faults import Rule
-from paxos_twisted.storage.backup import Backup
-from paxos_twisted.storage.directory import first_state
-from paxos_twisted_lab.simulator.applications import NEXT
-from paxos_twisted_lab.simulator.cluster import Cluster
-from paxos_twisted_lab.simulator.disk import AMPLE, Image
-from paxos_twisted_lab.simulator.invariants import Violation
+from paxos_twisted.server.peers.faults import FaultRule
+from paxos_twisted.storage.backup import BackupReader
+from paxos_twisted.storage.directory import make_initial_state
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.disk import DEFAULT_FREE_BYTES, DiskImage
+from paxos_twisted_lab.simulator.invariants import InvariantError
 
 
-class Mix(msgspec.Struct, frozen=True, kw_only=True):
-    """Relative frequencies of the faults of one run; 0: never."""
+class FaultMix(msgspec.Struct, frozen=True, kw_only=True):
+    """The relative frequency of each fault in a run. A weight of 0 disables the fault."""
 
     kill: float = 2.0
     power: float = 1.0
     power_all: float = 0.3
     stop: float = 0.8
-    """A clean stop, as on a rolling restart."""
-    handover: float = 0.4
-    """The operator asks a leader to hand over, or a node for a snapshot."""
-    freeze: float = 1.5
+    """A graceful shutdown, as in a rolling restart."""
+    admin_request: float = 0.4
+    """An operator requests a leadership transfer or a snapshot."""
+    pause: float = 1.5
     stall: float = 1.0
     partition: float = 1.5
     one_way: float = 1.0
     star: float = 0.3
-    limp: float = 2.0
-    """The leader reaches only some of the others for a moment, and is then lost: votes that are no quorum, holes."""
-    coups: float = 0.7
-    """For a while every new leader limps with its first proposals: several rounds leave votes for the same slots."""
+    partial_broadcast: float = 2.0
+    """The leader's proposals briefly reach only some peers before it fails, leaving gaps and minority votes."""
+    leader_churn: float = 0.7
+    """Each new leader fails after a partial broadcast, so that several rounds leave votes in the same slots."""
     messages: float = 1.5
     clock: float = 0.5
     slow_disk: float = 0.6
     full_disk: float = 0.4
     fsync_error: float = 0.3
-    rot: float = 0.0
-    """Rot is drawn for at most one node of a run, so that the cluster can still heal it."""
+    corruption: float = 0.0
+    """A bit flips on disk. At most one node per run is affected, so that its peers can repair it."""
     lost_disk: float = 0.5
-    """A node comes back with an empty disk, as if it had never run. This and the next two befall a minority at most,
-    but those again and again."""
+    """A node restarts with an empty disk. Faults that lose durable state affect at most a minority at a time."""
     old_disk: float = 0.8
-    """It comes back with an older copy of its data directory."""
+    """A node restarts with an older copy of its data directory."""
     foreign_disk: float = 0.3
-    """It comes back with the data directory that it had in another cluster of the same name."""
+    """A node restarts with a data directory from another cluster of the same name."""
     swapped_disks: float = 0.3
-    """Two nodes get each other's disk, until somebody notices."""
+    """Two nodes are started with each other's disks, which are then swapped back."""
     members: float = 0.5
-    """A node whose disk was lost is let in again; another one is sent away, or comes back."""
+    """A membership change readmits nodes that lost their disks, and may remove or add others."""
     versions: float = 0.0
-    """A machine gets the next version, or goes back. When all members run it, what is new is switched on."""
+    """A node is upgraded or downgraded. The upgrade is finalized once all members run the new release."""
     backups: float = 0.0
-    """A backup is read slowly while the cluster goes on, restored elsewhere, and compared."""
+    """A backup is streamed slowly under load, then restored and verified."""
 
-    def drawn(self, rng: random.Random, own: random.Random) -> "Mix":
-        """A mix in which each fault is switched on or off, so that runs differ in kind and not only in order.
+    def randomize(self, rng: random.Random, extra_rng: random.Random) -> "FaultMix":
+        """Return a mix with each fault randomly disabled or rescaled, so that runs differ in kind (swarm testing).
 
-        The last ones are drawn from a source of their `own`: whatever else a seed means does not depend on them.
+        Some weights come from `extra_rng`, so that they do not affect the other values derived from the seed.
         """
-        last = "old_disk", "foreign_disk", "swapped_disks", "members", "versions", "backups"
-        sources = {name: own if name in last else rng for name in self.__struct_fields__}
+        extra_faults = "old_disk", "foreign_disk", "swapped_disks", "members", "versions", "backups"
+        sources = {name: extra_rng if name in extra_faults else rng for name in self.__struct_fields__}
         return msgspec.structs.replace(
             self,
             **{
@@ -78,208 +77,214 @@ class Mix(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-_LAST = "rot", "versions", "backups"
-FAULTS = (*(name for name in Mix.__struct_fields__ if name not in _LAST), *_LAST)
-"""Each is a method of the nemesis. What a seed means depends on their order."""
+_TRAILING_FAULTS = "corruption", "versions", "backups"
+FAULTS = (*(name for name in FaultMix.__struct_fields__ if name not in _TRAILING_FAULTS), *_TRAILING_FAULTS)
+"""The fault names, each implemented by `Nemesis._inject_<name>`. Reordering them changes every seed's run."""
 
-LIFE = Mix(**dict.fromkeys(Mix.__struct_fields__, 0.0) | {"members": 1.0, "versions": 4.0, "backups": 1.0})
-"""What operators do in the course of years."""
+MAINTENANCE_MIX = FaultMix(
+    **dict.fromkeys(FaultMix.__struct_fields__, 0.0) | {"members": 1.0, "versions": 4.0, "backups": 1.0}
+)
+"""Routine operations: membership changes, upgrades and backups."""
 
 
 class Nemesis:
-    """Breaks things one after the other while the cluster works.
+    """Injector of a random sequence of faults into a running cluster.
 
-    Crashes hit any number of nodes, at worst all of them: safety must hold then too, and everything is healed before
-    the cluster must answer.
+    Crashes may affect any number of nodes, including all of them. Safety must hold throughout; liveness is required
+    only after all faults are healed.
     """
 
-    def __init__(self, cluster: Cluster, mix: Mix, rng: random.Random, pause_ms: int, until_ms: int) -> None:
+    def __init__(
+        self, cluster: SimCluster, mix: FaultMix, rng: random.Random, fault_interval_ms: int, until_ms: int
+    ) -> None:
         self.cluster = cluster
         self.until_ms = until_ms
-        self.pause_ms = pause_ms
+        self.fault_interval_ms = fault_interval_ms
         self.faults = 0
-        self.restored = 0
-        """Backups that were compared."""
+        self.backups_verified = 0
+        """The number of backups that were restored and verified."""
         self._rng = rng
         self._scheduler = cluster.scheduler
-        self._actions = [(getattr(mix, name), getattr(self, f"_{name}")) for name in FAULTS if getattr(mix, name)]
-        self._total = sum(weight for weight, _ in self._actions)
+        self._actions = [
+            (getattr(mix, name), getattr(self, f"_inject_{name}")) for name in FAULTS if getattr(mix, name)
+        ]
+        self._total_weight = sum(weight for weight, _ in self._actions)
         self._damaged: list[NodeId] = []
-        """Nodes whose disk has forgotten something. The others must be able to go on without them."""
-        self._rotten: NodeId | None = None
-        self._copies: dict[NodeId, list[Image]] = {}
+        """Nodes that have lost durable state. The remaining nodes must still form a quorum."""
+        self._corrupted_node: NodeId | None = None
+        self._copies: dict[NodeId, list[DiskImage]] = {}
         if self._actions:
-            self._scheduler.after(self._pause(), self._strike)
+            self._scheduler.after(self._choose_interval(), self._inject_next)
 
-    def _pause(self) -> int:
-        return 10 + int(self._rng.random() * 2 * self.pause_ms)
+    def _choose_interval(self) -> int:
+        return 10 + int(self._rng.random() * 2 * self.fault_interval_ms)
 
-    def _duration(self) -> int:
-        """Mostly short, sometimes much longer than any time-out."""
+    def _choose_duration(self) -> int:
+        """Choose a fault duration that is usually short but sometimes exceeds the protocol's timeouts."""
         rand = self._rng.random
         return int((20 + 1500 * rand()) * (rand() if rand() < 0.6 else 1))
 
-    def _strike(self) -> None:
+    def _inject_next(self) -> None:
         if self._scheduler.now_ms >= self.until_ms:
             return
-        choice = self._rng.random() * self._total
+        choice = self._rng.random() * self._total_weight
         for weight, action in self._actions:
             choice -= weight
             if choice < 0:
                 self.faults += 1
                 action()
                 break
-        self._scheduler.after(self._pause(), self._strike)
+        self._scheduler.after(self._choose_interval(), self._inject_next)
 
-    def _node(self) -> NodeId:
-        """Any node; the one that leads more often than others."""
+    def _choose_node(self) -> NodeId:
+        """Choose a random node, with a bias toward the leader."""
         cluster = self.cluster
         leader = cluster.leader()
         if leader is not None and self._rng.random() < 0.4:
             return leader
         return cluster.ids[int(self._rng.random() * len(cluster.ids))]
 
-    def _later(self, action: Callable[[], object]) -> None:
-        self._scheduler.after(self._duration(), action)
+    def _schedule_heal(self, action: Callable[[], object]) -> None:
+        self._scheduler.after(self._choose_duration(), action)
 
-    # ---- crashes and pauses
+    # Crashes and pauses
 
-    def _kill(self) -> None:
-        node = self._node()
+    def _inject_kill(self) -> None:
+        node = self._choose_node()
         self.cluster.kill(node)
-        self._later(lambda: self.cluster.restart(node))
+        self._schedule_heal(lambda: self.cluster.restart(node))
 
-    def _power(self) -> None:
-        node = self._node()
+    def _inject_power(self) -> None:
+        node = self._choose_node()
         self.cluster.cut_power(node)
-        self._later(lambda: self.cluster.restart(node))
+        self._schedule_heal(lambda: self.cluster.restart(node))
 
-    def _power_all(self) -> None:
+    def _inject_power_all(self) -> None:
         for node in self.cluster.ids:
             self.cluster.cut_power(node)
-            self._later(partial(self.cluster.restart, node))
+            self._schedule_heal(partial(self.cluster.restart, node))
 
-    def _stop(self) -> None:
-        node = self._node()
+    def _inject_stop(self) -> None:
+        node = self._choose_node()
         self.cluster.stop(node)
-        self._later(lambda: self.cluster.restart(node))
+        self._schedule_heal(lambda: self.cluster.restart(node))
 
-    def _handover(self) -> None:
-        machine = self.cluster.nodes[self._node()]
+    def _inject_admin_request(self) -> None:
+        host = self.cluster.nodes[self._choose_node()]
         if self._rng.random() < 0.7:
-            machine.ask(lambda driver: driver.engine.resign("asked"))
+            host.run_admin_request(lambda driver: driver.engine.resign("requested"))
         else:
-            machine.ask(lambda driver: driver.snapshots.take_soon())
+            host.run_admin_request(lambda driver: driver.snapshots.request_snapshot())
 
-    def _freeze(self) -> None:
-        node = self._node()
-        self.cluster.freeze(node)
-        self._later(lambda: self.cluster.thaw(node))
+    def _inject_pause(self) -> None:
+        node = self._choose_node()
+        self.cluster.pause(node)
+        self._schedule_heal(lambda: self.cluster.resume(node))
 
-    def _stall(self) -> None:
-        """The event loop stands still for a moment: garbage collection, a busy machine."""
-        node = self._node()
-        self.cluster.freeze(node)
-        self._scheduler.after(10 + int(self._rng.random() * 150), lambda: self.cluster.thaw(node))
+    def _inject_stall(self) -> None:
+        """Stall the event loop briefly, as garbage collection or an overloaded host would."""
+        node = self._choose_node()
+        self.cluster.pause(node)
+        self._scheduler.after(10 + int(self._rng.random() * 150), lambda: self.cluster.resume(node))
 
-    # ---- the network
+    # Network faults
 
-    def _sides(self) -> tuple[list[NodeId], list[NodeId]]:
+    def _split_nodes(self) -> tuple[list[NodeId], list[NodeId]]:
         ids = list(self.cluster.ids)
         self._rng.shuffle(ids)
         size = 1 + int(self._rng.random() * (len(ids) - 1))
         return ids[:size], ids[size:]
 
-    def _cut_mode(self) -> str:
+    def _choose_cut_mode(self) -> str:
         return "hold" if self._rng.random() < 0.4 else "drop"
 
     def _cut(self, pairs: list[tuple[NodeId, NodeId]], mode: str, *, is_one_way: bool = False) -> None:
-        """Cut these links for a while."""
+        """Cut the given links for a random duration."""
         cluster = self.cluster
-        cut, mend = (cluster.cut, cluster.mend) if is_one_way else (cluster.cut_both, cluster.mend_both)
+        cut, heal_link = (cluster.cut, cluster.heal) if is_one_way else (cluster.cut_both, cluster.heal_both)
         for a, b in pairs:
             cut(a, b, mode)
 
         def heal() -> None:
             for a, b in pairs:
-                mend(a, b)
+                heal_link(a, b)
 
-        self._later(heal)
+        self._schedule_heal(heal)
 
-    def _partition(self) -> None:
-        self._cut(list(product(*self._sides())), self._cut_mode())
+    def _inject_partition(self) -> None:
+        self._cut(list(product(*self._split_nodes())), self._choose_cut_mode())
 
-    def _one_way(self) -> None:
-        self._cut(list(product(*self._sides())), self._cut_mode(), is_one_way=True)
+    def _inject_one_way(self) -> None:
+        self._cut(list(product(*self._split_nodes())), self._choose_cut_mode(), is_one_way=True)
 
-    def _star(self) -> None:
-        hub = self._node()
+    def _inject_star(self) -> None:
+        hub = self._choose_node()
         self._cut(list(combinations([node for node in self.cluster.ids if node != hub], 2)), "drop")
 
-    def _limp(self) -> None:
+    def _inject_partial_broadcast(self) -> None:
         leader, rand = self.cluster.leader(), self._rng.random
-        if not self.cluster.subject.has_leader:
-            leader = self._node()
+        if not self.cluster.adapter.has_leader:
+            leader = self._choose_node()
         if leader is not None:
-            self._limp_for(leader, 5 + int(rand() * 60), self._duration())
+            self._degrade_then_fail(leader, 5 + int(rand() * 60), self._choose_duration())
 
-    def _limp_for(self, leader: NodeId, limp_ms: int, lost_ms: int) -> None:
+    def _degrade_then_fail(self, leader: NodeId, degraded_ms: int, outage_ms: int) -> None:
         cluster, rand = self.cluster, self._rng.random
-        kinds = cluster.subject.proposals
+        kinds = cluster.adapter.proposal_kinds
         others = [node for node in cluster.ids if node != leader]
         self._rng.shuffle(others)
-        if rand() < 0.6:  # a few never hear of what is proposed now
-            unheard = others[int(rand() * len(others)) :]
-            rules = [Rule(src=leader, dst=node, kinds=kinds, partition=True) for node in unheard]
-        else:  # everybody misses something else
-            rules = [Rule(src=leader, dst=node, kinds=kinds, loss=0.6) for node in others]
+        if rand() < 0.6:  # Some peers miss all proposals.
+            unreachable = others[int(rand() * len(others)) :]
+            rules = [FaultRule(src=leader, dst=node, kinds=kinds, partition=True) for node in unreachable]
+        else:  # Each peer misses a different subset.
+            rules = [FaultRule(src=leader, dst=node, kinds=kinds, loss=0.6) for node in others]
         for rule in rules:
             cluster.add_rule(rule)
-        fate = rand()
+        roll = rand()
 
-        def lose() -> None:
+        def fail_leader() -> None:
             for rule in rules:
                 cluster.remove_rule(rule)
-            if fate < 0.5:
+            if roll < 0.5:
                 cluster.kill(leader)
-                self._scheduler.after(lost_ms, lambda: cluster.restart(leader))
-            elif fate < 0.7:
-                cluster.freeze(leader)
-                self._scheduler.after(lost_ms, lambda: cluster.thaw(leader))
+                self._scheduler.after(outage_ms, lambda: cluster.restart(leader))
+            elif roll < 0.7:
+                cluster.pause(leader)
+                self._scheduler.after(outage_ms, lambda: cluster.resume(leader))
             else:
-                cluster.isolate(leader, self._cut_mode())
-                self._scheduler.after(lost_ms, lambda: cluster.rejoin(leader))
+                cluster.isolate(leader, self._choose_cut_mode())
+                self._scheduler.after(outage_ms, lambda: cluster.rejoin(leader))
 
-        self._scheduler.after(limp_ms, lose)
+        self._scheduler.after(degraded_ms, fail_leader)
 
-    def _coups(self) -> None:
+    def _inject_leader_churn(self) -> None:
         rand = self._rng.random
         stop_ms = min(self._scheduler.now_ms + 300 + int(rand() * 1200), self.until_ms)
-        seen: set[int] = set()
+        seen_terms: set[int] = set()
 
-        def watch() -> None:
+        def poll_leader() -> None:
             if self._scheduler.now_ms >= stop_ms:
                 return
             leader = self.cluster.leader()
             engine = None if leader is None else self.cluster.nodes[leader].engine
-            if leader is not None and engine is not None and self.cluster.subject.term(engine) not in seen:
-                seen.add(self.cluster.subject.term(engine))
-                self._limp_for(leader, 3 + int(rand() * 25), 30 + int(rand() * 400))
-            self._scheduler.after(2, watch)
+            if leader is not None and engine is not None and self.cluster.adapter.term(engine) not in seen_terms:
+                seen_terms.add(self.cluster.adapter.term(engine))
+                self._degrade_then_fail(leader, 3 + int(rand() * 25), 30 + int(rand() * 400))
+            self._scheduler.after(2, poll_leader)
 
-        watch()
+        poll_leader()
 
-    def _messages(self) -> None:
-        """Loss, copies, delays and new orders, for all messages or for those of one direction."""
+    def _inject_messages(self) -> None:
+        """Drop, duplicate, delay and reorder messages, on all links or in one direction of one link."""
         rand = self._rng.random
-        all_kinds = self.cluster.subject.message_kinds
-        everywhere = rand() < 0.5
-        here, there = self._sides()
+        all_kinds = self.cluster.adapter.message_kinds
+        all_links = rand() < 0.5
+        sources, destinations = self._split_nodes()
         kinds = all_kinds[int(rand() * len(all_kinds))] if rand() < 0.4 else ()
-        rule = Rule(
+        rule = FaultRule(
             kinds=kinds,
-            src="*" if everywhere else here[0],
-            dst="*" if everywhere else there[0],
+            src="*" if all_links else sources[0],
+            dst="*" if all_links else destinations[0],
             loss=round(rand() * 0.3, 2) if rand() < 0.6 else 0.0,
             delay_ms=int(rand() * (400 if kinds else 60)) if rand() < 0.4 else 0,
             jitter_ms=int(rand() * 60) if rand() < 0.4 else 0,
@@ -289,189 +294,204 @@ class Nemesis:
             reorder_ms=int(rand() * 300),
         )
         self.cluster.add_rule(rule)
-        self._later(lambda: self.cluster.remove_rule(rule))
+        self._schedule_heal(lambda: self.cluster.remove_rule(rule))
 
-    def _clock(self) -> None:
-        node = self._node()
+    def _inject_clock(self) -> None:
+        node = self._choose_node()
         self.cluster.set_clock_rate(node, 0.5 + 1.5 * self._rng.random())
-        self._later(lambda: self.cluster.set_clock_rate(node, 1.0))
+        self._schedule_heal(lambda: self.cluster.set_clock_rate(node, 1.0))
 
-    # ---- the disk
+    # Disk faults
 
-    def _slow_disk(self) -> None:
-        disk = self.cluster.disk(self._node())
-        disk.factor = 10 + int(self._rng.random() * 90)
+    def _inject_slow_disk(self) -> None:
+        disk = self.cluster.disk(self._choose_node())
+        disk.latency_factor = 10 + int(self._rng.random() * 90)
 
         def heal() -> None:
-            disk.factor = 1
+            disk.latency_factor = 1
 
-        self._later(heal)
+        self._schedule_heal(heal)
 
-    def _full_disk(self) -> None:
-        disk = self.cluster.disk(self._node())
-        # From a source of its own: whatever else a seed means does not depend on it.
-        fate = self.cluster.stream(f"room {self.cluster.scheduler.now_ms}").random()
-        if fate < 0.5:  # all of them, nearly: there is room for reads and deletes, and maybe for snapshots
+    def _inject_full_disk(self) -> None:
+        disk = self.cluster.disk(self._choose_node())
+        # Use a separate generator, so that this choice does not affect the rest of the run.
+        roll = self.cluster.make_rng(f"room {self.cluster.scheduler.now_ms}").random()
+        if roll < 0.5:  # Nearly fill all disks, leaving space for reads, deletes and possibly snapshots.
             for node in self.cluster.ids:
-                self.cluster.disk(node).room_bytes = DISK_RESERVE_BYTES - 1 if fate < 0.25 else ORDERS_ROOM_BYTES
+                self.cluster.disk(node).free_bytes = DISK_RESERVE_BYTES - 1 if roll < 0.25 else ADMIN_RESERVE_BYTES
         else:
             disk.is_full = True
 
         def heal() -> None:
             disk.is_full = False
             for node in self.cluster.ids:
-                self.cluster.disk(node).room_bytes = AMPLE
+                self.cluster.disk(node).free_bytes = DEFAULT_FREE_BYTES
 
-        self._later(heal)
+        self._schedule_heal(heal)
 
-    def _fsync_error(self) -> None:
-        node = self._node()
+    def _inject_fsync_error(self) -> None:
+        node = self._choose_node()
         self.cluster.disk(node).fails_next = True
-        self._later(lambda: self.cluster.restart(node))
+        self._schedule_heal(lambda: self.cluster.restart(node))
 
-    def _damageable(self) -> NodeId:
-        """A node whose disk may forget something: that befalls a minority at most, but those again and again."""
-        node, members = self._node(), self.cluster.members
-        damaged = self._damaged = [one for one in self._damaged if one in self.cluster.banned or one == self._rotten]
-        is_one_more = node in members and node not in damaged
-        if is_one_more and sum(one in members for one in damaged) >= (len(members) - 1) // 2:
+    def _choose_damage_target(self) -> NodeId:
+        """Choose a node that may lose durable state, keeping the damaged nodes a minority."""
+        node, members = self._choose_node(), self.cluster.members
+        damaged = self._damaged = [
+            other for other in self._damaged if other in self.cluster.banned or other == self._corrupted_node
+        ]
+        is_healthy_member = node in members and node not in damaged
+        if is_healthy_member and sum(other in members for other in damaged) >= (len(members) - 1) // 2:
             return damaged[int(self._rng.random() * len(damaged))]
         return node
 
-    def _damage(self, node: NodeId) -> None:
+    def _mark_damaged(self, node: NodeId) -> None:
         if node not in self._damaged:
             self._damaged.append(node)
 
-    def _rot(self) -> None:
-        node = self._damageable() if self._rotten is None else self._rotten
+    def _inject_corruption(self) -> None:
+        node = self._choose_damage_target() if self._corrupted_node is None else self._corrupted_node
         if node in self.cluster.banned:
             return
-        self._damage(node)
-        self._rotten = node
-        self.cluster.allowed_stops.add(node)  # where a proof has rotted, too, it must refuse to start
-        self.cluster.disk(node).rot(self._rng)
-        self.cluster.tell(node, "has a record on its disk damaged")
+        self._mark_damaged(node)
+        self._corrupted_node = node
+        self.cluster.allowed_stops.add(node)  # If the record cannot be identified, the node must refuse to start.
+        self.cluster.disk(node).corrupt(self._rng)
+        self.cluster.trace_change(node, "has a corrupt record on its disk")
         self.cluster.kill(node)
-        self._later(lambda: self.cluster.restart(node))
+        self._schedule_heal(lambda: self.cluster.restart(node))
 
-    def _forget(self, damage: Callable[[NodeId], None]) -> None:
-        """Choose a node that may forget all or much of what it promised, as soon as the others can go on without it."""
-        cluster, node = self.cluster, self._damageable()
+    def _lose_state(self, damage: Callable[[NodeId], None]) -> None:
+        """Apply `damage` to a node's disk as soon as the cluster can survive the loss."""
+        cluster, node = self.cluster, self._choose_damage_target()
         if self._scheduler.now_ms >= self.until_ms:
             return
         if not self._can_lose(node):
-            self._scheduler.after(20, lambda: self._forget(damage))
+            self._scheduler.after(20, lambda: self._lose_state(damage))
             return
         if node not in cluster.banned:
-            self._damage(node)
+            self._mark_damaged(node)
         damage(node)
 
     def _can_lose(self, node: NodeId) -> bool:
-        """Whether the members can go on without this disk, and so can those that may be the next ones."""
+        """Return whether the current membership and every requested one can survive the loss of this disk."""
         cluster = self.cluster
-        if cluster.membership.is_changing():  # whoever has left may have the only state [rule 38]
+        if cluster.membership.is_changing():  # A removed member may have the only copy of the state. [rule 38]
             return False
         if node in cluster.banned:
             return True
-        for members in cluster.membership.wishes:
-            kept = set(members) - cluster.banned - {self._rotten}
-            if node in kept and len(kept) - 1 <= len(members) // 2:
+        for members in cluster.membership.requested:
+            intact = set(members) - cluster.banned - {self._corrupted_node}
+            if node in intact and len(intact) - 1 <= len(members) // 2:
                 return False
         healthy = [other for other in cluster.members if other not in self._damaged]
-        standings = [cluster.disk(other).standing() for other in healthy]
-        have_begun = all(one.is_member and one.epoch == cluster.membership.epoch for one in standings)
+        stored_metadata = [cluster.disk(other).read_metadata() for other in healthy]
+        have_joined = all(
+            metadata.is_member and metadata.epoch == cluster.membership.epoch for metadata in stored_metadata
+        )
         are_up = all(cluster.nodes[other].engine is not None for other in healthy)
-        return node != self._rotten and have_begun and are_up
+        return node != self._corrupted_node and have_joined and are_up
 
-    def _lost_disk(self) -> None:
+    def _inject_lost_disk(self) -> None:
         def lose(node: NodeId) -> None:
             self.cluster.lose_disk(node)
-            self._later(lambda: self.cluster.restart(node))
+            self._schedule_heal(lambda: self.cluster.restart(node))
 
-        self._forget(lose)
+        self._lose_state(lose)
 
-    def _foreign_disk(self) -> None:
+    def _inject_foreign_disk(self) -> None:
         def replace(node: NodeId) -> None:
             self.cluster.cut_power(node)
             self.cluster.ban(node, "a disk of another cluster")
-            self.cluster.disk(node).replace_by_foreign()
-            self._later(lambda: self.cluster.restart(node))
+            self.cluster.disk(node).replace_with_foreign()
+            self._schedule_heal(lambda: self.cluster.restart(node))
 
-        self._forget(replace)
+        self._lose_state(replace)
 
-    def _old_disk(self) -> None:
-        self._forget(self._set_back)
+    def _inject_old_disk(self) -> None:
+        self._lose_state(self._roll_back_disk)
 
-    def _set_back(self, node: NodeId) -> None:
-        """Put an older copy back, if somebody knows of a later start. Or else make a copy, and let the node start."""
+    def _roll_back_disk(self, node: NodeId) -> None:
+        """Restore an old copy if a peer knows of a later incarnation. Otherwise take a copy and restart the node."""
         cluster, disk = self.cluster, self.cluster.disk(node)
         copies = self._copies.setdefault(node, [])
         healthy = [cluster.disk(other) for other in cluster.ids if other not in cluster.banned]
-        peers = [seen for other in healthy for seen in other.standing().peers if seen.node == node]
-        known = max((seen.life_no for seen in peers), default=0)
-        old = [copy for copy in copies if disk.standing_of(copy).life_no < known]
-        if old:
+        peers = [peer for other in healthy for peer in other.read_metadata().peers if peer.node == node]
+        latest_incarnation = max((peer.incarnation_number for peer in peers), default=0)
+        outdated = [copy for copy in copies if disk.decode_metadata(copy).incarnation_number < latest_incarnation]
+        if outdated:
             cluster.cut_power(node)
             cluster.ban(node)
-            disk.restore(old[int(self._rng.random() * len(old))])
+            disk.restore(outdated[int(self._rng.random() * len(outdated))])
         elif node not in cluster.banned and self._scheduler.now_ms < self.until_ms:
             copies.append(disk.backup())
             cluster.kill(node)
-            self._scheduler.after(100 + self._duration(), self._old_disk)  # by then the others may need it
+            # Choose again then: the quorum may depend on this node.
+            self._scheduler.after(100 + self._choose_duration(), self._inject_old_disk)
         self._scheduler.after(20 + int(self._rng.random() * 80), lambda: cluster.restart(node))
 
-    def _members(self) -> None:
-        """The operator changes the members: who has lost its disk is let in, and two of five may have to go."""
+    def _inject_members(self) -> None:
+        """Request a membership that readmits nodes with lost disks and may drop two nodes of a larger cluster."""
         cluster = self.cluster
         members = list(cluster.ids)
         if len(members) > 3 and self._rng.random() < 0.5:
             members = sorted(self._rng.sample(members, len(members) - 2))
-        healthy = [node for node in members if node in cluster.live()]
+        healthy = [node for node in members if node in cluster.get_live_nodes()]
         if len(healthy) > len(members) // 2:
-            cluster.operator.prepare()
+            cluster.operator.prepare_reconfiguration()
             self._scheduler.after(int(self._rng.random() * 500), lambda: cluster.operator.set_members(members))
 
-    def _versions(self) -> None:
+    def _inject_versions(self) -> None:
         cluster = self.cluster
-        old = [node for node in cluster.members if cluster.nodes[node].version < NEXT]
-        if not old and len(cluster.live()) == len(cluster.members) and cluster.model.application.format < NEXT:
-            cluster.operator.set_members(cluster.members, NEXT)
-        if self._rng.random() < 0.2:  # also while that is under way
-            cluster.operator.change_version(self._node(), NEWEST)
-        elif old:
-            cluster.operator.change_version(self._rng.choice(old), NEXT)
+        outdated = [node for node in cluster.members if cluster.nodes[node].version < NEXT_FORMAT]
+        if (
+            not outdated
+            and len(cluster.get_live_nodes()) == len(cluster.members)
+            and cluster.model.application.format < NEXT_FORMAT
+        ):
+            cluster.operator.set_members(cluster.members, NEXT_FORMAT)
+        if self._rng.random() < 0.2:  # Downgrade, possibly while the upgrade is being finalized.
+            cluster.operator.change_version(self._choose_node(), LATEST_FORMAT)
+        elif outdated:
+            cluster.operator.change_version(self._rng.choice(outdated), NEXT_FORMAT)
 
-    def _backups(self) -> None:
-        cluster, machine = self.cluster, self.cluster.nodes[self._node()]
-        if machine.driver is None or machine.is_frozen:
+    def _inject_backups(self) -> None:
+        cluster, host = self.cluster, self.cluster.nodes[self._choose_node()]
+        if host.driver is None or host.is_paused:
             return
-        state = machine.driver.state
-        wanted, restored = first_state(state).taken.digest, cluster.empty_state(state.application.format)
-        records, file = machine.backup(), bytearray()
+        state = host.driver.state
+        expected_digest, restored_state = (
+            make_initial_state(state).snapshot.digest,
+            cluster.make_empty_state(state.application.format),
+        )
+        records, file = host.backup(), bytearray()
 
         def read() -> None:
-            if more := b"".join(islice(records, 4)):
-                file.extend(more)
+            if data := b"".join(islice(records, 4)):
+                file.extend(data)
                 self._scheduler.after(10, read)
                 return
-            backup = Backup(BytesIO(file))
-            restored.install(backup.head.slot, list(backup), backup.digest)
-            if first_state(restored).taken.digest != wanted:
-                raise Violation(f"EQ: a backup of node {machine.node} is not the state after slot {backup.head.slot}")
-            self.restored += 1
+            backup = BackupReader(BytesIO(file))
+            restored_state.install(backup.header.slot, list(backup), backup.digest)
+            if make_initial_state(restored_state).snapshot.digest != expected_digest:
+                raise InvariantError(
+                    f"state-equality: a backup of node {host.node} differs from the state at slot {backup.header.slot}",
+                    slots=[backup.header.slot],
+                )
+            self.backups_verified += 1
 
         read()
 
-    def _swapped_disks(self) -> None:
+    def _inject_swapped_disks(self) -> None:
         cluster = self.cluster
-        here, there = cluster.ids[0], cluster.ids[-1]
-        for node in (here, there):
+        first, second = cluster.ids[0], cluster.ids[-1]
+        for node in (first, second):
             cluster.cut_power(node)
-        cluster.disk(here).swap(cluster.disk(there))
-        for node in (here, there):
+        cluster.disk(first).swap(cluster.disk(second))
+        for node in (first, second):
             if cluster.nodes[node].start():
-                raise Violation(f"STOP: node {node} runs with the disk of another one")
+                raise InvariantError(f"unexpected-stop: node {node} starts with another node's disk")
             cluster.nodes[node].is_powered = False
-        cluster.disk(here).swap(cluster.disk(there))
-        for node in (here, there):
-            self._later(partial(cluster.restart, node))
+        cluster.disk(first).swap(cluster.disk(second))
+        for node in (first, second):
+            self._schedule_heal(partial(cluster.restart, node))

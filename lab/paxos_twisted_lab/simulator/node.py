@@ -1,4 +1,4 @@
-"""One simulated machine and the process on it: the second shell around the driver, beside the Twisted node."""
+"""A simulated host that runs the production driver in place of the Twisted server."""
 
 import random
 from collections.abc import Callable, Iterator
@@ -8,126 +8,133 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from paxos_twisted import __version__
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogDamaged
-from paxos_twisted.consensus.events import Event, PeerRefused, Shut
-from paxos_twisted.consensus.node_metadata import Introduction
+from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError
+from paxos_twisted.consensus.events import Event, NodeFenced, PeerRejected
+from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.observability.events import Events
-from paxos_twisted.protocol.command import Seal, Seat
-from paxos_twisted.replica.cluster_clock import AgreedTime
+from paxos_twisted.observability.events import EventReporter
+from paxos_twisted.observability.trace_types import Transition
+from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
+from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import TICK_MS, Driver
-from paxos_twisted.replica.fail_stop import Inputs
+from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.backup import Head, stream
-from paxos_twisted.storage.directory import first_state
+from paxos_twisted.storage.backup import BackupHeader, stream_backup
+from paxos_twisted.storage.directory import make_initial_state
 from paxos_twisted.storage.errors import StoreError
-from paxos_twisted.storage.recovery import Recovered
-from paxos_twisted_lab.simulator.applications import ON_PURPOSE
+from paxos_twisted.storage.recovery import RecoveryResult
+from paxos_twisted_lab.simulator.applications import INJECTED_ERROR_MESSAGE
 from paxos_twisted_lab.simulator.disk import SimDisk
-from paxos_twisted_lab.simulator.epochs import SimEpochs
-from paxos_twisted_lab.simulator.instrumented import WatchedState, WatchedTime
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.port import WatchedPort
-from paxos_twisted_lab.simulator.scheduler import Action, MachineClock
-from paxos_twisted_lab.simulator.sockets import Socket
+from paxos_twisted_lab.simulator.epochs import SimEpochManager
+from paxos_twisted_lab.simulator.instrumented import InstrumentedProposerTime, InstrumentedState
+from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.port import InstrumentedPort
+from paxos_twisted_lab.simulator.scheduler import Action, HostClock
+from paxos_twisted_lab.simulator.sockets import SimSocket
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 
 class SimNode:
-    """A machine. `driver` is the process, or None while there is none."""
+    """A simulated host and its node process. `driver` is None while the process is down or switching epochs."""
 
-    def __init__(self, node: NodeId, cluster: "Cluster", disk: SimDisk, rng: random.Random) -> None:
+    def __init__(self, node: NodeId, cluster: "SimCluster", disk: SimDisk, rng: random.Random) -> None:
         self.node = node
         self.disk = disk
         self.is_running = False
         self.is_powered = True
-        self.is_frozen = False
+        self.is_paused = False
         self.incarnation = 0
         self.started_ms = 0
         self.driver: Driver | None = None
         self.engine: Engine | None = None
-        self.port: WatchedPort | None = None
-        self.state: WatchedState | None = None
-        self.refused = ""
-        """Why the last start was refused; "" when it was not."""
-        self.stopped = ""
-        """Why the process ended itself; "" when it did not."""
-        self.version = NEWEST
-        """The newest format that the program knows that is started here."""
-        self.clock = MachineClock(cluster.scheduler, rng.randrange(10**6))
-        self.date: Callable[[], int] = int
-        """What the process takes for the date, where the application wants one."""
-        self.events: Events | None = None
-        """What a story wants to know of this node afterwards."""
+        self.port: InstrumentedPort | None = None
+        self.state: InstrumentedState | None = None
+        self.start_error = ""
+        """The reason that the last start failed, or ""."""
+        self.stop_reason = ""
+        """The reason that the process stopped itself, or ""."""
+        self.version = LATEST_FORMAT
+        """The newest format version that the installed release supports."""
+        self.clock = HostClock(cluster.scheduler, rng.randrange(10**6))
+        self.cluster_time: Callable[[], int] = int
+        """Returns the cluster's wall-clock time in milliseconds, or 0 if the application does not use time."""
+        self.events: EventReporter | None = None
+        """The event reporter, if an experiment needs this node's event log."""
         self.findings: list[str] = []
-        """What start-ups have found on the disk."""
+        """The problems that crash recovery has reported across all starts."""
         self.invariants = cluster.invariants
-        """Those of the epoch in which this node is."""
+        """The invariant checker for this node's epoch."""
         self.epoch = 0
-        self.seats: tuple[Seat, ...] = ()
-        """The members of that epoch; empty: all machines."""
-        self.epochs = SimEpochs(self, cluster, rng)
+        self.members: tuple[MemberInfo, ...] = ()
+        """The members of this node's epoch. If empty, all nodes are members."""
+        self.epochs = SimEpochManager(self, cluster, rng)
         self.rejections = 0
-        """How often a peer refused this node's data directory."""
+        """The number of times that this node's data directory was rejected."""
         self._cluster = cluster
         self._scheduler = cluster.scheduler
         self._rng = rng
-        self._waiting: list[Callable[[], object]] = []
-        self._sockets: list[Socket] = []
+        self._deferred_actions: list[Callable[[], object]] = []
+        self._sockets: list[SimSocket] = []
         self.at_end_of_turn: Action | None = None
-        """What the process does when it has read what there was."""
-        self._is_end_planned = False
+        """The callback to run at the end of the current reactor turn."""
+        self._is_turn_end_scheduled = False
         self._flushes = 0
         self._decode_message: Callable[[bytes], Any] | None = None
 
-    # ---- the process
+    # Process lifecycle
 
-    def start(self, what: str = "starts", *, goes_on: bool = False) -> bool:
-        """Start the process: recover, and join. Returns False when it refuses to start. `what`: for the story."""
+    def start(self, description: str = "starts", *, is_epoch_transition: bool = False) -> bool:
+        """Recover from disk and start the process. Return False if recovery fails."""
         assert not self.is_running
         self.is_powered = True
-        self.is_frozen = False
-        self.stopped = ""
+        self.is_paused = False
+        self.stop_reason = ""
         cluster = self._cluster
-        self.version = max(self.version, self.disk.format_no)  # an older one refuses, and names the one to use
+        self.version = max(self.version, self.disk.format_version)  # An older release would refuse to start.
         try:
-            standing = self.disk.standing()
-            self.epoch, self.seats, self.epochs.is_in_other = standing.epoch, standing.seats, False
-            self.invariants = [one for one in cluster.membership.epochs[: self.epoch + 1] if self.node in one.nodes][-1]
+            metadata = self.disk.read_metadata()
+            self.epoch, self.members, self.epochs.has_epoch_mismatch = metadata.epoch, metadata.members, False
+            self.invariants = [
+                checker for checker in cluster.membership.epochs[: self.epoch + 1] if self.node in checker.nodes
+            ][-1]
             members = cluster.ids
-            if any(seat.node == self.node for seat in self.seats):
-                members = tuple(sorted(seat.node for seat in self.seats))
+            if any(member.node == self.node for member in self.members):
+                members = tuple(sorted(member.node for member in self.members))
             recovered = self.disk.open(self)
             state, engine = self._restore(recovered, members)
-        except (StoreError, LogDamaged) as error:
-            self.refused = str(error)
-            cluster.note(lambda: f"node {self.node} refuses to start: {self.refused}")
+        except (StoreError, LogCorruptError) as error:
+            self.start_error = str(error)
+            cluster.log(lambda: f"node {self.node} fails to start: {self.start_error}")
             return False
-        self.refused = ""
+        self.start_error = ""
         self.findings.extend(recovered.findings)
         self.incarnation += 1
         self.started_ms = self._scheduler.now_ms
         self.is_running = True
-        cluster.note(lambda: f"node {self.node} starts: {len(recovered.records)} records, {recovered.findings!r}")
-        if cluster.story is not None:
-            cluster.story.struck(self.node, what)
+        cluster.log(lambda: f"node {self.node} starts: {len(recovered.records)} records, {recovered.findings!r}")
+        if cluster.message_trace is not None:
+            cluster.message_trace.on_fault(
+                self.node, description, Transition.NEW_EPOCH if is_epoch_transition else Transition.STARTED
+            )
         self.state, self.engine = state, engine
         self.state.is_serving = True
         application = self.state.application
         time = None
-        self.date = int
-        if application.stamps or application.has_deadlines:
-            rng = cluster.stream(f"time {self.node} {self.incarnation}")
-            self.date = date = AgreedTime(self.clock.wall_ms, lambda: int(self.clock.local_ms()), len(cluster.ids))
-            time = WatchedTime(application, date, rng, self.invariants, self.clock.true_ms)
-        inputs = Inputs(_raise)
-        self.port = port = WatchedPort(self, cluster, inputs)
+        self.cluster_time = int
+        if application.uses_timestamps or application.has_deadlines:
+            rng = cluster.make_rng(f"time {self.node} {self.incarnation}")
+            self.cluster_time = cluster_time = ClusterClock(
+                self.clock.wall_ms, lambda: int(self.clock.local_ms()), len(cluster.ids)
+            )
+            time = InstrumentedProposerTime(application, cluster_time, rng, self.invariants, self.clock.true_ms)
+        inputs = FailStopDriver(_reraise)
+        self.port = port = InstrumentedPort(self, cluster, inputs)
         port.turn.flush = self._flush
         self.driver = inputs.driver = Driver(
             node=self.node,
@@ -136,311 +143,317 @@ class SimNode:
             disk=self.disk,
             network=self,
             clients=port,
-            shell=self,
+            host=self,
             addresses={member: cluster.addresses[member] for member in members},
-            snapshot_every=cluster.snapshot_every,
-            snapshot=recovered.newest,
+            snapshot_interval_slots=cluster.snapshot_interval_slots,
+            snapshot=recovered.current_snapshot,
             floor=recovered.floor,
             last_record=recovered.last_seq,
-            identity=recovered.identity,
-            place=self.disk.place,
-            standing=recovered.standing,
-            goes_on=goes_on,
-            word=lambda: f"{self._rng.getrandbits(32):08x}",
+            storage_id=recovered.storage_id,
+            file_id=self.disk.file_id,
+            metadata=recovered.metadata,
+            is_epoch_transition=is_epoch_transition,
+            make_nonce=lambda: f"{self._rng.getrandbits(32):08x}",
             time=time,
             clock=lambda: self.clock.local_ms() / 1000,
-            on_applied=None if cluster.story is None else partial(cluster.story.applied, self.node),
-            feeds=port.feeds,
+            on_applied=None if cluster.message_trace is None else partial(cluster.message_trace.on_applied, self.node),
+            subscriptions=port.subscriptions,
             limits=cluster.limits,
         )
         self._decode_message = msgspec.msgpack.Decoder(self.driver.message_type).decode
         self._scheduler.after(int(self._rng.random() * TICK_MS), partial(self._tick, self.incarnation))
-        cluster.network.started(self.node)
+        cluster.network.on_started(self.node)
         return True
 
-    def _restore(self, recovered: Recovered, members: tuple[NodeId, ...]) -> tuple[WatchedState, Engine]:
-        """State and engine, from what is on the disk."""
+    def _restore(self, recovered: RecoveryResult, members: tuple[NodeId, ...]) -> tuple[InstrumentedState, Engine]:
+        """Rebuild the replicated state and the engine from the recovered records."""
         cluster = self._cluster
         self.invariants.on_started(self.node, self.incarnation + 1)
-        application = self._application()
-        kind = ENGINES[cluster.subject.name]
-        state = WatchedState(
+        application = self._make_application()
+        engine_spec = ENGINES[cluster.adapter.name]
+        state = InstrumentedState(
             self.node,
             self.invariants,
             application,
-            cluster.session_expiry,
-            is_ordered=kind.is_ordered,
+            cluster.session_ttl_slots,
+            is_ordered=engine_spec.is_totally_ordered,
             limits=cluster.limits,
         )
-        if recovered.bridge is None:
-            recovered.fill(state)
-        else:  # the evidence of this epoch knows nothing before its beginning: it is shown where the bridge leads
-            other = self._application()
-            plain = ReplicatedState(other, cluster.session_expiry, is_ordered=kind.is_ordered, limits=cluster.limits)
-            recovered.fill(plain)
-            first = first_state(plain)
-            state.install(plain.applied, first.pieces, first.taken.digest)
-            state.begin(self.epoch)
-        engine = kind.make(
+        if recovered.transition is None:
+            recovered.restore_state(state)
+        # This epoch's checker has no earlier history, so present the state after the transition as a snapshot.
+        else:
+            plain_application = self._make_application()
+            plain_state = ReplicatedState(
+                plain_application,
+                cluster.session_ttl_slots,
+                is_ordered=engine_spec.is_totally_ordered,
+                limits=cluster.limits,
+            )
+            recovered.restore_state(plain_state)
+            initial_state = make_initial_state(plain_state)
+            state.install(plain_state.applied, initial_state.chunks, initial_state.snapshot.digest)
+            state.start_epoch(self.epoch)
+        engine = engine_spec.factory(
             self.node,
             members,
             cluster.settings,
             random.Random(self._rng.getrandbits(64)),
             recovered.records,
-            recovered.lost,
+            recovered.lost_headers,
             recovered.floor,
             state.applied,
             application=application,
-            part=state.engine_part,
-            named=[seat.node for seat in self.seats],
+            engine_state=state.engine_state,
+            member_order=[member.node for member in self.members],
         )
         return state, engine
 
-    def _application(self) -> Application:
-        application = self._cluster.workload.application(self.version)
-        application.format = self.disk.format_no
+    def _make_application(self) -> Application:
+        application = self._cluster.workload.make_application(self.version)
+        application.format = self.disk.format_version
         return application
 
     def kill(self) -> None:
-        """The process ends, and the machine goes on."""
+        """Crash the process while the host stays up."""
         self.disk.kill()
-        self.end()
+        self.terminate()
 
-    def end(self) -> None:
-        """The process is gone, with everything in its memory."""
+    def terminate(self) -> None:
+        """Discard the process's in-memory state and close its connections."""
         self.is_running = False
-        self.is_frozen = False
+        self.is_paused = False
         self.driver = self.engine = self.state = self.port = None
-        self.epochs.end()
-        self._waiting.clear()
+        self.epochs.reset()
+        self._deferred_actions.clear()
         self.at_end_of_turn = None
-        self._is_end_planned = False
+        self._is_turn_end_scheduled = False
         for socket in self._sockets:
-            socket.vanish(is_told=self.is_powered)
+            socket.abandon(notify_peer=self.is_powered)
         self._sockets.clear()
-        self._cluster.network.stopped(self.node)
+        self._cluster.network.on_stopped(self.node)
 
-    def hand_over(self, action: Callable[[], object]) -> None:
-        """Run `action` in the process, or when it thaws."""
-        if self.is_frozen:
-            self._waiting.append(action)
+    def dispatch(self, action: Callable[[], object]) -> None:
+        """Run `action` in the process, deferring it while the process is paused."""
+        if self.is_paused:
+            self._deferred_actions.append(action)
         else:
             action()
-            self._end_input()
+            self._after_input()
 
-    def thaw(self) -> None:
-        """What has come meanwhile is handled in one burst; the event loop may see its timers first, or the sockets."""
-        self.is_frozen = False
-        waiting, self._waiting = self._waiting, []
+    def resume(self) -> None:
+        """Resume the process and handle its queued input. Timers may fire before or after socket events."""
+        self.is_paused = False
+        actions, self._deferred_actions = self._deferred_actions, []
         if self._rng.random() < 0.5:
             self._tick_now()
-        for action in waiting:
+        for action in actions:
             if not self.is_running:
                 return
             action()
-            self._end_input()
+            self._after_input()
 
-    def ask(self, order: Callable[[Driver], object]) -> None:
-        """An order of the operator, from the admin port or a signal."""
+    def run_admin_request(self, request: Callable[[Driver], object]) -> None:
+        """Run an admin request against the driver, if there is one."""
 
-        def obey() -> None:
+        def execute() -> None:
             if self.driver is not None:
-                order(self.driver)
+                request(self.driver)
 
-        self.hand_over(obey)
+        self.dispatch(execute)
 
     def drain(self) -> None:
-        """The process is to stop: it takes no more requests, and hands leadership over."""
+        """Begin a graceful shutdown: stop accepting requests and transfer leadership."""
         if self.port is not None:
             self.port.is_draining = True
-        self.ask(lambda driver: driver.stop())
+        self.run_admin_request(lambda driver: driver.stop())
 
-    # ---- time
+    # Timers
 
     def _tick(self, incarnation: int) -> None:
         if incarnation != self.incarnation or not self.is_running:
             return
-        if not self.is_frozen:
+        if not self.is_paused:
             self._tick_now()
         self._scheduler.after(max(1, int(TICK_MS / self.clock.rate)), partial(self._tick, incarnation))
 
     def _tick_now(self) -> None:
         if self.driver is not None:
             self.driver.on_tick(int(self.clock.local_ms()))
-            self.epochs.look()
+            self.epochs.poll()
             if self.port is not None:
-                self.port.reassure()
-            self._end_input()
+                self.port.send_busy_keepalives()
+            self._after_input()
 
-    # ---- the network's side (sim.network.Host)
+    # network.Host interface
 
     def receive(self, src: NodeId, payload: bytes) -> None:
-        """A message has come."""
-        if self.is_frozen:
-            self._waiting.append(lambda: self.receive(src, payload))
+        """Decode a peer message and pass it to the driver, or queue it if the process is paused."""
+        if self.is_paused:
+            self._deferred_actions.append(lambda: self.receive(src, payload))
             return
         assert self._decode_message is not None
         message = self._decode_message(payload)
         cluster = self._cluster
         if cluster.trace is not None:
-            cluster.note(lambda: f"{src}->{self.node} {message!r}")
+            cluster.log(lambda: f"{src}->{self.node} {message!r}")
         if self.driver is not None:
             self.driver.on_message(src, message)
-            self._end_input()
+            self._after_input()
 
-    def link_changed(self, peer: NodeId, state: LinkState) -> None:
-        """The stream to `peer` changed."""
-        if self._cluster.story is not None:
-            self._cluster.story.linked(self.node, peer, state.value)
+    def on_link_changed(self, peer: NodeId, state: LinkState) -> None:
+        if self._cluster.message_trace is not None:
+            self._cluster.message_trace.on_link(self.node, peer, state.value)
 
-        def tell() -> None:
+        def notify() -> None:
             if self.driver is not None and peer in self.driver.addresses:
                 if self.events is not None:
                     self.events.on_link(peer, state)
                 self.driver.on_link(peer, state)
 
-        self.hand_over(tell)
+        self.dispatch(notify)
 
-    def can_ask(self, other: "SimNode") -> bool:
-        """Whether the admin port of another node answers this one."""
-        if other is self or other.driver is None or other.is_frozen:
+    def can_reach(self, other: "SimNode") -> bool:
+        """Return whether this node can reach the admin API of `other`."""
+        if other is self or other.driver is None or other.is_paused:
             return False
         network = self._cluster.network
         return not (network.is_cut(other.node, self.node) or network.is_cut(self.node, other.node))
 
-    def welcomes(self, peer: "SimNode") -> bool:
-        """Whether the handshake of a stream from `peer` succeeds here."""
+    def accepts_peer(self, peer: "SimNode") -> bool:
+        """Return whether a handshake from `peer` succeeds, and flag an epoch mismatch on both nodes."""
         if self.driver is None:
             return False
         if peer.epoch != self.epoch:
-            peer.epochs.is_in_other = self.epochs.is_in_other = True
+            peer.epochs.has_epoch_mismatch = self.epochs.has_epoch_mismatch = True
             return False
         return peer.node in self.driver.addresses
 
-    # ---- the disk's side (sim.disk.Owner)
+    # disk.DiskObserver interface
 
-    def persisted(self, write_no: int) -> None:
-        """Writes up to this number are durable."""
+    def on_persisted(self, write_no: int) -> None:
         if self.driver is not None:
             self.driver.on_persisted(write_no)
         else:
-            self.epochs.persisted(write_no)
+            self.epochs.on_persisted(write_no)
 
-    def disk_changed(self, state: DiskState) -> None:
-        """The disk is full, or good again."""
+    def on_disk_state(self, state: DiskState) -> None:
         if self.driver is not None:
             self.driver.on_disk(state)
 
-    def disk_failed(self, reason: str) -> None:
-        """As the node's writer thread does: stop, and let a restart find out what is there."""
+    def on_disk_failure(self, reason: str) -> None:
+        """Stop the process, as a real node does, and leave recovery to the next start."""
         self.stop(reason)
 
-    # ---- the driver's side (Network, Clients, Shell)
+    # Driver interfaces
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """A message leaves."""
+        """Check an outgoing message against the invariants, then send it."""
         invariants, network = self.invariants, self._cluster.network
-        if type(message) is Introduction:
+        if type(message) is JoinHandshake:
             network.send(self.node, receivers, message)
             return
         if invariants.is_muted(self.node):
             if not any(network.links[self.node, receiver].is_up for receiver in receivers):
                 return
             invariants.unmute(self.node)
-        if self._cluster.story is not None:  # first: the next line may find that it is wrong
-            self._cluster.story.sent(self.node, receivers, message)
+        if self._cluster.message_trace is not None:  # Trace first, because the invariant check may raise.
+            self._cluster.message_trace.on_send(self.node, receivers, message)
         invariants.on_send(self.node, message)
         network.send(self.node, receivers, message)
 
-    def hurry(self, *, is_write_awaited: bool) -> None:
-        """What is sent and written is on its way already."""
+    def flush_io(self, *, is_write_awaited: bool) -> None:
+        """Do nothing, because simulated messages and writes are never buffered."""
 
     def flush_soon(self) -> None:
-        """Flush at the end of this turn of the event loop; how much comes in one turn is drawn from the seed."""
-        if self.port is not None:  # else the process has ended itself in this very turn
-            self.port.turn.soon()
+        """Schedule a flush for the end of the current reactor turn."""
+        if self.port is not None:  # The process may have stopped itself during this turn.
+            self.port.turn.schedule_flush()
 
-    def _end_input(self) -> None:
-        """The process has handled one input: its turn ends here, or others come first."""
-        while self.at_end_of_turn is not None and not self._is_end_planned:
-            fate = self._rng.random()
-            if fate < 0.5:
+    def _after_input(self) -> None:
+        """Choose randomly whether the reactor turn ends after this input or includes further inputs."""
+        while self.at_end_of_turn is not None and not self._is_turn_end_scheduled:
+            roll = self._rng.random()
+            if roll < 0.5:
                 self._end_turn()
             else:
-                self._is_end_planned = True
-                self._scheduler.after(int(fate * 1.2), partial(self._end_as_planned, self.incarnation))
+                self._is_turn_end_scheduled = True
+                self._scheduler.after(int(roll * 1.2), partial(self._end_scheduled_turn, self.incarnation))
 
-    def _end_as_planned(self, incarnation: int) -> None:
+    def _end_scheduled_turn(self, incarnation: int) -> None:
         if incarnation != self.incarnation or self.driver is None:
             return
-        if self.is_frozen:
-            self._waiting.append(lambda: self._end_as_planned(incarnation))
+        if self.is_paused:
+            self._deferred_actions.append(lambda: self._end_scheduled_turn(incarnation))
             return
-        self._is_end_planned = False
+        self._is_turn_end_scheduled = False
         self._end_turn()
-        self._end_input()  # a turn may ask for another one
+        self._after_input()  # The callback may have scheduled another turn.
 
     def _end_turn(self) -> None:
-        end, self.at_end_of_turn = self.at_end_of_turn, None
-        if end is not None:
-            end()
+        callback, self.at_end_of_turn = self.at_end_of_turn, None
+        if callback is not None:
+            callback()
 
     def _flush(self) -> None:
         if self.driver is None:
             return
         self.driver.flush()
         self._flushes += 1
-        if self.engine is not None and not self._flushes % self._cluster.self_check_every:
+        if self.engine is not None and not self._flushes % self._cluster.self_check_interval:
             self.engine.check_invariants()
 
     def on_event(self, event: Event) -> None:
-        """A past fact. Shipped applications do not fail; the driver contains what our own checks find in them, too."""
-        if isinstance(event, ApplicationFailed) and ON_PURPOSE not in event.text:
-            raise Violation(f"an exception in the application ({event.place}): {event.text}")
-        # Its traceback has paths and lines: not the same wherever this runs.
-        told = event.place if isinstance(event, ApplicationFailed) else event
-        self._cluster.note(lambda: f"node {self.node}: {told!r}")
-        if self._cluster.story is not None:
-            self._cluster.story.happened(self.node, event)
+        """Trace and check an engine event.
+
+        An application exception that was not injected is a violation. This includes failed simulator checks that the
+        driver caught while it was calling the application.
+        """
+        if isinstance(event, ApplicationFailed) and INJECTED_ERROR_MESSAGE not in event.text:
+            raise InvariantError(f"an exception in the application ({event.phase}): {event.text}")
+        # Omit the traceback, whose paths and line numbers would make the trace digest unstable.
+        summary = event.phase if isinstance(event, ApplicationFailed) else event
+        self._cluster.log(lambda: f"node {self.node}: {summary!r}")
+        if self._cluster.message_trace is not None:
+            self._cluster.message_trace.on_event(self.node, event)
         if self.events is not None:
             self.events.on_event(event)
-        if isinstance(event, PeerRefused):
+        if isinstance(event, PeerRejected):
             if self.node not in self._cluster.banned:
-                self._cluster.rejected(event.node, event.why)
-        elif isinstance(event, Shut):
-            self._cluster.rejected(self.node, event.why)
+                self._cluster.on_rejected(event.node, event.reason)
+        elif isinstance(event, NodeFenced):
+            self._cluster.on_rejected(self.node, event.reason)
         self.invariants.on_event(self.node, event)
 
-    def on_sealed(self, seal: Seal) -> None:
-        """The members have changed."""
-        self.epochs.on_sealed(seal)
+    def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
+        self.epochs.on_reconfiguration(reconfiguration)
 
     def stop(self, reason: str) -> None:
-        """The driver or the disk says that this process must end now."""
-        self.stopped = reason
-        self._cluster.stopped_itself(self.node, reason)
+        """Stop the process after a fatal driver or disk error."""
+        self.stop_reason = reason
+        self._cluster.on_self_stop(self.node, reason)
 
-    # ---- clients
+    # Clients
 
     def backup(self) -> Iterator[bytes]:
-        """The records of a backup of the state as it is now, however slowly they are read."""
+        """Return an iterator over a backup of the current state, unaffected by later commands."""
         cluster, driver = self._cluster, self.driver
         assert driver is not None
-        state, names = driver.state, (cluster.name, cluster.subject.name, cluster.workload.name)
-        head = Head(NEWEST, __version__, *names, state.applied, 0, state.epoch, driver.tail.log)
-        return stream(head, state.photograph())
+        state, names = driver.state, (cluster.name, cluster.adapter.name, cluster.workload.name)
+        head = BackupHeader(LATEST_FORMAT, __version__, *names, state.applied, 0, state.epoch, driver.tail.log_id)
+        return stream_backup(head, state.begin_snapshot())
 
     def now_ms(self) -> int:
-        """Virtual time."""
+        """Return the virtual time in milliseconds."""
         return self._scheduler.now_ms
 
-    def accept(self, socket: Socket) -> None:
-        """A user's program connects."""
+    def accept(self, socket: SimSocket) -> None:
+        """Accept a client connection."""
         assert self.port is not None
-        self._sockets = [*(one for one in self._sockets if one.is_open), socket]
-        self.hand_over(partial(self.port.accept, socket))
+        self._sockets = [*(existing for existing in self._sockets if existing.is_open), socket]
+        self.dispatch(partial(self.port.accept, socket))
 
 
-def _raise(doing: str) -> None:
-    """Whatever fails belongs to this run. (We are called inside the `except` clause.)"""
+def _reraise(activity: str) -> None:
+    """Re-raise the exception that is being handled, so that it fails the run."""
     raise  # noqa: PLE0704

@@ -1,4 +1,4 @@
-"""Records a simulated run as a film."""
+"""Recording of simulation runs for replay in the web UI."""
 
 from bisect import insort
 from collections.abc import Sequence
@@ -9,201 +9,226 @@ import msgspec
 
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 from paxos_twisted.consensus.multipaxos import messages as paxos
-from paxos_twisted.consensus.primary_backup.messages import ViewPart
-from paxos_twisted.consensus.records import Held, Record, Voted
-from paxos_twisted.observability.message_metadata import FAMILY, HEARTBEAT, LEADS_TO
-from paxos_twisted.observability.recording import Call, Event, Film, Message, State, Vote, role_of
-from paxos_twisted.observability.trace_formatter import in_words
-from paxos_twisted.observability.trace_templates import DAILY, UNSEEN
-from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, Line
-from paxos_twisted.protocol.command import Command, array_of
+from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
+from paxos_twisted.consensus.records import AppendRecord, Record, VoteRecord
+from paxos_twisted.observability.message_metadata import HEARTBEAT_TEXT, MESSAGE_CAUSES, MESSAGE_FAMILIES
+from paxos_twisted.observability.recording import (
+    RecordedCall,
+    RecordedEvent,
+    RecordedMessage,
+    RecordedState,
+    RecordedVote,
+    Recording,
+    get_role,
+)
+from paxos_twisted.observability.trace_formatter import describe_commands
+from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES, UNRECORDED_MESSAGES
+from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, TraceLine, Transition
+from paxos_twisted.protocol.command import Command, wrap_in_array
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
-from paxos_twisted_lab.simulator.message_trace import Story
-from paxos_twisted_lab.simulator.trace_filter import RETURN
+from paxos_twisted_lab.simulator.message_trace import MessageTrace
+from paxos_twisted_lab.simulator.trace_filter import RECOVERIES
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
 
-UNTOLD: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
-"""What the pictures show anyway."""
+HIDDEN_KINDS: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
+"""Trace line kinds that are left out of the event list, because the diagrams already show them."""
 
 
-def kind_of(line: Line) -> str:
-    """What kind of event it is in a film."""
-    if line.kind not in (FAULT, CHANGE) or line.text.startswith("is asked"):
+def get_event_kind(line: TraceLine) -> str:
+    """Return the recording event kind for a trace line."""
+    if line.kind not in (FAULT, CHANGE) or line.transition in (Transition.USER_CHANGE, Transition.MEMBERSHIP_CHANGE):
         return line.kind
-    return "return" if RETURN.search(line.text) else "fault"
+    return "recovery" if line.transition in (*RECOVERIES, Transition.NEW_EPOCH, Transition.CLOCK_CORRECTED) else "fault"
 
 
-class Numbered(bytes):
-    """An encoded message that knows its place in the film."""
+class TaggedPayload(bytes):
+    """An encoded message tagged with its index in the recording."""
 
-    number = 0
+    message_index = 0
 
 
 class Recorder:
-    """Give it to a `Trace`. When the run has ended, `film` is complete."""
+    """Builder of a `Recording`. Pass it to a `Trace`, and call `get_recording` during or after the run."""
 
-    def __init__(self, title: str, *, has_heartbeats: bool = True) -> None:
-        self.lines: list[Line] = []
-        """The whole run in sentences."""
+    def __init__(self, title: str, *, include_heartbeats: bool = True) -> None:
+        self.lines: list[TraceLine] = []
+        """The complete message trace of the run."""
         self._title = title
-        self._has_heartbeats = has_heartbeats
-        self._cluster: Cluster
-        self._film: Film
-        self._struck_ms = 0
-        self._said = ""  # the message that is being sent, in words
-        self._heard: dict[tuple[int, type, int], int] = {}  # (node, kind, slot) -> number of the newest message
-        self._states: dict[int, State] = {}
+        self._include_heartbeats = include_heartbeats
+        self._cluster: SimCluster
+        self._recording: Recording
+        self._last_fault_ms = 0
+        self._pending_text = ""  # Description of the message that is being sent.
+        # Maps (node, type, slot) to the index of the latest message received.
+        self._last_received: dict[tuple[int, type, int], int] = {}
+        self._states: dict[int, RecordedState] = {}
 
-    def watch(self, cluster: "Cluster") -> Story:
-        """Record this cluster. Returns what has to be told of everything."""
+    def attach(self, cluster: "SimCluster") -> MessageTrace:
+        """Start recording `cluster`, and return the message trace that it must report to."""
         self._cluster = cluster
-        self._film = Film(self._title, cluster.subject.name, cluster.workload.name, cluster.ids, 0)
-        cluster.network.film = self
-        return Story(cluster, self._tell)
+        self._recording = Recording(self._title, cluster.adapter.name, cluster.workload.name, cluster.ids, 0)
+        cluster.network.recorder = self
+        return MessageTrace(cluster, self._on_line)
 
     @property
     def _now(self) -> int:
         return self._cluster.scheduler.now_ms
 
-    def _tell(self, line: Line) -> None:
-        """A sentence: of a message that is about to leave, or of something that has happened."""
+    def _on_line(self, line: TraceLine) -> None:
+        """Store a trace line as an event, or as the description of the message that is about to be sent."""
         self.lines.append(line)
         if line.to:
-            self._said = line.text
-        elif line.kind not in UNTOLD and not self._is_known(line):
-            self._film.events.append(Event(self._now, line.node, kind_of(line), f"Node {line.node} {line.text}."))
-            self.look()
+            self._pending_text = line.text
+        elif line.kind not in HIDDEN_KINDS and not self._is_repeat(line):
+            self._recording.events.append(
+                RecordedEvent(self._now, line.node, get_event_kind(line), f"Node {line.node} {line.text}.")
+            )
+            self.sample_states()
 
-    def _is_known(self, line: Line) -> bool:
-        """A node that looks for a dead one again and again finds nobody each time."""
-        said = [event.text for event in self._film.events if event.kind == line.kind and event.t > self._struck_ms]
+    def _is_repeat(self, line: TraceLine) -> bool:
+        """Return whether the line repeats a refused connection attempt since the last fault."""
+        recent_texts = [
+            event.text for event in self._recording.events if event.kind == line.kind and event.t > self._last_fault_ms
+        ]
         if line.kind == FAULT:
-            self._struck_ms = self._now
-        return line.kind == "link_refused" and f"Node {line.node} {line.text}." in said
+            self._last_fault_ms = self._now
+        return line.kind == "link_refused" and f"Node {line.node} {line.text}." in recent_texts
 
-    # ---- the network
+    # Network
 
-    def sent(self, src: NodeId, dst: NodeId, message: Any, payload: bytes) -> bytes:
-        """A message leaves. Returns it with its number."""
-        if isinstance(message, UNSEEN):
+    def on_send(self, src: NodeId, dst: NodeId, message: Any, payload: bytes) -> bytes:
+        """Record an outgoing message, and return its payload tagged with its index."""
+        if isinstance(message, UNRECORDED_MESSAGES):
             return payload
-        if isinstance(message, ViewPart):  # Multi-Paxos, deciding who is primary
+        if isinstance(message, ViewLogMessage):  # Unwrap the Multi-Paxos message of the view service.
             message = message.message
         kind, slot = type(message), getattr(message, "slot", -1)
-        is_daily = isinstance(message, DAILY)
-        if is_daily and not self._has_heartbeats:
+        is_heartbeat = isinstance(message, ROUTINE_MESSAGES)
+        if is_heartbeat and not self._include_heartbeats:
             return payload
         causes = [
-            self._heard.get((src, cause, slot if kind is paxos.Learn else -1), -1) for cause in LEADS_TO.get(kind, ())
+            self._last_received.get((src, cause, slot if kind is paxos.Learn else -1), -1)
+            for cause in MESSAGE_CAUSES.get(kind, ())
         ]
-        numbered = Numbered(payload)
-        numbered.number = len(self._film.messages)
-        self._film.messages.append(
-            Message(
+        tagged = TaggedPayload(payload)
+        tagged.message_index = len(self._recording.messages)
+        self._recording.messages.append(
+            RecordedMessage(
                 self._now,
                 src,
                 dst,
                 kind.__name__,
-                "heartbeat" if is_daily else FAMILY.get(kind, "catch-up"),
-                HEARTBEAT if is_daily else self._said,
+                "heartbeat" if is_heartbeat else MESSAGE_FAMILIES.get(kind, "catch-up"),
+                HEARTBEAT_TEXT if is_heartbeat else self._pending_text,
                 slot,
                 getattr(message, "count", 0),
                 getattr(message, "rnd", getattr(message, "crnd", -1)),
                 max(causes, default=-1),
             )
         )
-        self.look()
-        return numbered
+        self.sample_states()
+        return tagged
 
-    def take_back(self) -> Message:
-        """The newest message does not leave yet."""
-        return self._film.messages.pop()
+    def pop_message(self) -> RecordedMessage:
+        """Remove and return the latest message, because it is being held for manual delivery."""
+        return self._recording.messages.pop()
 
-    def send_later(self, message: Message, payload: bytes) -> bytes:
-        """Now it leaves. Returns it with its number."""
-        numbered = Numbered(payload)
-        numbered.number = len(self._film.messages)
-        self._film.messages.append(msgspec.structs.replace(message, sent_ms=self._now))
-        return numbered
+    def on_release(self, message: RecordedMessage, payload: bytes) -> bytes:
+        """Record a held message as sent now, and return its payload tagged with its index."""
+        tagged = TaggedPayload(payload)
+        tagged.message_index = len(self._recording.messages)
+        self._recording.messages.append(msgspec.structs.replace(message, sent_ms=self._now))
+        return tagged
 
-    def arrived(self, payload: bytes) -> None:
-        """A message has come, and somebody is there to read it."""
-        if isinstance(payload, Numbered):
-            message = self._film.messages[payload.number]
-            message.took_ms, message.is_lost = self._now - message.sent_ms, False
-            kind = KINDS.get(message.kind)
+    def on_delivered(self, payload: bytes) -> None:
+        """Record that a message reached a running node."""
+        if isinstance(payload, TaggedPayload):
+            message = self._recording.messages[payload.message_index]
+            message.latency_ms, message.is_lost = self._now - message.sent_ms, False
+            kind = CAUSE_TYPES.get(message.kind)
             if kind is not None:
-                self._heard[message.dst, kind, message.slot] = self._heard[message.dst, kind, -1] = payload.number
+                self._last_received[message.dst, kind, message.slot] = self._last_received[message.dst, kind, -1] = (
+                    payload.message_index
+                )
 
-    def linked(self, src: NodeId, dst: NodeId, *, is_heard: bool) -> None:
-        """One direction is cut, or mended."""
-        self._film.links.append((self._now, dst, src, is_heard))
+    def on_link(self, src: NodeId, dst: NodeId, *, is_up: bool) -> None:
+        """Record that the link from `src` to `dst` was cut or healed."""
+        self._recording.links.append((self._now, dst, src, is_up))
 
-    # ---- nodes
+    # Nodes
 
-    def durable(self, node: NodeId, records: Sequence[Record]) -> None:
-        """Records are on a disk."""
+    def on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
+        """Record the votes among newly durable records."""
         for record in records:
-            if isinstance(record, Voted | Held):
-                self._film.votes.append(Vote(self._now, node, record.slot, record.count, record.header.rnd))
-        self.look()
+            if isinstance(record, VoteRecord | AppendRecord):
+                self._recording.votes.append(
+                    RecordedVote(self._now, node, record.slot, record.count, record.header.rnd)
+                )
+        self.sample_states()
 
-    def look(self) -> None:
-        """Note what has changed in the nodes."""
-        for node, machine in self._cluster.nodes.items():
-            engine, state = machine.engine, machine.state
+    def sample_states(self) -> None:
+        """Record the state of each node whose role or progress has changed."""
+        for node, host in self._cluster.nodes.items():
+            engine, state = host.engine, host.state
             if engine is not None and state is not None:
-                is_shut_out = machine.driver is not None and machine.driver.participation.standing.forgotten
-                role = "frozen" if machine.is_frozen else "shut out" if is_shut_out else role_of(engine, node)
-                now = State(self._now, node, role, engine.leader, engine.round, engine.adu, state.applied)
+                is_fenced = host.driver is not None and host.driver.join_guard.metadata.fence_reason
+                role = "paused" if host.is_paused else "fenced" if is_fenced else get_role(engine, node)
+                current = RecordedState(self._now, node, role, engine.leader, engine.round, engine.adu, state.applied)
             else:
-                now = State(self._now, node, "down", NO_NODE, -1, -1, -1)
-            before = self._states.get(node)
-            if before is None or (before.role, before.leader, before.rnd, before.adu, before.applied) != (
-                now.role, now.leader, now.rnd, now.adu, now.applied,
+                current = RecordedState(self._now, node, "down", NO_NODE, -1, -1, -1)
+            previous = self._states.get(node)
+            if previous is None or (previous.role, previous.leader, previous.rnd, previous.adu, previous.applied) != (
+                current.role, current.leader, current.rnd, current.adu, current.applied,
             ):  # fmt: skip
-                self._states[node] = now
-                self._film.states.append(now)
+                self._states[node] = current
+                self._recording.states.append(current)
 
-    def tell(self, time_ms: int, node: int, kind: str, text: str) -> None:
-        """Something that no node says, now or a moment ago."""
-        insort(self._film.events, Event(time_ms, node, kind, text), key=attrgetter("t"))
+    def add_event(self, time_ms: int, node: int, kind: str, text: str) -> None:
+        """Insert an external event in chronological order."""
+        insort(self._recording.events, RecordedEvent(time_ms, node, kind, text), key=attrgetter("t"))
 
-    def proposals(self, slot: Slot) -> list[tuple[int, int, str]]:
-        """What was proposed in a slot of Multi-Paxos: (slot, round, in words)."""
-        seen = self._cluster.invariants
-        if not isinstance(seen, MultiPaxosInvariants):
+    def get_proposals(self, slot: Slot) -> list[tuple[int, int, str]]:
+        """Return (slot, round, description) for each Multi-Paxos proposal in `slot`."""
+        checker = self._cluster.invariants
+        if not isinstance(checker, MultiPaxosInvariants):
             return []
-        application = self._cluster.workload.application()
+        application = self._cluster.workload.make_application()
         state = ReplicatedState(application, 1)
         return [
-            (slot, rnd, in_words(application, state.decoder.decode(array_of(value, 1)), 1).strip('"'))
-            for (at, rnd), value in seen.proposed.items()
-            if at == slot
+            (slot, rnd, describe_commands(application, state.decoder.decode(wrap_in_array(value, 1)), 1).strip('"'))
+            for (proposed_slot, rnd), value in checker.proposed.items()
+            if proposed_slot == slot
         ]
 
-    def film(self) -> Film:
-        """The film so far."""
-        cluster, film = self._cluster, self._film
-        film.end_ms = self._now
-        users: dict[int, int] = {}
-        application = cluster.workload.application()
-        film.calls.clear()
-        for one in cluster.history.operations:
-            client = users.setdefault(one.client, len(users))
-            place = cluster.model.first.get((one.client, one.seq))
-            end_ms = None if one.end is None else one.end // 1_000_000
-            asked = Command(ClientId(one.client), Slot(-1), one.seq, 1, one.op)
-            is_series = isinstance(one.op, tuple)
-            what = f"a series of {len(one.op)}" if is_series else in_words(application, [asked], 1).strip('"')
-            slot = -1 if place is None else place[0]
-            film.calls.append(Call(client, one.seq, what, one.call // 1_000_000, end_ms, slot))
-        film.clients = len(users)
-        film.start_ms = max(min((call.begun_ms for call in film.calls), default=0) - 30, 0)  # before that, nodes meet
-        return film
+    def get_recording(self) -> Recording:
+        """Return the recording up to the current virtual time."""
+        cluster, recording = self._cluster, self._recording
+        recording.end_ms = self._now
+        client_indexes: dict[int, int] = {}
+        application = cluster.workload.make_application()
+        recording.calls.clear()
+        for operation in cluster.history.operations:
+            client = client_indexes.setdefault(operation.client, len(client_indexes))
+            execution = cluster.model.first_executions.get((operation.client, operation.seq))
+            end_ms = None if operation.end is None else operation.end // 1_000_000
+            command = Command(ClientId(operation.client), Slot(-1), operation.seq, 1, operation.op)
+            is_batch = isinstance(operation.op, tuple)
+            description = (
+                f"a batch of {len(operation.op)}"
+                if is_batch
+                else describe_commands(application, [command], 1).strip('"')
+            )
+            slot = -1 if execution is None else execution[0]
+            recording.calls.append(
+                RecordedCall(client, operation.seq, description, operation.call // 1_000_000, end_ms, slot)
+            )
+        recording.clients = len(client_indexes)
+        # Skip the cluster bootstrap.
+        recording.start_ms = max(min((call.started_ms for call in recording.calls), default=0) - 30, 0)
+        return recording
 
 
-KINDS: Final = {kind.__name__: kind for kinds in LEADS_TO.values() for kind in kinds}
+CAUSE_TYPES: Final = {kind.__name__: kind for kinds in MESSAGE_CAUSES.values() for kind in kinds}

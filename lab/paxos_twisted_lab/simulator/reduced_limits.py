@@ -1,4 +1,4 @@
-"""Small limits: so that runs of a few hundred commands reach the code that real nodes reach after millions."""
+"""Reduced limits, with which a few hundred commands exercise code that real nodes reach only after millions."""
 
 from typing import Any, Final
 
@@ -6,25 +6,25 @@ import msgspec
 
 from paxos_twisted.common.limits import Limits
 
-SMALL: Final = Limits(
+REDUCED_LIMITS: Final = Limits(
     shards=8,
-    part_rows=8,
-    shards_at_once=1,
+    shard_rows=8,
+    shards_per_sweep=1,
     sessions_per_shard=64,
     session_window=256,
-    slots_kept=40,
+    log_retention_slots=40,
     decisions_buffered=100_000,
-    piece_bytes=400,
+    chunk_bytes=400,
     truncate_rows=16,
-    price_at_once=1024,
-    price_open=4096,
-    slowest_bytes=100,
-    price_slowed=0,  # a single command in each tick would be more than that
-    snapshot_pause_ms=50,
+    apply_cost_per_turn=1024,
+    inflight_cost=4096,
+    min_transfer_bytes=100,
+    throttled_cost_per_tick=0,  # At this scale, even one command per tick would be too much.
+    snapshot_backoff_ms=50,
 )
-"""Small, but they bite seldom."""
+"""The default limits for simulations: small, but rarely reached."""
 
 
-def small(**changes: Any) -> Limits:
-    """These with some changes."""
-    return msgspec.structs.replace(SMALL, **changes)
+def make_reduced_limits(**overrides: Any) -> Limits:
+    """Return `REDUCED_LIMITS` with the given fields replaced."""
+    return msgspec.structs.replace(REDUCED_LIMITS, **overrides)

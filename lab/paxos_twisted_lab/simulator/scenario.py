@@ -1,4 +1,4 @@
-"""Named scenarios: one story each, played under several seeds. They are in `paxos_twisted_lab.simulator.scenarios`."""
+"""The registry and runner for the scripted scenarios in `paxos_twisted_lab.simulator.scenarios`."""
 
 import traceback
 from collections.abc import Callable
@@ -8,25 +8,25 @@ import msgspec
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
-from paxos_twisted_lab.simulator.applications import Habits
-from paxos_twisted_lab.simulator.cluster import Cluster, describe, stream_of
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.reduced_limits import SMALL
-from paxos_twisted_lab.simulator.swarm import Run
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster, describe, make_rng
+from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
+from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS
+from paxos_twisted_lab.simulator.swarm import RunResult
 from paxos_twisted_lab.simulator.trace import Trace
 
-Story = Callable[["Stage"], None]
+Script = Callable[["Harness"], None]
 
 
 class Scenario(msgspec.Struct, frozen=True):
-    """A fault and what must hold."""
+    """A scripted sequence of faults and the properties that it tests."""
 
     number: int
     name: str
-    must_hold: str
-    """What is at stake, beside the invariants that always hold."""
-    story: Story
+    properties: str
+    """A summary of the properties under test. The general invariants are always checked as well."""
+    script: Script
     limits: Limits
     engine: str = "multipaxos"
     application: str = "bank"
@@ -34,100 +34,153 @@ class Scenario(msgspec.Struct, frozen=True):
 
 SCENARIOS: dict[str, Scenario] = {}
 
+SEED_PREFIXES = {
+    "crash-before-reply": "crash-before-answer",
+    "pipelined-gap": "pipelined-hole",
+    "leading-gap": "hole-at-the-start",
+    "corruption-all": "rot-all",
+    "epaxos-corruption": "epaxos-rot",
+    "epaxos-corrupt-snapshot": "epaxos-rot-snapshot",
+    "epaxos-divergent-snapshots": "epaxos-snapshots-apart",
+    "command-leader-crash-early": "owner-dies-early",
+    "command-leader-crash-after-commit": "owner-dies-fast-quorum",
+    "slow-command-leader": "slow-owner",
+    "command-leader-restart": "owner-restart-slot",
+    "recovery-cycle": "recovery-circle",
+    "compacted-instance": "collected-instance",
+    "initial-leader-crash": "first-leader-falls",
+    "initial-primary-crash": "first-primary-falls",
+    "isolated-node-rejoins": "returning-loner",
+    "inbound-partition": "deaf-node",
+    "leader-outbound-partition": "mute-leader",
+    "quota-exceeded": "room-runs-out",
+    "snapshot-source-crash": "snapshot-giver-dies",
+    "stale-copy-without-witness": "copy-and-who-was-away",
+    "fencing-survives-restart": "refused-for-good",
+    "disk-loss-during-bootstrap": "lost-while-beginning",
+    "recent-copy": "young-copy",
+    "corruption": "rot",
+    "maintenance-multipaxos": "a-life-multipaxos",
+    "maintenance-epaxos": "a-life-epaxos",
+    "maintenance-primary-backup": "a-life-primary-backup",
+    "removed-members-erased-multipaxos": "leavers-erased-multipaxos",
+    "removed-members-erased-epaxos": "leavers-erased-epaxos",
+    "removed-members-erased-primary-backup": "leavers-erased-primary-backup",
+    "permissions-change-multipaxos": "rights-change-multipaxos",
+    "permissions-change-epaxos": "rights-change-epaxos",
+    "permissions-change-primary-backup": "rights-change-primary-backup",
+    "multipaxos-catch-up": "multipaxos-arrives",
+    "epaxos-catch-up": "epaxos-arrives",
+    "primary-backup-catch-up": "primary-backup-arrives",
+    "multipaxos-catch-up-for-quorum": "multipaxos-is-needed",
+    "epaxos-catch-up-for-quorum": "epaxos-is-needed",
+    "primary-backup-catch-up-for-quorum": "primary-backup-is-needed",
+}
+"""The former names of renamed scenarios. The name is part of the seed, so this keeps recorded seeds reproducible."""
+
 
 def scenario(
     number: int,
     name: str,
-    must_hold: str,
-    limits: Limits = SMALL,
+    properties: str,
+    limits: Limits = REDUCED_LIMITS,
     *,
     engine: str = "multipaxos",
     application: str = "bank",
-) -> Callable[[Story], Story]:
-    """Register a story."""
+) -> Callable[[Script], Script]:
+    """Return a decorator that registers a script as a scenario."""
 
-    def register(story: Story) -> Story:
-        SCENARIOS[name] = Scenario(number, name, must_hold, story, limits, engine, application)
-        return story
+    def register(script: Script) -> Script:
+        SCENARIOS[name] = Scenario(number, name, properties, script, limits, engine, application)
+        return script
 
     return register
 
 
-class Stage:
-    """What a story is played on: makes the cluster, and the checks that are its own."""
+class Harness:
+    """The context of a scenario script, which creates the cluster and provides assertions."""
 
     def __init__(self, seed: int | str, trace: Trace | None, scenario: Scenario) -> None:
         self.seed = seed
         self.scenario = scenario
         self.trace = trace
-        self.cluster: Cluster | None = None
-        self.told: list[str] = []
-        """Lines for people: what this run was meant to show."""
-        self.rng = stream_of(seed, "story")
+        self.cluster: SimCluster | None = None
+        self.notes: list[str] = []
+        """Human-readable notes about what the run demonstrated."""
+        self.rng = make_rng(seed, "story")  # This label is part of the seed.
 
-    def make(self, nodes: int, *, changes: dict[str, Any] | None = None, waits: bool = True, **options: Any) -> Cluster:
-        """A started cluster that takes commands (at once, unless it `waits`). `changes`: of the settings; `options`: of
-        `Cluster`."""
-        subject = SUBJECTS[self.scenario.engine]
-        cluster = Cluster(
+    def start_cluster(
+        self, nodes: int, *, overrides: dict[str, Any] | None = None, wait: bool = True, **options: Any
+    ) -> SimCluster:
+        """Create and start the scenario's cluster.
+
+        Args:
+            nodes: The cluster size.
+            overrides: Engine settings to change.
+            wait: Whether to run until the cluster can serve clients.
+            **options: Further arguments for `SimCluster`.
+        """
+        adapter = ADAPTERS[self.scenario.engine]
+        cluster = SimCluster(
             self.seed,
             nodes=nodes,
             engine=self.scenario.engine,
             application=self.scenario.application,
             limits=self.scenario.limits,
-            settings=msgspec.structs.replace(subject.settings, **(changes or {})),
+            settings=msgspec.structs.replace(adapter.settings, **(overrides or {})),
             trace=self.trace,
             **options,
         )
         self.cluster = cluster
         cluster.start()
-        if not waits:
+        if not wait:
             return cluster
-        cluster.run_until(cluster.serves, 5000, "all nodes have met, and serve")
+        cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
         return cluster
 
-    def check(self, holds: bool, text: str) -> None:
-        """What this story demands.
+    def check(self, condition: bool, text: str) -> None:
+        """Assert a scenario-specific condition.
 
         Raises:
-            Violation: it does not hold.
+            InvariantError: The condition is false.
         """
-        if not holds:
-            where = describe(self.cluster) if self.cluster is not None else ""
-            raise Violation(f"STORY: {text}. {where}")
+        if not condition:
+            cluster_state = describe(self.cluster) if self.cluster is not None else ""
+            raise InvariantError(f"scenario: expected that {text}. {cluster_state}")
 
-    def tell(self, text: str) -> None:
-        """Say something to whoever runs this scenario by hand."""
-        self.told.append(text)
+    def add_note(self, text: str) -> None:
+        """Add a note to the output of `paxossim scenario`."""
+        self.notes.append(text)
 
-    def progress(self, cluster: Cluster, requests: int = 5, bound_ms: int | None = None) -> int:
-        """Run until `requests` more requests are answered; the time that took."""
-        goal = cluster.answered() + requests
+    def wait_for_replies(self, cluster: SimCluster, requests: int = 5, timeout_ms: int | None = None) -> int:
+        """Run until `requests` more requests succeed, and return the elapsed virtual milliseconds."""
+        target = cluster.count_replies() + requests
         return cluster.run_until(
-            lambda: cluster.answered() >= goal,
-            bound_ms or cluster.liveness_ms(),
-            f"{requests} more requests are answered",
+            lambda: cluster.count_replies() >= target,
+            timeout_ms or cluster.liveness_timeout_ms(),
+            f"{requests} more requests succeed",
         )
 
 
-LOAD = Habits(requests=100_000, think_ms=60, accounts=6)
-"""Clients that go on until the story ends."""
+LOAD = WorkloadProfile(requests=100_000, think_ms=60, accounts=6)
+"""A workload that lasts until the scenario ends."""
 
-PIPELINED = Habits(requests=100_000, think_ms=60, accounts=6, outstanding=8)
+PIPELINED = WorkloadProfile(requests=100_000, think_ms=60, accounts=6, outstanding=8)
 
 
-def run_scenario(one: Scenario, seed: int | str, trace: Trace | None = None) -> Run:
-    """Play a scenario under a seed and report."""
-    stage = Stage(f"{one.name}/{seed}", trace, one)
-    run = Run(seed if isinstance(seed, int) else 0)
+def run_scenario(definition: Scenario, seed: int | str, trace: Trace | None = None) -> RunResult:
+    """Run a scenario with one seed, and return the result, including any failure."""
+    harness = Harness(f"{SEED_PREFIXES.get(definition.name, definition.name)}/{seed}", trace, definition)
+    run = RunResult(seed if isinstance(seed, int) else 0)
     try:
-        one.story(stage)
-    except OutputError:  # nobody reads the trace any more
+        definition.script(harness)
+    except OutputError:  # The trace output was closed.
         raise
-    except Exception as error:  # whatever it is, it belongs to this scenario
-        run.error = str(error) if isinstance(error, Violation) else f"CRASH: {error!r}"
-        run.where = traceback.format_exc()
-    cluster = stage.cluster
+    except Exception as error:  # Report any exception as a failure of this run.
+        run.error = str(error) if isinstance(error, InvariantError) else f"crash: {error!r}"
+        run.violation = Violation.from_exception(error)
+        run.traceback = traceback.format_exc()
+    cluster = harness.cluster
     if cluster is not None:
         run.nodes = len(cluster.ids)
         run.slots = len(cluster.model.results)
@@ -136,5 +189,5 @@ def run_scenario(one: Scenario, seed: int | str, trace: Trace | None = None) -> 
         run.virtual_ms = cluster.scheduler.now_ms
     if trace is not None:
         run.tail = tuple(trace.tail)
-    run.told = tuple(stage.told)
+    run.notes = tuple(harness.notes)
     return run

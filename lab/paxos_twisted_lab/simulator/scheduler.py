@@ -1,4 +1,4 @@
-"""Virtual time: a heap of (time, order, action). Nothing here reads a clock, and equal seeds give equal orders."""
+"""A deterministic discrete-event scheduler and the virtual clocks that are based on it."""
 
 import heapq
 from collections.abc import Callable
@@ -8,12 +8,12 @@ from typing import Any
 
 Action = Callable[[], object]
 
-WALL_MS = 1_700_000_000_000
-"""What the clock on the wall shows when a run begins."""
+START_UNIX_MS = 1_700_000_000_000
+"""The simulated Unix time at the start of a run, in milliseconds."""
 
 
 class Timer:
-    """A scheduled action that can be taken back. [twisted.internet.interfaces.IDelayedCall]"""
+    """A cancelable scheduled action, implementing a subset of Twisted's `IDelayedCall`."""
 
     __slots__ = ("action",)
 
@@ -21,63 +21,62 @@ class Timer:
         self.action: Action | None = action
 
     def cancel(self) -> None:
-        """The action will not run. Cancelling twice, or after it ran, changes nothing."""
+        """Cancel the action. This has no effect if it has already run or been canceled."""
         self.action = None
 
     def active(self) -> bool:
-        """Whether the action is still to come."""
+        """Return whether the action is still pending."""
         return self.action is not None
 
 
 class Scheduler:
-    """Runs actions in the order of their virtual times; those of the same millisecond in the order of scheduling."""
+    """An event queue ordered by virtual time, with ties broken in scheduling order."""
 
-    __slots__ = ("_heap", "_order", "events", "now_ms")
+    __slots__ = ("_heap", "_sequence", "events", "now_ms")
 
     def __init__(self) -> None:
         self.now_ms = 0
         self.events = 0
-        """Actions run so far: the work of a run is bounded by this number, not by virtual time."""
+        """The number of actions run so far, which is used to bound the work of a run."""
         self._heap: list[tuple[int, int, Timer | Action]] = []
-        self._order = 0
+        self._sequence = 0
 
     def at(self, time_ms: int, action: Action) -> None:
-        """Run `action` at `time_ms`, or as the last of this millisecond if that is past. It cannot be taken back."""
-        self._order += 1
-        heapq.heappush(self._heap, (time_ms if time_ms > self.now_ms else self.now_ms, self._order, action))
+        """Schedule `action` at `time_ms`, or at the end of the current millisecond if that time has passed."""
+        self._sequence += 1
+        heapq.heappush(self._heap, (time_ms if time_ms > self.now_ms else self.now_ms, self._sequence, action))
 
     def after(self, delay_ms: int, action: Action) -> None:
-        """Run `action` `delay_ms` from now."""
-        self._order += 1
-        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._order, action))
+        """Schedule `action` to run in `delay_ms`."""
+        self._sequence += 1
+        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._sequence, action))
 
-    def timer(self, delay_ms: int, action: Action) -> Timer:
-        """Run `action` `delay_ms` from now unless the returned timer is cancelled before."""
+    def start_timer(self, delay_ms: int, action: Action) -> Timer:
+        """Schedule `action` to run in `delay_ms`, and return a timer that can cancel it."""
         timer = Timer(action)
-        self._order += 1
-        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._order, timer))
+        self._sequence += 1
+        heapq.heappush(self._heap, (self.now_ms + delay_ms, self._sequence, timer))
         return timer
 
     def step(self, until_ms: int) -> bool:
-        """Run the next action, if it is due at or before `until_ms`; tell whether there was one."""
+        """Run the next action if it is due by `until_ms`, and return whether there was one."""
         heap = self._heap
         if not heap or heap[0][0] > until_ms:
             self.now_ms = max(self.now_ms, until_ms)
             return False
         self.now_ms, _, item = heapq.heappop(heap)
-        action = _taken(item) if isinstance(item, Timer) else item
+        action = _pop_action(item) if isinstance(item, Timer) else item
         if action is not None:
             self.events += 1
             action()
         return True
 
     def run(self, until_ms: int, events_max: int) -> None:
-        """Run everything that is due at or before `until_ms`; afterwards it is that time. Stops when `events_max`
-        actions have run since the beginning."""
+        """Run all actions due by `until_ms` and advance to that time, stopping early at `events_max` total events."""
         heap = self._heap
         while heap and heap[0][0] <= until_ms:
             self.now_ms, _, item = heapq.heappop(heap)
-            action = _taken(item) if isinstance(item, Timer) else item
+            action = _pop_action(item) if isinstance(item, Timer) else item
             if action is not None:
                 if self.events >= events_max:
                     return
@@ -86,57 +85,59 @@ class Scheduler:
         self.now_ms = max(self.now_ms, until_ms)
 
 
-def _taken(timer: Timer) -> Action | None:
+def _pop_action(timer: Timer) -> Action | None:
     action, timer.action = timer.action, None
     return action
 
 
 class VirtualClock:
-    """A scheduler as Twisted's programs see time. [IReactorTime]"""
+    """Adapter that exposes a scheduler through a subset of Twisted's `IReactorTime`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
 
     def seconds(self) -> float:
-        """The time."""
+        """Return the virtual time in seconds."""
         return self._scheduler.now_ms / 1000
 
     def now_ns(self) -> int:
-        """The same in nanoseconds."""
+        """Return the virtual time in nanoseconds."""
         return self._scheduler.now_ms * 1_000_000
 
     def callLater(self, delay: float, callable: Callable[..., object], /, *args: Any) -> Timer:
-        """Make a call after `delay` seconds. Never too early: whoever looks how late it is would then wait for what is
-        left of a millisecond, again and again, while no time passes."""
-        return self._scheduler.timer(ceil(delay * 1000), partial(callable, *args) if args else callable)
+        """Schedule a call after `delay` seconds, rounded up to whole milliseconds.
+
+        If the call fired early, a caller that waits for the remaining time would loop without advancing the clock.
+        """
+        return self._scheduler.start_timer(ceil(delay * 1000), partial(callable, *args) if args else callable)
 
 
-class MachineClock:
-    """The clocks of one machine, which may be wrong. `start_ms`: what its own one shows when the run begins."""
+class HostClock:
+    """A host's monotonic clock, which starts at `start_ms` and can drift, and its wall clock, which can be skewed."""
 
     def __init__(self, scheduler: Scheduler, start_ms: float) -> None:
         self.rate = 1.0
-        """Milliseconds of this machine's clock in one of ours."""
+        """The speed of the monotonic clock relative to virtual time."""
         self.wall_skew_ms = 0
-        """How far its clock on the wall is off."""
+        """The offset of the wall clock from the true time."""
         self._scheduler = scheduler
-        self._shown_ms = start_ms
-        self._set_ms = 0
+        self._base_local_ms = start_ms
+        self._base_virtual_ms = 0
 
     def set_rate(self, rate: float) -> None:
-        """It runs at another speed from now on."""
-        self._shown_ms = self.local_ms()
-        self._set_ms = self._scheduler.now_ms
+        """Change the speed of the monotonic clock without making it jump."""
+        self._base_local_ms = self.local_ms()
+        self._base_virtual_ms = self._scheduler.now_ms
         self.rate = rate
 
     def local_ms(self) -> float:
-        """What the machine's own clock shows."""
-        return self._shown_ms + (self._scheduler.now_ms - self._set_ms) * self.rate
+        """Return the host's monotonic time in milliseconds."""
+        return self._base_local_ms + (self._scheduler.now_ms - self._base_virtual_ms) * self.rate
 
     def true_ms(self) -> int:
-        """The date."""
-        return WALL_MS + self._scheduler.now_ms
+        """Return the true Unix time in milliseconds."""
+        return START_UNIX_MS + self._scheduler.now_ms
 
     def wall_ms(self) -> int:
-        """What the machine takes for the date."""
+        """Return the host's Unix time in milliseconds, including its skew."""
         return self.true_ms() + self.wall_skew_ms

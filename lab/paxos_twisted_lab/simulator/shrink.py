@@ -1,11 +1,11 @@
-"""The shortest run in which a missing rule does harm, so short that people can follow it.
+"""Search for a minimal counterexample to a mutant.
 
-First a search: many runs of a small world, where whoever proposes something may die a moment later, after few or none
-have heard of it. Then everything is left out that the harm does not need: deaths and messages, in halves, quarters …
-while it still happens. [Zeller, Hildebrandt: Simplifying and isolating failure-inducing input, IEEE TSE 28(2), 2002]
+The search runs a small cluster in which a proposer may crash after its proposal has reached few peers or none. Delta
+debugging then removes crashes and messages, in halves, quarters and so on, for as long as the violation persists.
+[Zeller, Hildebrandt: Simplifying and isolating failure-inducing input, IEEE TSE 28(2), 2002]
 
-What is left out must not change the rest. So every message and every write takes a millisecond, and the fate of a
-message follows from its name: who says what to whom, and how often it was said before.
+Removing one event must not perturb the others. Latencies are therefore constant, and each random choice about a message
+is seeded by its sender, receiver, type and occurrence number.
 """
 
 import random
@@ -18,235 +18,253 @@ import msgspec
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.trace_templates import DAILY
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
-from paxos_twisted_lab.simulator.applications import Habits
-from paxos_twisted_lab.simulator.cluster import Cluster
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.mutation import Mutant, applied
-from paxos_twisted_lab.simulator.reduced_limits import SMALL, small
+from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
+from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant
+from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS, make_reduced_limits
 from paxos_twisted_lab.simulator.trace import Trace
 
 RUNS_MAX: Final = 40
-"""Runs that the search may take."""
+"""The maximum number of seeds to search."""
 
-MORE_RUNS: Final = 4
-"""After the first run that fails. The shortest that fails is shortened."""
+EXTRA_RUNS: Final = 4
+"""The number of further seeds to try after the first failure. The shortest failing run is then shrunk."""
 
 FIRST_SEEDS: Final = {"any-vrnd": 227, "phase1-minority": 49}
-"""Where the search begins, if a longer one has found an easy run there. Else at 0."""
+"""Starting seeds that are known to give a simple counterexample, by mutant. The default is 0."""
 
-END_MS: Final = 900
-"""Virtual time of a run."""
+RUN_DURATION_MS: Final = 900
+"""The duration of a run in virtual time."""
 
-LATER_MS: Final = 50
-"""A shortened run may take this much longer until it fails."""
+SLACK_MS: Final = 50
+"""The extra virtual time within which a shrunk run must fail."""
 
 NODES: Final = 3
 
-HASTE: Final = {"heartbeat_ms": 20, "delay_ms": 80, "delta_ms": 0, "phase1_ms": 40, "phase2_ms": 40}
-"""Short timeouts, so that much happens in a run."""
+SHORT_TIMEOUTS: Final = {"heartbeat_ms": 20, "delay_ms": 80, "delta_ms": 0, "phase1_ms": 40, "phase2_ms": 40}
+"""Short timeouts, so that several elections fit into one run."""
 
-ABSENT: Final = frozenset({"rot", "forgetful disks", "frames", "quota", "reads"})
-"""Stress of mutants (see `plan_for`) that a small world does not have."""
+UNSUPPORTED_STRESS: Final = frozenset({"corruption", "state loss", "frames", "quota", "reads"})
+"""Stress profiles (see `make_mutant_plan`) that the small cluster cannot reproduce."""
 
 
-class More(NamedTuple):
-    """What a small world has for rules that need it."""
+class StressOverrides(NamedTuple):
+    """Adjustments to the small cluster for one stress profile."""
 
-    limits: Limits = SMALL
-    habits: Mapping[str, Any] = {}
+    limits: Limits = REDUCED_LIMITS
+    profile: Mapping[str, Any] = {}
     cluster: Mapping[str, Any] = {}
 
 
-MORE: Final = {
-    "snapshots": More(small(slots_kept=0, piece_bytes=100, truncate_rows=4), cluster={"snapshot_every": 3}),
-    "sessions": More(small(sessions_per_shard=1, shards=1), cluster={"session_expiry": 3}),
-    "series": More(habits={"series_share": 0.8, "series_length_max": 3}),
+STRESS_OVERRIDES: Final = {
+    "snapshots": StressOverrides(
+        make_reduced_limits(log_retention_slots=0, chunk_bytes=100, truncate_rows=4),
+        cluster={"snapshot_interval_slots": 3},
+    ),
+    "sessions": StressOverrides(make_reduced_limits(sessions_per_shard=1, shards=1), cluster={"session_ttl_slots": 3}),
+    "batches": StressOverrides(profile={"batch_share": 0.8, "batch_size_max": 3}),
 }
-"""By their stress."""
+"""The adjustments by stress profile."""
 
-Item = tuple[Any, ...]
-"""What can be left out: a message (from, to, kind, how many of these before), or the death that follows the proposal
-of a node: ("death", node, how many of its proposals before)."""
+EventKey = tuple[Any, ...]
+"""The key of a removable event.
+
+A message is (source, destination, type, occurrence). A crash after a proposal is ("crash", node, proposal index), and a
+power loss after a message is ("power", *message key).
+"""
 
 
-class Small(NamedTuple):
-    """What became of one run of the small world."""
+class ShrinkResult(NamedTuple):
+    """The result of one run of the small cluster."""
 
-    error: str
-    """The violation; "": everything held."""
-    items: tuple[Item, ...]
-    """What happened, and could be left out."""
+    violation: Violation | None
+    """The violation, or None if all invariants held."""
+    events: tuple[EventKey, ...]
+    """The removable events that occurred."""
     end_ms: int = 0
-    """Virtual time."""
+    """The virtual time at which the run ended."""
 
 
-class Shortest(NamedTuple):
-    """A run that can be repeated: `run_small`."""
+class FailingCase(NamedTuple):
+    """A failing run and the arguments with which `run_small_cluster` reproduces it."""
 
     seed: int
-    without: frozenset[Item]
-    run: Small
-    is_patient: bool = True
-    """See `Invariants`."""
+    excluded: frozenset[EventKey]
+    run: ShrinkResult
+    is_lenient: bool = True
+    """The value of `Invariants.is_lenient` for the run."""
 
 
-def find(one: Mutant) -> Shortest | None:
-    """A short run in which the rule is missed, about as short as it gets: one in which clients see harm, or else one in
-    which a node breaks its word. None: this rule needs a larger world."""
-    if one.scenario or one.stress in ABSENT:
+def find_minimal_case(mutant: Mutant) -> FailingCase | None:
+    """Find and shrink a failing run, or return None if the small cluster does not expose the mutant.
+
+    A run with visible consequences is preferred to one that only breaches a protocol rule.
+    """
+    if mutant.scenario or mutant.stress in UNSUPPORTED_STRESS:
         return None
-    broken: list[Shortest] = []
-    harmful: list[Shortest] = []
-    first = FIRST_SEEDS.get(one.name, 0)
-    for seed in range(first, first + RUNS_MAX):
-        if harmful and seed > harmful[0].seed + MORE_RUNS:
+    rule_breaches: list[FailingCase] = []
+    visible_failures: list[FailingCase] = []
+    first_seed = FIRST_SEEDS.get(mutant.name, 0)
+    for seed in range(first_seed, first_seed + RUNS_MAX):
+        if visible_failures and seed > visible_failures[0].seed + EXTRA_RUNS:
             break
-        if (run := run_small(one, seed, is_patient=False)).error:
-            broken.append(Shortest(seed, frozenset(), run, is_patient=False))
-            if (run := run_small(one, seed)).error:
-                harmful.append(Shortest(seed, frozenset(), run))
-    failing = harmful or [found for found in broken if found.seed <= broken[0].seed + MORE_RUNS]
-    return _shortened(one, min(failing, key=lambda found: len(found.run.items))) if failing else None
+        if (run := run_small_cluster(mutant, seed, is_lenient=False)).violation:
+            rule_breaches.append(FailingCase(seed, frozenset(), run, is_lenient=False))
+            if (run := run_small_cluster(mutant, seed)).violation:
+                visible_failures.append(FailingCase(seed, frozenset(), run))
+    failing = visible_failures or [case for case in rule_breaches if case.seed <= rule_breaches[0].seed + EXTRA_RUNS]
+    return _shrink(mutant, min(failing, key=lambda case: len(case.run.events))) if failing else None
 
 
-def _shortened(one: Mutant, best: Shortest) -> Shortest:
-    """Delta debugging: as little as still breaks the same property."""
-    size = max(len(best.run.items) // 2, 1)
+def _shrink(mutant: Mutant, best: FailingCase) -> FailingCase:
+    """Remove events by delta debugging for as long as the same invariant is violated."""
+    assert best.run.violation is not None
+    invariant = best.run.violation.invariant
+    size = max(len(best.run.events) // 2, 1)
     while True:
-        at, is_shorter = 0, False
-        while at < len(best.run.items):
-            without = best.without | frozenset(best.run.items[at : at + size])
-            run = run_small(one, best.seed, without, end_ms=best.run.end_ms + LATER_MS, is_patient=best.is_patient)
-            if run.error[:3] == best.run.error[:3] and len(run.items) < len(best.run.items):
-                best, is_shorter = best._replace(without=without, run=run), True
+        offset, is_shorter = 0, False
+        while offset < len(best.run.events):
+            excluded = best.excluded | frozenset(best.run.events[offset : offset + size])
+            run = run_small_cluster(
+                mutant, best.seed, excluded, end_ms=best.run.end_ms + SLACK_MS, is_lenient=best.is_lenient
+            )
+            if run.violation and run.violation.invariant == invariant and len(run.events) < len(best.run.events):
+                best, is_shorter = best._replace(excluded=excluded, run=run), True
             else:
-                at += size
+                offset += size
         if size == 1 and not is_shorter:
             return best
         size = max(size // 2, 1)
 
 
-def run_small(
-    one: Mutant,
+def run_small_cluster(
+    mutant: Mutant,
     seed: int,
-    without: frozenset[Item] = frozenset(),
+    excluded: frozenset[EventKey] = frozenset(),
     trace: Trace | None = None,
-    end_ms: int = END_MS,
+    end_ms: int = RUN_DURATION_MS,
     *,
-    is_patient: bool = True,
-) -> Small:
-    """Run the small world once, without a rule and without some of what would happen."""
-    more = MORE.get(one.stress, More())
-    with applied(one):
-        world = _SmallWorld(one, seed, without, trace, more)
-        world.cluster.invariants.is_patient = is_patient
-        return world.run(end_ms)
+    is_lenient: bool = True,
+) -> ShrinkResult:
+    """Run the small cluster with the mutant applied and the `excluded` events suppressed."""
+    overrides = STRESS_OVERRIDES.get(mutant.stress, StressOverrides())
+    with apply_mutant(mutant):
+        simulation = _SmallSimulation(mutant, seed, excluded, trace, overrides)
+        simulation.cluster.invariants.is_lenient = is_lenient
+        return simulation.run(end_ms)
 
 
-class _SmallWorld:
-    """Three nodes and some clients. There is always a majority, but not always the same one."""
+class _SmallSimulation:
+    """Three nodes and a few clients. A majority is always up, but its composition changes."""
 
     def __init__(
         self,
-        one: Mutant,
+        mutant: Mutant,
         seed: int,
-        without: frozenset[Item],
+        excluded: frozenset[EventKey],
         trace: Trace | None,
-        more: More,
+        overrides: StressOverrides,
     ) -> None:
-        self._seed, self._without = seed, without
-        self._names: Counter[Item] = Counter()
+        self._seed, self._excluded = seed, excluded
+        self._message_counts: Counter[EventKey] = Counter()
         self._proposals: dict[tuple[NodeId, int], int] = {}
-        """(node, slot) -> how many other proposals it had made before."""
-        self._items: list[Item] = []
-        self._dead: NodeId | None = None
-        is_slow = self._draw("disks").random() < 0.3
-        self._haste = 0.3 if is_slow else 0.0
-        """How often a node loses power when it has said something, and its disk may not have it."""
-        self.cluster = Cluster(
+        """Maps (node, slot) to the index of that proposal within the run."""
+        self._events: list[EventKey] = []
+        self._down_node: NodeId | None = None
+        is_slow = self._make_rng("disks").random() < 0.3
+        self._power_loss_probability = 0.3 if is_slow else 0.0
+        """The probability that a node loses power between sending a message and its next fsync."""
+        self.cluster = SimCluster(
             f"small {seed}",
             nodes=NODES,
-            engine=one.engine,
-            application=one.application,
-            settings=msgspec.structs.replace(SUBJECTS[one.engine].settings, **HASTE),
+            engine=mutant.engine,
+            application=mutant.application,
+            settings=msgspec.structs.replace(ADAPTERS[mutant.engine].settings, **SHORT_TIMEOUTS),
             latency_ms=(1, 1),
             disk_ms=(4, 4) if is_slow else (1, 1),
-            self_check_every=1_000_000,
-            limits=more.limits,
+            self_check_interval=1_000_000,
+            limits=overrides.limits,
             trace=trace,
-            **more.cluster,
+            **overrides.cluster,
         )
-        self.cluster.network.filter = self._fate
+        self.cluster.network.filter = self._filter_message
         rng = random.Random(f"world {seed}")
-        self._deadliness = rng.choice((0.1, 0.3, 0.6))
+        self._crash_probability = rng.choice((0.1, 0.3, 0.6))
         self._clients = rng.randrange(2, 5)
-        self._habits = Habits(requests=12, think_ms=rng.choice((5, 20)), timeout_ms=200, accounts=2, **more.habits)
+        self._profile = WorkloadProfile(
+            requests=12, think_ms=rng.choice((5, 20)), timeout_ms=200, accounts=2, **overrides.profile
+        )
 
-    def run(self, end_ms: int) -> Small:
-        cluster, error = self.cluster, ""
+    def run(self, end_ms: int) -> ShrinkResult:
+        cluster, violation = self.cluster, None
         try:
             cluster.start()
-            cluster.add_clients(self._clients, self._habits)
+            cluster.add_clients(self._clients, self._profile)
             while cluster.scheduler.now_ms < end_ms and not all(client.is_done for client in cluster.clients):
-                cluster.run(min(LATER_MS, end_ms - cluster.scheduler.now_ms))
-        except Violation as violation:
-            error = str(violation)
-        except Exception:  # a node ends itself: no client sees harm in that
-            return Small("", ())
-        return Small(error, tuple(self._items), cluster.scheduler.now_ms)
+                cluster.run(min(SLACK_MS, end_ms - cluster.scheduler.now_ms))
+        except InvariantError as error:
+            violation = error.violation
+        except Exception:  # A node that stops on its own assertion is not a counterexample.
+            return ShrinkResult(None, ())
+        return ShrinkResult(violation, tuple(self._events), cluster.scheduler.now_ms)
 
-    def _draw(self, *name: object) -> random.Random:
-        """A source of randomness that follows from a name."""
+    def _make_rng(self, *name: object) -> random.Random:
+        """Create a random generator that depends only on the seed and `name`."""
         return random.Random(f"{self._seed} {name}")
 
-    def _fate(self, src: NodeId, dst: NodeId, message: Any) -> int | None:
-        """Whether a message arrives: None, if not."""
-        if isinstance(message, DAILY) or not self.cluster.network.links[src, dst].is_up:
+    def _filter_message(self, src: NodeId, dst: NodeId, message: Any) -> int | None:
+        """Return None to drop a message or 0 to deliver it, possibly scheduling a power loss for its sender."""
+        if isinstance(message, ROUTINE_MESSAGES) or not self.cluster.network.links[src, dst].is_up:
             return 0
         kind = type(message).__name__
-        self._names[src, dst, kind] += 1
-        item = (src, dst, kind, self._names[src, dst, kind])
-        if item in self._without or (
-            kind in self.cluster.subject.proposals and dst in self._unheard(src, message.slot)
+        self._message_counts[src, dst, kind] += 1
+        message_key = (src, dst, kind, self._message_counts[src, dst, kind])
+        if message_key in self._excluded or (
+            kind in self.cluster.adapter.proposal_kinds and dst in self._choose_missed_peers(src, message.slot)
         ):
             return None
-        self._items.append(item)
-        power, chance = ("power", *item), self._draw(*item)
-        if kind not in self.cluster.subject.proposals and chance.random() < self._haste and power not in self._without:
-            self._items.append(power)
-            self.cluster.scheduler.after(2, partial(self._die, src, chance, self.cluster.cut_power))
+        self._events.append(message_key)
+        power_key, rng = ("power", *message_key), self._make_rng(*message_key)
+        if (
+            kind not in self.cluster.adapter.proposal_kinds
+            and rng.random() < self._power_loss_probability
+            and power_key not in self._excluded
+        ):
+            self._events.append(power_key)
+            self.cluster.scheduler.after(2, partial(self._fail_node, src, rng, self.cluster.cut_power))
         return 0
 
-    def _unheard(self, src: NodeId, slot: int) -> tuple[NodeId, ...]:
-        """Who never hears of a proposal. If there is somebody, the proposer dies, or one who has heard of it."""
+    def _choose_missed_peers(self, src: NodeId, slot: int) -> tuple[NodeId, ...]:
+        """Choose the peers that miss a proposal, and schedule the crash that accompanies the loss."""
         is_new = (src, slot) not in self._proposals
-        number = self._proposals.setdefault((src, slot), len(self._proposals))
-        chance, death = self._draw(src, number), ("death", src, number)
-        if death in self._without or chance.random() >= self._deadliness:
+        index = self._proposals.setdefault((src, slot), len(self._proposals))
+        rng, crash_key = self._make_rng(src, index), ("crash", src, index)
+        if crash_key in self._excluded or rng.random() >= self._crash_probability:
             return ()
         others = [node for node in self.cluster.ids if node != src]
-        unheard = tuple(chance.sample(others, chance.randrange(NODES)))
-        victim = src if chance.random() < 0.8 else chance.choice(others)
+        missed = tuple(rng.sample(others, rng.randrange(NODES)))
+        victim = src if rng.random() < 0.8 else rng.choice(others)
         if is_new:
-            self._items.append(death)
-            self.cluster.scheduler.after(chance.randrange(1, 6), partial(self._die, victim, chance))
-        return unheard
+            self._events.append(crash_key)
+            self.cluster.scheduler.after(rng.randrange(1, 6), partial(self._fail_node, victim, rng))
+        return missed
 
-    def _die(self, node: NodeId, chance: random.Random, how: Callable[[NodeId], object] | None = None) -> None:
-        """It comes back after a moment, or when the next one dies: it has missed what the others did."""
-        cluster, back = self.cluster, self._dead
-        if back != node:
-            (how or chance.choice((cluster.kill, cluster.kill, cluster.cut_power, cluster.freeze)))(node)
-            self._dead = node
-            if back is not None:
-                self._return(back)
-            if chance.random() < 0.7:
-                cluster.scheduler.after(chance.randrange(1, 120), partial(self._return, node))
+    def _fail_node(self, node: NodeId, rng: random.Random, inject: Callable[[NodeId], object] | None = None) -> None:
+        """Take a node down until a random delay has passed or another node fails."""
+        cluster, previous = self.cluster, self._down_node
+        if previous != node:
+            (inject or rng.choice((cluster.kill, cluster.kill, cluster.cut_power, cluster.pause)))(node)
+            self._down_node = node
+            if previous is not None:
+                self._recover_node(previous)
+            if rng.random() < 0.7:
+                cluster.scheduler.after(rng.randrange(1, 120), partial(self._recover_node, node))
 
-    def _return(self, node: NodeId) -> None:
-        if self._dead == node:
-            self._dead = None
-        self.cluster.thaw(node)
+    def _recover_node(self, node: NodeId) -> None:
+        if self._down_node == node:
+            self._down_node = None
+        self.cluster.resume(node)
         self.cluster.restart(node)

@@ -1,4 +1,4 @@
-"""TCP connections in memory, from the programs of users to nodes: bytes arrive in order, and late."""
+"""In-memory TCP connections between clients and nodes, with ordered delivery and random latency."""
 
 import random
 from collections import deque
@@ -10,190 +10,198 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionAborted, ConnectionDone, ConnectionLost, ConnectionRefusedError
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.principal import Principal
 from paxos_twisted_lab.simulator.scheduler import Action, Scheduler
 
 LATENCY_MS: Final = (1, 3)
 
-RETRY_MS: Final = 200
-"""What got lost is sent again after this time."""
+RETRANSMIT_MS: Final = 200
+"""The retransmission interval for lost packets."""
 
 
 class Host(Protocol):
-    """A machine that can be dialled."""
+    """A host that accepts client connections."""
 
     is_running: bool
-    """A process listens there, which may be frozen."""
+    """Whether a process is listening. It may be paused."""
 
-    def accept(self, socket: "Socket") -> None:
-        """Give a new connection its protocol."""
+    def accept(self, socket: "SimSocket") -> None:
+        """Attach a protocol to a new connection."""
         ...
 
-    def hand_over(self, action: Action) -> None:
-        """Run an action in the process, as soon as it can."""
+    def dispatch(self, action: Action) -> None:
+        """Run `action` in the process, deferring it while the process is paused."""
         ...
 
 
-def _failure(reason: type[Exception]) -> Failure:
+def _make_failure(reason: type[Exception]) -> Failure:
     return Failure(reason())  # type: ignore[no-untyped-call]
 
 
-class Line:
-    """One direction of a connection. While it is cut, what was sent is lost, and sent again until it gets through."""
+class Pipe:
+    """One direction of a connection. While it is cut, packets are retransmitted until they get through."""
 
-    __slots__ = ("_due_ms", "_is_cut", "_is_stuck", "_late", "_packets", "_rand", "_scheduler")
+    __slots__ = ("_blocked_count", "_due_ms", "_is_blocked", "_is_cut", "_packets", "_rand", "_scheduler")
 
     def __init__(self, scheduler: Scheduler, rng: random.Random, is_cut: Callable[[], bool]) -> None:
         self._scheduler = scheduler
         self._rand = rng.random
         self._is_cut = is_cut
         self._packets: deque[Action] = deque()
-        self._due_ms = 0  # when the newest one arrives
-        self._is_stuck = False  # the oldest one was lost
-        self._late = 0  # it, and those behind it that would have arrived since
+        self._due_ms = 0  # Arrival time of the latest packet.
+        self._is_blocked = False  # Whether the oldest packet awaits retransmission.
+        self._blocked_count = 0  # Packets that are due but blocked, including the oldest.
 
     def send(self, arrival: Action) -> None:
-        """Let something arrive, behind everything that was sent before."""
+        """Schedule a packet's arrival after that of all earlier packets."""
         low, high = LATENCY_MS
         self._due_ms = max(self._due_ms, self._scheduler.now_ms + low + int(self._rand() * (high - low + 1)))
         self._packets.append(arrival)
-        self._scheduler.at(self._due_ms, self._arrive)
+        self._scheduler.at(self._due_ms, self._deliver)
 
-    def _arrive(self) -> None:
-        if self._is_stuck:
-            self._late += 1
+    def _deliver(self) -> None:
+        if self._is_blocked:
+            self._blocked_count += 1
         elif self._is_cut():
-            self._is_stuck, self._late = True, 1
-            self._scheduler.after(RETRY_MS, self._again)
+            self._is_blocked, self._blocked_count = True, 1
+            self._scheduler.after(RETRANSMIT_MS, self._retransmit)
         else:
             self._packets.popleft()()
 
-    def _again(self) -> None:
+    def _retransmit(self) -> None:
         if self._is_cut():
-            self._scheduler.after(RETRY_MS, self._again)
+            self._scheduler.after(RETRANSMIT_MS, self._retransmit)
             return
-        self._is_stuck = False
-        for _ in range(self._late):
+        self._is_blocked = False
+        for _ in range(self._blocked_count):
             self._packets.popleft()()
 
 
-class Socket:
-    """One end of a connection, as its protocol sees it. [ITCPTransport, IPushProducer]"""
+class SimSocket:
+    """One end of a connection, implementing a subset of `ITCPTransport` and `IPushProducer`."""
 
-    other: "Socket"
+    peer: "SimSocket"
     protocol: Any
 
     def __init__(
-        self, scheduler: Scheduler, line: Line, run: Callable[[Action], object], note: Callable[[bytes], None]
+        self, scheduler: Scheduler, pipe: Pipe, dispatch: Callable[[Action], object], on_send: Callable[[bytes], None]
     ) -> None:
-        """`line` leads to the other end. `run` runs what the protocol does. `note` is shown what is sent."""
+        """Create an open socket.
+
+        Args:
+            scheduler: The simulation's scheduler.
+            pipe: The pipe to the other end.
+            dispatch: Runs protocol callbacks in the owning process.
+            on_send: Receives all data that is written.
+        """
         self.is_open = True
-        self.who: Who | None = None
-        """Who is at the other end, as if a certificate had said so."""
+        self.principal: Principal | None = None
+        """The authenticated peer, as if identified by a TLS client certificate."""
         self._scheduler = scheduler
-        self._line = line
-        self._run = run
-        self._note = note
+        self._pipe = pipe
+        self._dispatch = dispatch
+        self._on_send = on_send
         self._is_reading = True
         self._unread: deque[Action] = deque()
 
-    # What protocols call
+    # Transport interface
 
     def write(self, data: bytes) -> None:
-        """Send."""
         if self.is_open:
-            self._note(data)
-            self._line.send(partial(self.other.on_data, data))
+            self._on_send(data)
+            self._pipe.send(partial(self.peer.on_data, data))
 
     def loseConnection(self) -> None:
-        """Close, behind what was written."""
-        self._close(self.other.on_end, ConnectionDone)
+        """Close the connection after the data already written."""
+        self._close(self.peer.on_eof, ConnectionDone)
 
     def abortConnection(self) -> None:
-        """Close at once."""
-        self._close(self.other.on_reset, ConnectionAborted)
+        """Reset the connection."""
+        self._close(self.peer.on_reset, ConnectionAborted)
 
     def loseWriteConnection(self) -> None:
-        """Say nothing more, but listen."""
-        self._line.send(self.other.on_end)
+        """Half-close the connection, and keep reading."""
+        self._pipe.send(self.peer.on_eof)
 
     def pauseProducing(self) -> None:
-        """Read nothing."""
+        """Stop reading, and buffer incoming data."""
         self._is_reading = False
 
     def resumeProducing(self) -> None:
-        """Read again, first what has come meanwhile."""
+        """Resume reading, starting with the buffered data."""
         self._is_reading = True
-        self._scheduler.after(0, self._catch_up)
+        self._scheduler.after(0, self._drain_unread)
 
     def getPeer(self) -> None:
-        """Nobody asks where it is."""
+        """Return None, because simulated sockets have no address."""
 
     def registerProducer(self, producer: object, streaming: bool) -> None:
-        """There is always room for what is written."""
+        """Do nothing, because the send buffer is unbounded."""
 
     def unregisterProducer(self) -> None:
-        """As above."""
+        """Do nothing, because producers are not tracked."""
 
     def setTcpNoDelay(self, enabled: bool) -> None:
-        """Nothing is delayed."""
+        """Do nothing, because Nagle's algorithm is not simulated."""
 
     def setTcpKeepAlive(self, enabled: bool) -> None:
-        """Nobody is silent for that long."""
+        """Do nothing, because keepalives are not simulated."""
 
-    # What happens to it
+    # Simulation events
 
-    def vanish(self, *, is_told: bool) -> None:
-        """The process is gone. Its machine tells the other end, if it still can."""
+    def abandon(self, *, notify_peer: bool) -> None:
+        """Close the socket without notifying its protocol, as when the process exits."""
         if self.is_open:
             self.is_open = False
-            if is_told:
-                self._line.send(self.other.on_end)
+            if notify_peer:
+                self._pipe.send(self.peer.on_eof)
 
     def on_data(self, data: bytes) -> None:
-        """Bytes have arrived."""
+        """Deliver incoming data, or send a reset if the socket is closed."""
         if self.is_open:
-            self._read(partial(self._take, data))
+            self._read(partial(self._receive, data))
         else:
-            self._line.send(self.other.on_reset)  # also from a machine that has started again and knows nothing
+            self._pipe.send(self.peer.on_reset)  # A rebooted host does the same.
 
-    def on_end(self) -> None:
-        """The other end has closed."""
-        self._read(partial(self._end, ConnectionDone))
+    def on_eof(self) -> None:
+        """Handle an orderly close by the peer."""
+        self._read(partial(self._on_peer_closed, ConnectionDone))
 
     def on_reset(self) -> None:
-        """The other end is gone."""
-        self._run(partial(self._end, ConnectionLost))
+        """Handle a connection reset."""
+        self._dispatch(partial(self._on_peer_closed, ConnectionLost))
 
     def _read(self, action: Action) -> None:
         if self._is_reading and not self._unread:
-            self._run(action)
+            self._dispatch(action)
         else:
             self._unread.append(action)
 
-    def _catch_up(self) -> None:
+    def _drain_unread(self) -> None:
         while self._is_reading and self._unread:
-            self._run(self._unread.popleft())
+            self._dispatch(self._unread.popleft())
 
-    def _take(self, data: bytes) -> None:
+    def _receive(self, data: bytes) -> None:
         if self.is_open:
             self.protocol.dataReceived(data)
 
-    def _close(self, tell: Action, reason: type[Exception]) -> None:
+    def _close(self, notify: Action, reason: type[Exception]) -> None:
         if self.is_open:
             self.is_open = False
-            self._line.send(tell)
-            self._scheduler.after(0, lambda: self._run(lambda: self.protocol.connectionLost(_failure(reason))))
+            self._pipe.send(notify)
+            self._scheduler.after(
+                0, lambda: self._dispatch(lambda: self.protocol.connectionLost(_make_failure(reason)))
+            )
 
-    def _end(self, reason: type[Exception]) -> None:
+    def _on_peer_closed(self, reason: type[Exception]) -> None:
         if self.is_open:
             self.is_open = False
-            self._line.send(self.other.on_end)  # it may have said its last words only
-            self.protocol.connectionLost(_failure(reason))
+            self._pipe.send(self.peer.on_eof)  # The peer may have only half-closed.
+            self.protocol.connectionLost(_make_failure(reason))
 
 
-class Endpoint:
-    """The way from a user to a node. [IStreamClientEndpoint]"""
+class SimEndpoint:
+    """An `IStreamClientEndpoint` that connects a simulated client to a node."""
 
     def __init__(
         self,
@@ -202,43 +210,45 @@ class Endpoint:
         host: Host,
         *,
         is_cut: Callable[[], bool],
-        is_cut_back: Callable[[], bool],
-        note: Callable[[str, bytes], None] = lambda way, data: None,
-        who: Who | None = None,
+        is_reverse_cut: Callable[[], bool],
+        on_send: Callable[[str, bytes], None] = lambda direction, data: None,
+        principal: Principal | None = None,
     ) -> None:
-        """`note` is shown what is sent, "->" to the node or "<-" from it."""
+        """Create an endpoint. `on_send` receives all data with its direction: "->" to the node or "<-" from it."""
         self._scheduler = scheduler
         self._rng = rng
         self._host = host
         self._is_cut = is_cut
-        self._is_cut_back = is_cut_back
-        self._note = note
-        self._who = who
+        self._is_reverse_cut = is_reverse_cut
+        self._on_send = on_send
+        self._principal = principal
 
     def connect(self, protocolFactory: Any) -> Deferred[Any]:
-        """Connect a protocol that the factory builds. Fires with it; cancel it to give up."""
-        done: Deferred[Any] = Deferred()
-        there = Line(self._scheduler, self._rng, self._is_cut)
-        back = Line(self._scheduler, self._rng, self._is_cut_back)
+        """Connect, and return a cancelable Deferred that fires with the protocol."""
+        connected: Deferred[Any] = Deferred()
+        outbound = Pipe(self._scheduler, self._rng, self._is_cut)
+        inbound = Pipe(self._scheduler, self._rng, self._is_reverse_cut)
 
-        def knock() -> None:
+        def on_syn() -> None:
             if not self._host.is_running:
-                back.send(lambda: None if done.called else done.errback(_failure(ConnectionRefusedError)))
+                inbound.send(
+                    lambda: None if connected.called else connected.errback(_make_failure(ConnectionRefusedError))
+                )
                 return
-            far = Socket(self._scheduler, back, self._host.hand_over, partial(self._note, "<-"))
-            near = Socket(self._scheduler, there, lambda action: action(), partial(self._note, "->"))
-            far.other, near.other = near, far
-            far.who = self._who
-            self._host.accept(far)
-            back.send(partial(made, near))
+            server_socket = SimSocket(self._scheduler, inbound, self._host.dispatch, partial(self._on_send, "<-"))
+            client_socket = SimSocket(self._scheduler, outbound, lambda action: action(), partial(self._on_send, "->"))
+            server_socket.peer, client_socket.peer = client_socket, server_socket
+            server_socket.principal = self._principal
+            self._host.accept(server_socket)
+            inbound.send(partial(on_established, client_socket))
 
-        def made(near: Socket) -> None:
-            if done.called:  # given up meanwhile
-                near.vanish(is_told=True)
+        def on_established(client_socket: SimSocket) -> None:
+            if connected.called:  # The attempt was canceled.
+                client_socket.abandon(notify_peer=True)
                 return
-            near.protocol = protocolFactory.buildProtocol(None)
-            near.protocol.makeConnection(near)
-            done.callback(near.protocol)
+            client_socket.protocol = protocolFactory.buildProtocol(None)
+            client_socket.protocol.makeConnection(client_socket)
+            connected.callback(client_socket.protocol)
 
-        there.send(knock)
-        return done
+        outbound.send(on_syn)
+        return connected

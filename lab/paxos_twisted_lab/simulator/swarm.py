@@ -1,4 +1,4 @@
-"""Many short random runs: one seed, one cluster, one mix of faults. A failing seed says how to replay itself."""
+"""Swarm testing: many short runs, each with a cluster, workload and fault mix derived from its seed."""
 
 import multiprocessing
 import signal
@@ -12,58 +12,59 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
-from paxos_twisted.server.peers.faults import Rule
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
-from paxos_twisted_lab.simulator.applications import Habits
-from paxos_twisted_lab.simulator.cluster import Cluster, stream_of
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.linearizability import parts_of_series, search_order
-from paxos_twisted_lab.simulator.nemesis import LIFE, Mix, Nemesis
-from paxos_twisted_lab.simulator.reduced_limits import small
+from paxos_twisted.server.peers.faults import FaultRule
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster, make_rng
+from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
+from paxos_twisted_lab.simulator.linearizability import expand_batches, search_order
+from paxos_twisted_lab.simulator.nemesis import MAINTENANCE_MIX, FaultMix, Nemesis
+from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
 from paxos_twisted_lab.simulator.trace import Trace
 
-SEARCH_EVERY = 20
-"""Every so many seeds the general linearizability search runs, too."""
+SEARCH_INTERVAL = 20
+"""The general linearizability search runs on seeds that are multiples of this number."""
 
 
-SELF_CHECK_EVERY = 16
-"""See `Cluster.self_check_every`. Every replica is checked some twenty times a virtual second."""
+SELF_CHECK_INTERVAL = 16
+"""The value of `SimCluster.self_check_interval`, which gives about 20 checks per replica and virtual second."""
 
 
-class World(msgspec.Struct, frozen=True):
-    """What is simulated: a seed means one run of one world."""
+class SimConfig(msgspec.Struct, frozen=True):
+    """The parameters that, together with a seed, determine a run."""
 
     engine: str = "multipaxos"
     application: str = "bank"
     nodes: int = 0
-    """0: drawn from the seed."""
+    """The cluster size, or 0 to derive it from the seed."""
 
-    def options(self) -> str:
-        """As on the command line, as far as they are not the defaults."""
-        words = []
+    def format_options(self) -> str:
+        """Format the non-default values as command-line options, each with a leading space."""
+        options = []
         if self.engine != "multipaxos":
-            words.append(f" --engine {self.engine}")
+            options.append(f" --engine {self.engine}")
         if self.application != "bank":
-            words.append(f" --application {APPLICATIONS[self.application].typed}")
+            options.append(f" --application {APPLICATIONS[self.application].relative_spec}")
         if self.nodes:
-            words.append(f" --nodes {self.nodes}")
-        return "".join(words)
+            options.append(f" --nodes {self.nodes}")
+        return "".join(options)
 
 
-MULTIPAXOS_BANK = World()
+DEFAULT_CONFIG = SimConfig()
 
 
-class Run(msgspec.Struct):
-    """What became of one seed."""
+class RunResult(msgspec.Struct):
+    """The outcome and statistics of one run."""
 
     seed: int
     error: str = ""
-    """Empty: everything held. Else the violation, first."""
-    where: str = ""
-    """Traceback of the error."""
+    """The failure message, or "" if all invariants held."""
+    violation: Violation | None = None
+    traceback: str = ""
+    """The formatted traceback of the failure."""
     nodes: int = 0
     slots: int = 0
     events: int = 0
@@ -71,163 +72,179 @@ class Run(msgspec.Struct):
     leader_changes: int = 0
     virtual_ms: int = 0
     settled_ms: int = 0
-    """Virtual time from the last fault's end until everything was answered and all nodes were level."""
+    """The virtual time from healing all faults until the cluster was quiescent."""
     tail: tuple[str, ...] = ()
-    """The end of the trace, when there was one."""
-    told: tuple[str, ...] = ()
-    """What a named scenario has to say to people."""
+    """The last lines of the raw trace, if tracing was enabled."""
+    notes: tuple[str, ...] = ()
+    """The human-readable notes of a scenario."""
 
 
-SMALL_FRAMES = {"run_bytes": 100, "window_bytes": 300, "catch_up_bytes": 300, "ahead_bytes": 600, "frame_bytes": 2000}
-"""As if a few commands filled a window, and a few windows a frame, in the proportions of real nodes."""
+SMALL_FRAMES = {
+    "run_bytes": 100,
+    "window_bytes": 300,
+    "catch_up_bytes": 300,
+    "unapplied_bytes": 600,
+    "frame_bytes": 2000,
+}
+"""Scaled-down limits at which a few commands fill a window and a few windows fill a frame."""
 
 
-SMALL_ROOM = {"log_kept_bytes": 1500, "run_bytes": 200, "window_bytes": 600, "catch_up_bytes": 300, "ahead_bytes": 1000}
-"""As if a few hundred commands filled what a log may take, and fewer what a node may keep for later."""
+SMALL_BUFFERS = {
+    "log_retention_bytes": 1500,
+    "run_bytes": 200,
+    "window_bytes": 600,
+    "catch_up_bytes": 300,
+    "unapplied_bytes": 1000,
+}
+"""Scaled-down limits at which a few hundred commands fill the retained log, and fewer the out-of-order buffer."""
 
 
-class Plan(msgspec.Struct, frozen=True):
-    """What a seed means."""
+class RunPlan(msgspec.Struct, frozen=True):
+    """The cluster, workload and faults of one run."""
 
     engine: str
     application: str
     nodes: int
     settings: Any
-    snapshot_every: int
+    snapshot_interval_slots: int
     latency_ms: tuple[int, int]
     clients: int
-    habits: Habits
-    mix: Mix
-    pause_ms: int
+    profile: WorkloadProfile
+    mix: FaultMix
+    fault_interval_ms: int
     duration_ms: int
-    session_expiry: int
+    session_ttl_slots: int
     limits: Limits
-    reads_take_slots: bool
-    rules: tuple[Rule, ...] = ()
-    """Message faults from the beginning until everything is healed."""
-    has_life: bool = False
-    """Beside the faults members and versions change, and backups are restored."""
+    reads_use_log: bool
+    rules: tuple[FaultRule, ...] = ()
+    """Message faults that stay active until the final healing."""
+    has_maintenance: bool = False
+    """Whether a second nemesis performs membership changes, upgrades and backups."""
 
 
-def draw_plan(cluster_seed: int, world: World = MULTIPAXOS_BANK) -> Plan:
-    """Draw cluster, load and faults from a seed."""
-    rng = stream_of(cluster_seed, "plan")
+def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunPlan:
+    """Derive the cluster, workload and faults from a seed."""
+    rng = make_rng(cluster_seed, "plan")
     rand = rng.random
-    drawn = (3, 3, 3, 5, 5, 7)[int(rand() * 6)]
-    nodes = world.nodes or drawn
-    subject = SUBJECTS[world.engine]
-    settings = subject.draw_settings(rand)
-    alpha = subject.window(settings)
-    low = 1 + int(rand() * 3)
+    random_size = (3, 3, 3, 5, 5, 7)[int(rand() * 6)]
+    nodes = config.nodes or random_size
+    adapter = ADAPTERS[config.engine]
+    settings = adapter.generate_settings(rand)
+    alpha = adapter.window_size(settings)
+    min_latency_ms = 1 + int(rand() * 3)
     requests = int(100 + rand() * 200) * 3 // (nodes + 1)
     clients = 2 + int(rand() * 4)
-    mix = Mix().drawn(rng, stream_of(cluster_seed, "forgetful disks"))
-    if rand() < 0.12 and subject.survives_rot(settings):
-        mix = msgspec.structs.replace(mix, rot=0.6)
-    # From a source of its own: whatever else a seed means does not depend on it.
-    rand_series = stream_of(cluster_seed, "series").random
-    series_share = (0.0, 0.05, 0.3, 0.8)[int(rand_series() * 4)]
-    if APPLICATIONS[world.application].state_machine().series_type is None:
-        series_share = 0.0
-    plan = Plan(
-        engine=world.engine,
-        application=world.application,
+    mix = FaultMix().randomize(rng, make_rng(cluster_seed, "forgetful disks"))
+    if rand() < 0.12 and adapter.tolerates_corruption(settings):
+        mix = msgspec.structs.replace(mix, corruption=0.6)
+    # Separate generators keep these choices from affecting the rest of the plan. Their names are part of the seed.
+    rand_batches = make_rng(cluster_seed, "series").random
+    batch_share = (0.0, 0.05, 0.3, 0.8)[int(rand_batches() * 4)]
+    if APPLICATIONS[config.application].state_machine().op_batch_type is None:
+        batch_share = 0.0
+    plan = RunPlan(
+        engine=config.engine,
+        application=config.application,
         nodes=nodes,
         settings=settings,
-        snapshot_every=(15, 40, 100, 100_000)[int(rand() * 4)],
-        latency_ms=(low, low + int(rand() * 8)),
+        snapshot_interval_slots=(15, 40, 100, 100_000)[int(rand() * 4)],
+        latency_ms=(min_latency_ms, min_latency_ms + int(rand() * 8)),
         clients=clients,
-        habits=Habits(
+        profile=WorkloadProfile(
             requests=requests // clients,
-            # With one slot at a time, more than this would wait longer than clients have patience.
+            # With alpha = 1, more concurrent requests would queue for longer than the client timeout.
             outstanding=min((1, 1, 4, 16)[int(rand() * 4)], 4 if alpha == 1 else 16),
             think_ms=10 + int(rand() * 90),
             timeout_ms=300 + int(rand() * 500),
             accounts=2 + int(rand() * 8),
-            series_share=series_share,
-            # With few slots at a time long series would fill them for longer than clients have patience.
-            series_length_max=20 if alpha > 1 else 4,
-            own_share=0.0 if subject.has_leader else (0.0, 0.5, 0.9, 1.0)[int(rand() * 4)],
-            give_up_share=(0.03, 0.03, 0.3)[int(rand() * 3)],
-            hasty_share=0.3,
-            takes_old=True,
+            batch_share=batch_share,
+            # With alpha = 1, a long batch would block the log for longer than the client timeout.
+            batch_size_max=20 if alpha > 1 else 4,
+            private_key_share=0.0 if adapter.has_leader else (0.0, 0.5, 0.9, 1.0)[int(rand() * 4)],
+            restart_share=(0.03, 0.03, 0.3)[int(rand() * 3)],
+            short_timeout_share=0.3,
+            allow_stale_reads=True,
         ),
         mix=mix,
-        pause_ms=50 + int(rand() * 350),
+        fault_interval_ms=50 + int(rand() * 350),
         duration_ms=1500 + int(rand() * 1500),
-        session_expiry=(40, 10_000_000, 10_000_000)[int(rand() * 3)],
-        limits=small(
+        session_ttl_slots=(40, 10_000_000, 10_000_000)[int(rand() * 3)],
+        limits=make_reduced_limits(
             sessions_per_shard=(1, 64, 64, 64)[int(rand() * 4)],
-            slots_kept=(0, 10, 40, 10_000)[int(rand() * 4)],
+            log_retention_slots=(0, 10, 40, 10_000)[int(rand() * 4)],
             run_bytes=(60, 200, 2**20, 2**20)[int(rand() * 4)],
             catch_up_bytes=(60, 300, 2**20)[int(rand() * 3)],
-            slots_behind=(15, 60, 10_000)[int(rand() * 3)],
+            candidate_lag_slots=(15, 60, 10_000)[int(rand() * 3)],
             decisions_buffered=(2 * alpha, 100_000, 100_000)[int(rand() * 3)],
-            piece_bytes=(40, 400)[int(rand() * 2)],
+            chunk_bytes=(40, 400)[int(rand() * 2)],
             truncate_rows=(4, 16)[int(rand() * 2)],
             proposals=(100, 100_000, 100_000, 100_000)[int(rand() * 4)],
             writes_queued_bytes=(2000, 2**27, 2**27, 2**27)[int(rand() * 4)],
         ),
-        reads_take_slots=rand() < 0.2,
-        has_life=stream_of(cluster_seed, "has life").random() < 0.2,
+        reads_use_log=rand() < 0.2,
+        has_maintenance=make_rng(cluster_seed, "has life").random() < 0.2,
     )
-    rand_prices = stream_of(cluster_seed, "prices").random
-    prices = {
-        "price_at_once": (1, 5, 20, 1024)[int(rand_prices() * 4)],
-        "price_open": (20, 4096)[int(rand_prices() * 2)],
-        "state_mib": (0.0003, 0.001, 512, 512)[int(rand_prices() * 4)],
-        "sessions_visited": (3, 8192)[int(rand_prices() * 2)],
+    rand_costs = make_rng(cluster_seed, "prices").random
+    cost_limits = {
+        "apply_cost_per_turn": (1, 5, 20, 1024)[int(rand_costs() * 4)],
+        "inflight_cost": (20, 4096)[int(rand_costs() * 2)],
+        "state_quota_mib": (0.0003, 0.001, 512, 512)[int(rand_costs() * 4)],
+        "sessions_per_barrier": (3, 8192)[int(rand_costs() * 2)],
     }
-    plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **prices))
-    if stream_of(cluster_seed, "answers").random() < 0.25:
+    plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **cost_limits))
+    if make_rng(cluster_seed, "answers").random() < 0.25:
         plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, session_bytes=100))
-    if stream_of(cluster_seed, "room").random() < 0.3:
-        plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **SMALL_ROOM))
-    if stream_of(cluster_seed, "frames").random() < 0.25:
+    if make_rng(cluster_seed, "room").random() < 0.3:
+        plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **SMALL_BUFFERS))
+    if make_rng(cluster_seed, "frames").random() < 0.25:
         plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **SMALL_FRAMES))
     return plan
 
 
-def run_seed(seed: int, trace: Trace | None = None, plan: Plan | None = None, world: World = MULTIPAXOS_BANK) -> Run:
-    """Run one seed and report; what goes wrong in the cluster is not raised. `plan`: another than the seed's own."""
-    plan = plan or draw_plan(seed, world)
-    run = Run(seed, nodes=plan.nodes)
-    cluster = Cluster(
+def run_seed(
+    seed: int, trace: Trace | None = None, plan: RunPlan | None = None, config: SimConfig = DEFAULT_CONFIG
+) -> RunResult:
+    """Run one seed and return the result, including any failure. `plan` overrides the seed's own plan."""
+    plan = plan or generate_plan(seed, config)
+    run = RunResult(seed, nodes=plan.nodes)
+    cluster = SimCluster(
         seed,
         nodes=plan.nodes,
         engine=plan.engine,
         application=plan.application,
         settings=plan.settings,
-        snapshot_every=plan.snapshot_every,
-        session_expiry=plan.session_expiry,
+        snapshot_interval_slots=plan.snapshot_interval_slots,
+        session_ttl_slots=plan.session_ttl_slots,
         latency_ms=plan.latency_ms,
-        self_check_every=SELF_CHECK_EVERY,
-        reads_take_slots=plan.reads_take_slots,
+        self_check_interval=SELF_CHECK_INTERVAL,
+        reads_use_log=plan.reads_use_log,
         limits=plan.limits,
         trace=trace,
     )
     try:
         cluster.start()
-        if cluster.stream("beginning").random() < 0.8:  # else clients and faults come while it begins
-            cluster.run_until(cluster.serves, 2000, "a new cluster begins")
-        cluster.add_clients(plan.clients, plan.habits)
+        if cluster.make_rng("beginning").random() < 0.8:  # Otherwise clients and faults overlap with the bootstrap.
+            cluster.run_until(cluster.is_serving, 2000, "the cluster bootstraps")
+        cluster.add_clients(plan.clients, plan.profile)
         for rule in plan.rules:
             cluster.add_rule(rule)
         until_ms = cluster.scheduler.now_ms + plan.duration_ms
-        nemesis = Nemesis(cluster, plan.mix, cluster.stream("nemesis"), plan.pause_ms, until_ms)
-        if plan.has_life:
-            Nemesis(cluster, LIFE, cluster.stream("life"), 100, until_ms)
+        nemesis = Nemesis(cluster, plan.mix, cluster.make_rng("nemesis"), plan.fault_interval_ms, until_ms)
+        if plan.has_maintenance:
+            Nemesis(cluster, MAINTENANCE_MIX, cluster.make_rng("life"), 100, until_ms)
         cluster.run(plan.duration_ms)
         run.faults = nemesis.faults
         run.settled_ms = cluster.finish()
-        if seed % SEARCH_EVERY == 0 and cluster.model.application.format == NEWEST:  # it knows no other
-            history = parts_of_series(cluster.history, cluster.workload.application().series_type)
-            search_order(history, cluster.workload.checker())
-    except OutputError:  # nobody reads the trace any more
+        # The checker's model does not cover the hypothetical next format.
+        if seed % SEARCH_INTERVAL == 0 and cluster.model.application.format == LATEST_FORMAT:
+            history = expand_batches(cluster.history, cluster.workload.make_application().op_batch_type)
+            search_order(history, cluster.workload.get_checker_model())
+    except OutputError:  # The trace output was closed.
         raise
-    except Exception as error:  # whatever it is, it belongs to this seed
-        run.error = str(error) if isinstance(error, Violation) else f"CRASH: {error!r}"
-        run.where = traceback.format_exc()
+    except Exception as error:  # Report any exception as a failure of this seed.
+        run.error = str(error) if isinstance(error, InvariantError) else f"crash: {error!r}"
+        run.violation = Violation.from_exception(error)
+        run.traceback = traceback.format_exc()
     run.slots = len(cluster.model.results)
     run.events = cluster.scheduler.events
     run.leader_changes = cluster.leader_changes()
@@ -237,8 +254,8 @@ def run_seed(seed: int, trace: Trace | None = None, plan: Plan | None = None, wo
     return run
 
 
-class Summary(msgspec.Struct):
-    """A swarm so far."""
+class SwarmSummary(msgspec.Struct):
+    """Aggregate statistics of the runs so far."""
 
     runs: int = 0
     slots: int = 0
@@ -249,10 +266,10 @@ class Summary(msgspec.Struct):
     settled_max_ms: int = 0
     settled_max_seed: int = 0
     seconds: float = 0.0
-    failures: list[Run] = []
+    failures: list[RunResult] = []
 
-    def add(self, run: Run) -> None:
-        """Count one run."""
+    def add(self, run: RunResult) -> None:
+        """Add one run to the totals."""
         self.runs += 1
         self.slots += run.slots
         self.events += run.events
@@ -264,8 +281,8 @@ class Summary(msgspec.Struct):
         if run.error:
             self.failures.append(run)
 
-    def text(self) -> str:
-        """One line for people."""
+    def format(self) -> str:
+        """Format the totals on one line."""
         rate = self.runs / self.seconds if self.seconds else 0.0
         return (
             f"{self.runs} seeds, {len(self.failures)} failed, {rate:.1f} seeds/s, {self.slots} slots, "
@@ -278,14 +295,14 @@ class Summary(msgspec.Struct):
 def run_swarm(
     seeds: range,
     jobs: int,
-    on_run: Callable[[Run, Summary], None] | None = None,
+    on_run: Callable[[RunResult, SwarmSummary], None] | None = None,
     failures_max: int = 10,
-    world: World = MULTIPAXOS_BANK,
-) -> Summary:
-    """Run all seeds on `jobs` processes; give up after `failures_max` failures."""
-    summary = Summary()
+    config: SimConfig = DEFAULT_CONFIG,
+) -> SwarmSummary:
+    """Run the seeds on `jobs` processes, stopping after `failures_max` failures."""
+    summary = SwarmSummary()
     start = time.perf_counter()
-    for run in _runs(seeds, jobs, world):
+    for run in _run_seeds(seeds, jobs, config):
         summary.add(run)
         summary.seconds = time.perf_counter() - start
         if on_run is not None:
@@ -295,19 +312,19 @@ def run_swarm(
     return summary
 
 
-def _runs(seeds: range, jobs: int, world: World) -> Iterator[Run]:
-    run = partial(run_seed, world=world)
+def _run_seeds(seeds: range, jobs: int, config: SimConfig) -> Iterator[RunResult]:
+    run = partial(run_seed, config=config)
     if jobs == 1:
         yield from map(run, seeds)
         return
-    with workers(jobs) as pool:
+    with make_worker_pool(jobs) as pool:
         yield from pool.imap(run, seeds, chunksize=8)
 
 
-def workers(count: int) -> Pool:
-    """Processes that run what runs here, also where something is replaced. Ctrl-C reaches only this one."""
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+def make_worker_pool(count: int) -> Pool:
+    """Create a pool of forked workers, which inherit any active patches and do not receive SIGINT."""
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     try:
         return multiprocessing.get_context("fork").Pool(count)
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)

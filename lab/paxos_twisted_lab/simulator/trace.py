@@ -1,34 +1,41 @@
-"""The record of a run: one line an event, hashed, and kept or printed when somebody reads along."""
+"""The raw trace of a simulation run, with one line per event."""
 
 import hashlib
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from paxos_twisted.observability.trace_types import Line
+from paxos_twisted.observability.trace_types import TraceLine
 
 if TYPE_CHECKING:
     from paxos_twisted_lab.simulator.recorder import Recorder
 
 
 class Trace:
-    """Takes lines. Two runs of one seed give the same digest, in any process and under any hash seed."""
+    """Collector that hashes trace lines. A seed gives the same digest in any process and under any hash seed."""
 
     def __init__(
         self,
-        kept_max: int = 200,
+        tail_length: int = 200,
         listener: Callable[[str], None] | None = None,
-        tell: Callable[[Line], object] | None = None,
-        film: "Recorder | None" = None,
+        on_line: Callable[[TraceLine], object] | None = None,
+        recorder: "Recorder | None" = None,
     ) -> None:
-        """`listener` takes every line, `tell` the same run in sentences, `film` all that a film shows."""
-        self.tail: deque[str] = deque(maxlen=kept_max)
-        """The newest lines, for the report of a failure."""
+        """Create an empty trace.
+
+        Args:
+            tail_length: The number of recent lines to retain.
+            listener: Receives every raw line.
+            on_line: Receives the human-readable message trace.
+            recorder: Records the run for replay. It takes precedence over `on_line`.
+        """
+        self.tail: deque[str] = deque(maxlen=tail_length)
+        """The most recent lines, for failure reports."""
         self.lines = 0
         self._hash = hashlib.sha256()
         self._listener = listener
-        self.tell = tell
-        self.film = film
+        self.on_line = on_line
+        self.recorder = recorder
 
     def add(self, now_ms: int, line: str) -> None:
         """Record `line` at virtual time `now_ms`."""
@@ -41,5 +48,5 @@ class Trace:
             self._listener(text)
 
     def digest(self) -> str:
-        """SHA-256 over all lines so far."""
+        """Return the SHA-256 digest of all lines so far."""
         return self._hash.hexdigest()

@@ -1,260 +1,278 @@
-"""Of all lines of a run that went wrong, the few that explain it."""
+"""Selection of the few trace lines that explain a violation."""
 
-import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
 from msgspec.structs import replace
 
-from paxos_twisted.observability.recording import Film, Message
-from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, Line
+from paxos_twisted.observability.recording import RecordedMessage, Recording
+from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, TraceLine, Transition
+from paxos_twisted_lab.simulator.invariants import Violation
 
 STEPS_MAX: Final = 24
-"""People do not read more. A film tells each in one sentence, after two that begin it and before four that end it."""
+"""The maximum number of steps. With its introduction and conclusion, a counterexample has at most 30 sentences."""
 
-LAST: Final = 4
-"""Lines at the end that are told if an error names neither slot nor round."""
+TAIL_LINES: Final = 4
+"""The number of final lines to show if the violation has no slot or round."""
 
-LATE_MS: Final = 50
-"""A message that takes longer is called late."""
+DELAY_THRESHOLD_MS: Final = 50
+"""The latency above which a message is marked as delayed."""
 
-LOST_MS: Final = 2
-"""A message that was sent so shortly before the end may still be on its way."""
+IN_FLIGHT_MS: Final = 2
+"""A message sent this close to the end of the run may still be in flight, so it is not marked as lost."""
 
-ALIKE_MAX: Final = 3
-"""Where the cluster stands still, a node is shown to say the same thing so often, with other numbers."""
+RETRIES_SHOWN_MAX: Final = 3
+"""For a liveness violation, the number of messages shown per sender, receivers and type."""
 
-RIGHTS_MAX: Final = 10
-"""Of the changes of users only the last ones are told."""
+USER_CHANGES_MAX: Final = 10
+"""The number of most recent user changes to show."""
 
-TURNS: Final = ("refused", "forgotten", "SnapshotOffer")
-"""Kinds of lines that matter whatever slot goes wrong."""
+CONTEXT_KINDS: Final = (FAULT, CHANGE, "refused", "fenced", "SnapshotOffer")
+"""Line kinds that are relevant to any violation."""
 
-IDLE: Final = ("link_up", "link_lost", "link_refused", "joined", "promised")
-"""Kinds of lines that explain nothing."""
+NOISE_KINDS: Final = ("link_up", "link_lost", "link_refused", "joined", "promised")
+"""Line kinds that are never shown."""
 
-BACK: Final = re.compile(r"^starts$|^thaws$|\bagain\b")
-RETURN: Final = re.compile(rf"{BACK.pattern}|change is decided")
-ROUND: Final = re.compile(r"round (\d+)")
-VERSION: Final = re.compile(r"^(gets|goes back to) the .*version")
-LINK: Final = re.compile(r"can (no longer )?reach node (\d+)")
-CUT: Final = re.compile(r"can (no longer )?reach node|is cut off from")
-RIGHTS: Final = re.compile(r"is asked to (give|remove|log out) ")
-LEAVES: Final = re.compile(r"^stops: .* the members are")
+RECOVERIES: Final = (Transition.STARTED, Transition.RESUMED, Transition.LINK_HEALED)
+LINK_CHANGES: Final = (Transition.LINK_CUT, Transition.LINK_HEALED)
 
 
-def slots_in(error: str) -> list[str]:
-    """The slots or instances that an error is about."""
-    places = re.findall(r"slot (\d+)|instance \((\d+, \d+)\)", error.partition(" [")[0])
-    return [slot or instance.replace(", ", ".") for slot, instance in places]
+def format_nodes(nodes: Iterable[int]) -> str:
+    """Format node IDs as "node 1" or "nodes 1, 2 and 3"."""
+    *leading, last = map(str, sorted(nodes))
+    return f"nodes {', '.join(leading)} and {last}" if leading else f"node {last}"
 
 
-def listed(nodes: Iterable[int]) -> str:
-    """As in "nodes 1, 2 and 3"."""
-    *first, last = map(str, sorted(nodes))
-    return f"nodes {', '.join(first)} and {last}" if first else f"node {last}"
+def narrow_description(message: TraceLine | RecordedMessage, proposals: Sequence[tuple[int, int, str]]) -> str:
+    """Describe a multi-slot Accept or Learn by its one failing slot. Other descriptions are unchanged.
+
+    Args:
+        message: The traced or recorded message.
+        proposals: (slot, round, description) for each proposal in a failing slot.
+    """
+    matches = [
+        (slot, value)
+        for slot, rnd, value in proposals
+        if rnd == message.rnd and 0 <= slot - message.slot < message.count
+    ]
+    if message.kind not in ("Accept", "Learn") or message.count <= 1 or len(matches) != 1:
+        return message.text
+    slot, value = matches[0]
+    action = f'proposes "{value}"' if message.kind == "Accept" else "votes"
+    return f"{action} in slot {slot}, round {message.rnd}"
 
 
-def narrowed(text: str, proposals: Sequence[tuple[int, int, str]]) -> str:
-    """A sentence about a run of slots names its first command. If one of them goes wrong, it is told of that one alone.
-    `proposals`: (slot, round, value) of the slots that go wrong."""
-    found = re.search(r"^(Vote for .* in |I have voted in )slots (\d+) to (\d+), round (\d+)", text)
-    if not found:
-        return text
-    first, last, rnd = map(int, found.groups()[1:])
-    match [(slot, value) for slot, its, value in proposals if its == rnd and first <= slot <= last]:
-        case [(slot, value)]:
-            what = f'Vote for "{value}" in ' if text.startswith("Vote") else found[1]
-            return f"{what}slot {slot}, round {rnd}{text[found.end() :]}"
-    return text
+def select_relevant_lines(lines: Sequence[TraceLine], recording: Recording, violation: Violation) -> list[TraceLine]:
+    """Return the faults, the elections, and the messages about the violation's slots (or, if none, its rounds)."""
+    slots, rounds, invariant = violation.slots, violation.rounds, violation.invariant
 
-
-def explaining(lines: Sequence[Line], film: Film, error: str) -> list[Line]:
-    """What is done to the nodes, who leads, and what they say of the slots that go wrong, or else of the rounds."""
-    slots = slots_in(error)
-    rounds = {
-        one for found in re.findall(r"round (\d+)|from (\d+) to (-?\d+)", error.partition(" [")[0]) for one in found
-    }
-
-    def is_topic(line: Line) -> bool:
+    def is_evidence(line: TraceLine) -> bool:
         if line.kind == READ:
-            return any(name in error for name in line.clients)
+            return violation.request in line.clients
         if slots:
-            return any(map(line.is_about, slots))
+            return any(map(line.covers_slot, slots))
         if rounds:
-            return not rounds.isdisjoint(ROUND.findall(line.text))
-        return line.is_open or (not error.startswith(("LIV", "STORY")) and line in lines[-LAST:])
+            return any(rnd >= 0 and rnd in rounds for rnd in (line.rnd, *line.vote_rounds))
+        return line.is_open_ended or (invariant not in ("liveness", "scenario") and line in lines[-TAIL_LINES:])
 
-    def is_frame(line: Line) -> bool:
-        return line.kind in (FAULT, CHANGE, *TURNS) or line.text.startswith("leads")
+    def is_direct_evidence(line: TraceLine) -> bool:
+        return is_evidence(line) and not line.is_open_ended
 
-    if error.startswith("LIN"):  # it is found when the run has long gone on
-        ends = [at for kind in (READ, DECIDED) for at, line in enumerate(lines) if line.kind == kind and is_topic(line)]
+    if invariant == "linearizability":  # This is detected only at the end of the run, so cut off the remainder.
+        ends = [
+            index
+            for kind in (READ, DECIDED)
+            for index, line in enumerate(lines)
+            if line.kind == kind and is_evidence(line)
+        ]
         lines = lines[: ends[0] + 1] if ends else lines
-    if film.engine == "multipaxos" and error.startswith("AGR") and slots:
-        lines = sorted([*_untold_votes(lines, film, slots[0]), *lines], key=lambda line: line.time_ns)
-    chosen = _with_fates((line for line in _with_leavers(lines) if is_topic(line) or is_frame(line)), film)
-    told = list(_once(_with_whole_cuts(chosen), is_about_rounds=bool(rounds) and not slots))
-    told = list(_without_echoes(_leaders_first(_without_what_passes(told, error, is_topic)), error))
-    steps = steps_of(next(same) for _, same in groupby(told, lambda line: (line.node, line.to, line.text)))
-    begin = next((at for at, (line, *_) in enumerate(steps) if slots and is_topic(line) and not line.is_open), 0)
+    if recording.engine == "multipaxos" and invariant == "agreement" and slots:
+        lines = sorted([*_find_unreported_votes(lines, recording, slots[0]), *lines], key=lambda line: line.time_ns)
+    selected = [line for line in _merge_removals(lines) if is_evidence(line) or _is_context(line)]
+    selected, delayed = _annotate_delivery(selected, recording)
+    selected = list(_drop_repeats(_merge_link_changes(selected), by_round=bool(rounds) and not slots))
+    selected = _put_elections_first(_drop_superseded(selected, violation, is_direct_evidence, delayed))
+    steps = group_steps(_drop_adjacent_duplicates(_limit_similar(selected, invariant)))
+    start = next((index for index, step in enumerate(steps) if slots and is_direct_evidence(step[0])), 0)
 
-    def weight(at: int) -> tuple[int, int]:
-        line = steps[at][0]
-        if is_topic(line) and not line.is_open:
-            return 3, at
-        if CUT.match(line.text):  # a message that is lost says so itself
-            return -1, at
-        return (2 if line.kind == CHANGE or (slots and at >= begin and is_frame(line)) else int(at >= begin)), at
+    def rank(index: int) -> tuple[int, int]:
+        line = steps[index][0]
+        if is_direct_evidence(line):
+            return 3, index
+        if line.transition in LINK_CHANGES:  # Lost messages are already annotated.
+            return -1, index
+        if line.kind == CHANGE or (slots and index >= start and _is_context(line)):
+            return 2, index
+        return int(index >= start), index
 
-    told = [line for at in sorted(sorted(range(len(steps)), key=weight)[-STEPS_MAX:]) for line in steps[at]]
-    told = [next(same) for _, same in groupby(told, lambda line: (line.node, line.to, line.text))]
-    while told and told[0].kind == FAULT and BACK.search(told[0].text):
-        del told[0]
-    return told
+    top_steps = sorted(sorted(range(len(steps)), key=rank)[-STEPS_MAX:])
+    selected = _drop_adjacent_duplicates(line for index in top_steps for line in steps[index])
+    while selected and selected[0].transition in RECOVERIES:
+        del selected[0]
+    return selected
 
 
-def steps_of(lines: Iterable[Line]) -> list[list[Line]]:
-    """What several nodes do one after the other is one step."""
-    steps: list[list[Line]] = []
+def group_steps(lines: Iterable[TraceLine]) -> list[list[TraceLine]]:
+    """Group consecutive lines in which different nodes perform the same action."""
+    steps: list[list[TraceLine]] = []
     for line in lines:
         step = steps[-1] if steps else []
-        if step and all((one.to, one.text) == (line.to, line.text) and one.node != line.node for one in step):
+        if step and all((other.to, other.text) == (line.to, line.text) and other.node != line.node for other in step):
             step.append(line)
         else:
             steps.append([line])
     return steps
 
 
-def _without_what_passes(lines: Sequence[Line], error: str, is_topic: Callable[[Line], bool]) -> Iterator[Line]:
-    """Without phase 1 where it only makes a leader, and without what is over before the story begins."""
-    begin = next((at for at, line in enumerate(lines) if is_topic(line) and not line.is_open), len(lines))
-    leads = [at for at in range(begin) if lines[at].text.startswith("leads")]
-    old = min(leads[-2:], default=0)  # the leader before the one with whom the story begins
-    late = [at for at in range(begin) if lines[at].is_open and lines[at].text.endswith("ms later.")]
-    is_about_words = error.startswith(("ONE", "PRO"))  # a node goes back on something that it has said long ago
-    for at, line in enumerate(lines):
-        later = [one for one in lines[at:begin] if one.node == line.node]
-        if line.is_open:
-            is_needed = error.startswith(("AGR", "LIV")) or (error.startswith("LIN") and "have voted" in line.text)
-            is_over = bool(leads) and (at < old or ROUND.findall(line.text)[:1] == ROUND.findall(lines[old].text))
-            is_told = is_about_words or (is_needed and (not is_over or at in late[-1:]))
-        elif is_about_words or at >= begin or not slots_in(error):
-            is_told = True
+def _is_context(line: TraceLine) -> bool:
+    return line.kind in CONTEXT_KINDS or line.transition is Transition.ELECTED
+
+
+def _drop_adjacent_duplicates(lines: Iterable[TraceLine]) -> list[TraceLine]:
+    return [next(group) for _, group in groupby(lines, lambda line: (line.node, line.to, line.text))]
+
+
+def _drop_superseded(
+    lines: Sequence[TraceLine],
+    violation: Violation,
+    is_direct_evidence: Callable[[TraceLine], bool],
+    delayed: Container[TraceLine],
+) -> Iterator[TraceLine]:
+    """Drop routine phase 1 messages, and faults and elections that were superseded before the first evidence."""
+    invariant = violation.invariant
+    start = next((index for index, line in enumerate(lines) if is_direct_evidence(line)), len(lines))
+    elections = [index for index in range(start) if lines[index].transition is Transition.ELECTED]
+    previous_election = min(elections[-2:], default=0)
+    delayed_phase1 = [index for index in range(start) if lines[index].is_open_ended and lines[index] in delayed]
+    needs_history = invariant in ("uniqueness", "promise-integrity")  # The contradicted message may be much older.
+    for index, line in enumerate(lines):
+        following = [other for other in lines[index:start] if other.node == line.node]
+        if line.is_open_ended:
+            is_needed = invariant in ("agreement", "liveness") or (
+                invariant == "linearizability" and bool(line.vote_rounds)
+            )
+            is_superseded = bool(elections) and (index < previous_election or line.rnd == lines[previous_election].rnd)
+            keep = needs_history or (is_needed and (not is_superseded or index in delayed_phase1[-1:]))
+        elif needs_history or index >= start or not violation.slots:
+            keep = True
         elif line.kind == FAULT:
-            is_told = not any(one.kind == FAULT and BACK.search(one.text) for one in later)
-        elif VERSION.search(line.text):
-            is_told = not any(VERSION.search(one.text) for one in later[1:])
+            keep = not any(other.transition in RECOVERIES for other in following)
+        elif line.transition is Transition.VERSION_CHANGED:
+            keep = not any(other.transition is Transition.VERSION_CHANGED for other in following[1:])
         else:
-            is_told = at not in leads[:-1]
-        if is_told and line.kind not in IDLE:
+            keep = index not in elections[:-1]
+        if keep and line.kind not in NOISE_KINDS:
             yield line
 
 
-def _leaders_first(lines: Iterable[Line]) -> list[Line]:
-    """A new leader asks for votes before it says that it leads. People expect it the other way round."""
-    told: list[Line] = []
+def _put_elections_first(lines: Iterable[TraceLine]) -> list[TraceLine]:
+    """Move each election before the Accepts that the new leader sent at the same instant."""
+    ordered: list[TraceLine] = []
     for line in lines:
-        at = len(told)
-        while at and line.text.startswith("leads") and (told[at - 1].kind, told[at - 1].node) == ("Accept", line.node):
-            at -= 1
-        told.insert(at if at == len(told) or told[at].time_ns == line.time_ns else len(told), line)
-    return told
+        index = len(ordered)
+        if line.transition is Transition.ELECTED:
+            while index and (ordered[index - 1].kind, ordered[index - 1].node) == ("Accept", line.node):
+                index -= 1
+        is_simultaneous = index < len(ordered) and ordered[index].time_ns == line.time_ns
+        ordered.insert(index if is_simultaneous else len(ordered), line)
+    return ordered
 
 
-def _with_leavers(lines: Sequence[Line]) -> Iterator[Line]:
-    """A node that is no member any more is shut out like one that has lost its disk. One sentence tells that."""
-    leavers = {line.node for line in lines if LEAVES.match(line.text)}
+def _merge_removals(lines: Sequence[TraceLine]) -> Iterator[TraceLine]:
+    """Replace the fencing of a removed member, which would suggest a lost disk, with a single line."""
+    removed = {line.node for line in lines if line.transition is Transition.REMOVED}
     for line in lines:
-        if LEAVES.match(line.text):
-            yield replace(line, text="is no member any more, and stops")
-        elif not (line.kind == "forgotten" and line.node in leavers) and not (
-            line.kind == "refused" and any(f"node {node}," in line.text for node in leavers)
-        ):
+        fenced_node = {"fenced": line.node, "refused": line.peer}.get(line.kind)
+        if line.transition is Transition.REMOVED:
+            yield replace(line, text="stops because it is no longer a member")
+        elif fenced_node not in removed:
             yield line
 
 
-def _without_echoes(lines: Sequence[Line], error: str) -> Iterator[Line]:
-    """One node that applies a slot stands for all, unless they differ. And what goes on and on is told a few times."""
-    said: Counter[object] = Counter()
-    gist: object
-    old = [line for line in lines if RIGHTS.match(line.text)][:-RIGHTS_MAX]
-    for line in (line for line in lines if line not in old):
-        if line.kind == DECIDED and not error.startswith(("EQ", "EX")):
-            gist, times = (line.replica, line.slot, line.count), 1
-        elif line.to and error.startswith("LIV"):
-            gist, times = (line.node, line.to, re.sub(r"\d+", "", line.text)), ALIKE_MAX
+def _limit_similar(lines: Sequence[TraceLine], invariant: str) -> Iterator[TraceLine]:
+    """Show each decision once unless the replicas diverged, and limit retries and user changes."""
+    counts: Counter[object] = Counter()
+    key: object
+    old_changes = [line for line in lines if line.transition is Transition.USER_CHANGE][:-USER_CHANGES_MAX]
+    for line in (line for line in lines if line not in old_changes):
+        if line.kind == DECIDED and invariant not in ("state-equality", "execution-order"):
+            key, limit = (line.replica, line.slot, line.count), 1
+        elif line.to and invariant == "liveness":
+            key, limit = (line.node, line.to, line.kind), RETRIES_SHOWN_MAX
         else:
             yield line
             continue
-        said[gist] += 1
-        if said[gist] <= times:
+        counts[key] += 1
+        if counts[key] <= limit:
             yield line
 
 
-def _untold_votes(lines: Sequence[Line], film: Film, slot: str) -> Iterator[Line]:
-    """The votes in a slot of which no Learn tells: that of a proposer, or one for a dead node. They count, too."""
-    learns = [line for line in lines if line.kind == "Learn" and line.is_about(slot)]
-    for vote in film.votes:
-        is_told = any(line.node == vote.node and f"round {vote.rnd}." in line.text for line in learns)
-        if not is_told and vote.slot <= int(slot) < vote.slot + vote.count:
+def _find_unreported_votes(lines: Sequence[TraceLine], recording: Recording, slot: str) -> Iterator[TraceLine]:
+    """Yield a line for each durable vote that has no Learn, such as a proposer's own vote."""
+    reported = {(line.node, line.rnd) for line in lines if line.kind == "Learn" and line.covers_slot(slot)}
+    for vote in recording.votes:
+        if (vote.node, vote.rnd) not in reported and vote.slot <= int(slot) < vote.slot + vote.count:
             text = f"votes in slot {slot}, round {vote.rnd}"
-            yield Line(vote.time_ms * 1_000_000, vote.node, "voted", text, slot=int(slot), count=1)
+            yield TraceLine(vote.time_ms * 1_000_000, vote.node, "voted", text, slot=int(slot), count=1, rnd=vote.rnd)
 
 
-def _with_fates(lines: Iterable[Line], film: Film) -> Iterator[Line]:
-    """Messages that do not arrive, or late, say so."""
-    sent: dict[tuple[int, int, str], list[Message]] = defaultdict(list)
-    for message in film.messages:
+def _annotate_delivery(lines: Iterable[TraceLine], recording: Recording) -> tuple[list[TraceLine], set[TraceLine]]:
+    """Append a note to each lost or delayed message. Return all lines, and the subset that was delayed."""
+    sent: dict[tuple[int, int, str], list[RecordedMessage]] = defaultdict(list)
+    for message in recording.messages:
         sent[message.sent_ms, message.src, message.text].append(message)
+    annotated, delayed = [], set()
     for line in lines:
-        copies = [one for one in sent[line.time_ms, line.node, line.text] if one.dst in line.to]
-        lost = {one.dst for one in copies if one.is_lost and one.sent_ms + LOST_MS <= film.end_ms}
-        fate = ""
-        if lost:
-            fate = " Nobody hears this." if len(lost) == len(line.to) else f" This does not reach {listed(lost)}."
-        elif (took_ms := min((one.took_ms for one in copies), default=0)) > LATE_MS:
-            fate = f" This arrives {took_ms} ms later."
-        yield replace(line, text=line.text + fate)
+        copies = [message for message in sent[line.time_ms, line.node, line.text] if message.dst in line.to]
+        missed = {copy.dst for copy in copies if copy.is_lost and copy.sent_ms + IN_FLIGHT_MS <= recording.end_ms}
+        if missed:
+            outcome = "is lost" if len(missed) == len(line.to) else f"does not reach {format_nodes(missed)}"
+            annotated.append(replace(line, text=f"{line.text}; the message {outcome}"))
+        elif (latency_ms := min((copy.latency_ms for copy in copies), default=0)) > DELAY_THRESHOLD_MS:
+            annotated.append(replace(line, text=f"{line.text}; the message is delayed by {latency_ms} ms"))
+            delayed.add(annotated[-1])
+        else:
+            annotated.append(line)
+    return annotated, delayed
 
 
-def _with_whole_cuts(lines: Iterable[Line]) -> Iterator[Line]:
-    """One sentence for the links of a node that are cut, or mended, in one moment."""
-    for (_, how), group in groupby(lines, lambda line: (line.time_ns, (link := LINK.match(line.text)) and link[0][:6])):
-        if not how:
+def _merge_link_changes(lines: Iterable[TraceLine]) -> Iterator[TraceLine]:
+    """Combine the links of a node that are cut or healed simultaneously into one line."""
+    for (_, transition), group in groupby(lines, lambda line: (line.time_ns, line.transition)):
+        if transition not in LINK_CHANGES:
             yield from group
             continue
-        links = {(line.node, int(LINK.findall(line.text)[0][1])): line for line in group}
+        links = {(line.node, line.peer): line for line in group}
         while links:
             sources = [src for src, _ in links]
             node = max(sources, key=sources.count)
             peers = [dst for src, dst in links if src == node]
             line, is_mutual = links[node, peers[0]], all((peer, node) in links for peer in peers)
-            links = {
-                link: one
-                for link, one in links.items()
-                if link[0] != node and not (is_mutual and link[1] == node and link[0] in peers)
-            }
-            text = re.sub(r"node \d+", listed(peers), line.text)
-            yield replace(line, text=text.replace("can no longer reach", "is cut off from") if is_mutual else text)
+            for peer in peers:
+                del links[node, peer]
+                if is_mutual:
+                    del links[peer, node]
+            if transition is Transition.LINK_HEALED:
+                action = "is reconnected to"
+            else:
+                action = "is partitioned from" if is_mutual else "can no longer reach"
+            yield replace(line, text=f"{action} {format_nodes(peers)}")
 
 
-def _once(lines: Iterable[Line], *, is_about_rounds: bool) -> Iterator[Line]:
-    """Without what a node repeats. Where only rounds matter, the first slot of a round stands for all."""
-    said: dict[int, set[object]] = defaultdict(set)
-    last: dict[int, str] = {}
+def _drop_repeats(lines: Iterable[TraceLine], *, by_round: bool) -> Iterator[TraceLine]:
+    """Drop lines that a node repeats within an incarnation. With `by_round`, keep one Accept and Learn per round."""
+    seen: dict[int, set[object]] = defaultdict(set)
+    last_text: dict[int, str] = {}
     for line in lines:
-        if last.get(line.node) == line.text:
+        if last_text.get(line.node) == line.text:
             continue
-        last[line.node] = line.text
-        gist: object = line.to, line.text
-        if is_about_rounds and line.kind in ("Accept", "Learn"):
-            gist = line.kind, *re.findall(r"round \d+", line.text)
-        who = 0 if line.kind == "refused" else line.node
-        if line.text == "starts":
-            said[who].clear()
-        if line.kind in (FAULT, CHANGE) or gist not in said[who]:
-            said[who].add(gist)
+        last_text[line.node] = line.text
+        key = (line.kind, line.rnd) if by_round and line.kind in ("Accept", "Learn") else (line.to, line.text)
+        scope = 0 if line.kind == "refused" else line.node  # One peer's rejection stands for all.
+        if line.transition is Transition.STARTED:
+            seen[scope].clear()
+        if line.kind in (FAULT, CHANGE) or key not in seen[scope]:
+            seen[scope].add(key)
             yield line

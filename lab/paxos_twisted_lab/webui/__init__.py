@@ -1,1 +1,1 @@
-"""The page on which people watch a cluster, break it, and play with one that is simulated."""
+"""The web UI server, for observing a local cluster, injecting faults and working through lessons."""

@@ -1,7 +1,7 @@
-"""The bank on the page: three clients, each with a session of its own through the client library.
+"""The web UI's bank view: three clients, each with its own client library session.
 
-A page says {"client": 0, "number": 7, "words": "transfer 1 2 30"}, in the words of `bankclient`. The answer has the
-same number.
+The browser sends `{"client": 0, "id": 7, "command": "transfer 1 2 30"}`, using the command syntax of `bankclient`. The
+reply carries the same ID.
 """
 
 from collections.abc import Coroutine
@@ -12,88 +12,88 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from paxos_twisted.apps.bank.cli import BANK
+from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.state_machine import Bank as Accounts
 from paxos_twisted.common.clock import monotonic_reactor
-from paxos_twisted_client.bank import Bank
-from paxos_twisted_client.cli.command_parser import Form
-from paxos_twisted_client.exceptions import Refused, Unknown
+from paxos_twisted_client.bank import BankClient
+from paxos_twisted_client.cli.command_parser import CommandBuilder
+from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError
 from paxos_twisted_client.factory import Connection, connect
-from paxos_twisted_client.runners import InTwisted
+from paxos_twisted_client.runners import TwistedRunner
 from paxos_twisted_lab.webui.cluster import open_cluster
-from paxos_twisted_lab.webui.server import Session, Tell
+from paxos_twisted_lab.webui.server import Send, ViewSession
 
 CLIENTS: Final = 3
 
 
-class BankPart:
-    """Serves pages with the bank in a folder."""
+class BankView:
+    """Session factory for the bank view of the cluster in a directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
-    def __call__(self, tell: Tell) -> Session:
-        """A page has come.
+    def __call__(self, send: Send) -> ViewSession:
+        """Create a session for a new connection.
 
         Raises:
-            ValueError: there is no bank.
+            ValueError: There is no cluster, or it does not run the bank.
         """
         config = open_cluster(self._directory).config
         if config.shared.application != Accounts.name:
             raise ValueError(
-                f"This cluster runs {config.shared.application}, not a bank. Start one beside it: "
+                f"This cluster runs {config.shared.application}, not the bank. Start a bank cluster with: "
                 "paxoscluster up --dir clusters/bank"
             )
-        return _Visit(config.path, tell)
+        return _BankSession(config.path, send)
 
 
-class _Visit:
-    """One page."""
+class _BankSession:
+    """The bank clients of one browser connection."""
 
     _log = Logger()
 
-    def __init__(self, config: Path, tell: Tell) -> None:
-        self._tell = tell
-        self._open = AsyncExitStack()
-        self._banks: list[Bank[InTwisted]] = []
-        self._begin(self._come([connect(config, "bank") for _ in range(CLIENTS)]))
+    def __init__(self, config: Path, send: Send) -> None:
+        self._send = send
+        self._exit_stack = AsyncExitStack()
+        self._banks: list[BankClient[TwistedRunner]] = []
+        self._spawn(self._connect([connect(config, "bank") for _ in range(CLIENTS)]))
 
-    def hear(self, message: Any) -> None:
-        """See `Session`."""
+    def on_message(self, message: Any) -> None:
         match message:
-            case {"client": int(client), "number": int(number), "words": str(words)} if 0 <= client < len(self._banks):
-                self._begin(self._serve(self._banks[client], number, words))
+            case {"client": int(client), "id": int(request_id), "command": str(command)} if (
+                0 <= client < len(self._banks)
+            ):
+                self._spawn(self._execute(self._banks[client], request_id, command))
             case _:
-                raise ValueError(f"the bank does not understand {message!r}")
+                raise ValueError(f"invalid bank request: {message!r}")
 
-    def end(self) -> None:
-        """See `Session`."""
-        self._tell = lambda message: None
-        self._begin(self._open.aclose())
+    def close(self) -> None:
+        self._send = lambda message: None
+        self._spawn(self._exit_stack.aclose())
 
-    def _begin(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         Deferred.fromCoroutine(work).addErrback(
-            lambda failure: self._log.failure("a client of the bank could not be served", failure)
+            lambda failure: self._log.failure("bank request from the web UI failed", failure)
         )
 
-    async def _come(self, clients: list[Connection[Any, Any, Bank[InTwisted]]]) -> None:
+    async def _connect(self, clients: list[Connection[Any, Any, BankClient[TwistedRunner]]]) -> None:
         for client in clients:
-            self._banks.append(await self._open.enter_async_context(client.within(monotonic_reactor())))
-        self._tell({"clients": len(clients)})
+            self._banks.append(await self._exit_stack.enter_async_context(client.with_reactor(monotonic_reactor())))
+        self._send({"clients": len(clients)})
 
-    async def _serve(self, bank: Bank[InTwisted], number: int, words: str) -> None:
+    async def _execute(self, bank: BankClient[TwistedRunner], request_id: int, command: str) -> None:
         balances: dict[int, int] = {}
         try:
-            form = Form.from_words(BANK, words.split())
-            if missing := form.missing():
-                raise ValueError(f"{form.question(missing)}: say it")
-            op = form.op()
-            result = await bank.ask(op)
-            outcome, text = "done", BANK.say(op, result)
-            told = (result.account, result.balance), (op.to, result.to_balance)
-            balances = {account: balance for account, balance in told if balance is not None}
-        except (Refused, ValueError) as error:
-            outcome, text = "refused", str(error)
-        except Unknown as error:
+            parser = CommandBuilder.from_tokens(BANK_CLI, command.split())
+            if missing := parser.next_missing():
+                raise ValueError(f"missing argument: {parser.get_prompt(missing)}")
+            op = parser.build_op()
+            result = await bank.execute(op)
+            outcome, text = "ok", BANK_CLI.format_result(op, result)
+            reported = (result.account, result.balance), (op.to, result.to_balance)
+            balances = {account: balance for account, balance in reported if balance is not None}
+        except (RejectedError, ValueError) as error:
+            outcome, text = "rejected", str(error)
+        except OutcomeUnknownError as error:
             outcome, text = "unknown", str(error)
-        self._tell({"number": number, "outcome": outcome, "text": text, "balances": balances})
+        self._send({"id": request_id, "outcome": outcome, "text": text, "balances": balances})

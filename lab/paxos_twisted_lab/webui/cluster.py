@@ -1,9 +1,10 @@
-"""The cluster of this machine on the page: what its nodes tell, and orders to break and to mend them.
+"""The web UI's cluster view: live recordings and fault injection for a local cluster.
 
-A page says {"ask": 2, "after": …} to hear what node 2 has noted since, or {"order": "kill", "node": 2}.
+The browser sends `{"poll": 2, "after": …, "id": 7}` to fetch node 2's recent activity, or `{"action": "kill", "node":
+2}` to inject or heal a fault.
 """
 # mypy: disallow-untyped-calls=False
-# (see paxos_twisted.server.web.http)
+# See paxos_twisted.server.web.http.
 
 from collections.abc import Coroutine
 from pathlib import Path
@@ -16,154 +17,157 @@ from twisted.logger import Logger
 from twisted.web.client import Agent, HTTPConnectionPool, ResponseFailed, readBody
 
 from paxos_twisted.admin.admin_client import NodeError, NodeStatus
-from paxos_twisted.admin.ui_actions import MEND, RULES, rules_for, trouble_of
+from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, action_for_rules, rules_for_action
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import ConfigError
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY
-from paxos_twisted.observability.recording import Film
+from paxos_twisted.observability.recording import Recording
 from paxos_twisted_lab.backend import ClusterError
-from paxos_twisted_lab.faults import FREEZE, KILL, MESSAGES, Blow, Fault
-from paxos_twisted_lab.local.backend import Processes
-from paxos_twisted_lab.local.cluster import FROZEN, GONE, LocalCluster
-from paxos_twisted_lab.webui.server import Session, Tell
+from paxos_twisted_lab.faults import KILL, MESSAGE_FAULT, PAUSE, Fault, InjectedFault
+from paxos_twisted_lab.local.backend import LocalBackend
+from paxos_twisted_lab.local.cluster import EXITED, PAUSED, LocalCluster
+from paxos_twisted_lab.webui.server import Send, ViewSession
 
-ORDERS: Final = (KILL, FREEZE, *RULES, MEND)
+ACTIONS: Final = (KILL, PAUSE, *FAULT_RULES, HEAL)
 
 BUSY: Final = "busy"
-"""An order is being carried out."""
+"""The fault state of a node on which an action is in progress."""
 
-SILENT_S: Final = 5.0
-"""A frozen node does not answer."""
+POLL_TIMEOUT_S: Final = 5.0
+"""The timeout for polling a node, which may be paused."""
 
 
-class ClusterPart:
-    """Serves pages that show the cluster in a folder."""
+class ClusterView:
+    """Session factory for the live view of the cluster in a directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._troubles: dict[NodeId, str] = {}  # CUT, SLOW, BUSY: what one does not see at the process
+        # Message faults and BUSY, which the process state does not reveal.
+        self._faults: dict[NodeId, str] = {}
 
-    def __call__(self, tell: Tell) -> Session:
-        """A page has come.
+    def __call__(self, send: Send) -> ViewSession:
+        """Create a session for a new connection.
 
         Raises:
-            ValueError: there is no cluster.
+            ValueError: The cluster cannot be opened.
         """
-        return _Visit(Processes(open_cluster(self._directory)), self._troubles, tell)
+        return _ClusterSession(LocalBackend(open_cluster(self._directory)), self._faults, send)
 
 
 def open_cluster(directory: Path) -> LocalCluster:
-    """The cluster in a folder.
+    """Open the local cluster in `directory`.
 
     Raises:
-        ValueError: there is none. The text says what to do.
+        ValueError: The cluster is missing, misconfigured or closed to anonymous HTTP reads.
     """
     try:
-        cluster = LocalCluster(directory, dies_with_us=False)
+        cluster = LocalCluster(directory, die_with_parent=False)
     except ClusterError:
-        where = "" if directory == Path(LOCAL_DIRECTORY) else f" --dir {directory}"
-        raise ValueError(f"There is no cluster yet. Start one in another terminal: paxoscluster up{where}") from None
+        dir_option = "" if directory == Path(LOCAL_DIRECTORY) else f" --dir {directory}"
+        raise ValueError(
+            f"There is no cluster yet. Start one in another terminal: paxoscluster up{dir_option}"
+        ) from None
     except ConfigError as error:
         raise ValueError(str(error)) from error
-    if cluster.config.is_encrypted and not cluster.config.has_open_pages:
-        raise ValueError(f"This page needs the line `pages: open` in {cluster.config_path}. Or type: paxosctl live")
+    if cluster.config.tls_enabled and not cluster.config.http_anonymous_read:
+        raise ValueError(
+            f"This view requires `http_anonymous_read: true` in {cluster.config_path}. Alternatively, run: paxosctl ui"
+        )
     return cluster
 
 
-class _Visit:
-    """One page."""
+class _ClusterSession:
+    """The cluster view of one browser connection."""
 
     _log = Logger()
 
-    def __init__(self, world: Processes, troubles: dict[NodeId, str], tell: Tell) -> None:
-        self._world = world
-        self._members = world.config.members
-        self._troubles = troubles
-        self._told: dict[NodeId, str] | None = None
-        self._tell = tell
-        self._pool = HTTPConnectionPool(world.clock)
-        self._agent = Agent(world.clock, pool=self._pool)
-        shared = world.config.shared
-        film = Film(shared.cluster, shared.engine, shared.application, self._members, 0)
-        tell({"film": film.packed() | {"live": {node: str(node) for node in self._members}}})
-        self._begin(self._find_rules())
+    def __init__(self, backend: LocalBackend, faults: dict[NodeId, str], send: Send) -> None:
+        self._backend = backend
+        self._members = backend.config.members
+        self._faults = faults
+        self._reported_faults: dict[NodeId, str] | None = None
+        self._send = send
+        self._pool = HTTPConnectionPool(backend.clock)
+        self._agent = Agent(backend.clock, pool=self._pool)
+        shared = backend.config.shared
+        recording = Recording(shared.cluster, shared.engine, shared.application, self._members, 0)
+        send({"recording": recording.pack() | {"live": {node: str(node) for node in self._members}}})
+        self._spawn(self._load_fault_rules())
 
-    def hear(self, message: Any) -> None:
-        """See `Session`."""
+    def on_message(self, message: Any) -> None:
         match message:
-            case {"ask": int(node), "after": int(after), "number": int(number)} if node in self._members:
-                self._look()
-                self._begin(self._ask(NodeId(node), after, number))
-            case {"order": str(order), "node": int(node)} if order in ORDERS and node in self._members:
-                self._begin(self._obey(order, NodeId(node)))
+            case {"poll": int(node), "after": int(after), "id": int(request_id)} if node in self._members:
+                self._report_faults()
+                self._spawn(self._poll(NodeId(node), after, request_id))
+            case {"action": str(action), "node": int(node)} if action in ACTIONS and node in self._members:
+                self._spawn(self._perform(action, NodeId(node)))
             case _:
-                raise ValueError(f"the cluster does not understand {message!r}")
+                raise ValueError(f"invalid cluster request: {message!r}")
 
-    def end(self) -> None:
-        """See `Session`."""
-        self._tell = lambda message: None
-        self._begin(self._pool.closeCachedConnections())
+    def close(self) -> None:
+        self._send = lambda message: None
+        self._spawn(self._pool.closeCachedConnections())
 
-    def _begin(self, work: Coroutine[Any, Any, None] | Deferred[None]) -> None:
-        done = work if isinstance(work, Deferred) else Deferred.fromCoroutine(work)
-        done.addErrback(lambda failure: self._log.failure("a page of the cluster could not be served", failure))
+    def _spawn(self, work: Coroutine[Any, Any, None] | Deferred[None]) -> None:
+        deferred = work if isinstance(work, Deferred) else Deferred.fromCoroutine(work)
+        deferred.addErrback(lambda failure: self._log.failure("cluster request from the web UI failed", failure))
 
-    async def _ask(self, node: NodeId, after: int, number: int) -> None:
-        """Tell what a node has noted; None: nobody listens there. `number`: of the question."""
-        told = None
-        place = f"http://{self._world.config.node(node).http}/reels?after={after}"
+    async def _poll(self, node: NodeId, after: int, request_id: int) -> None:
+        """Forward a node's recording update to the browser, or None if the node is unreachable."""
+        update = None
+        url = f"http://{self._backend.config.node(node).http}/segments?after={after}"
         try:
-            answer = await self._agent.request(b"GET", place.encode()).addTimeout(SILENT_S, self._world.clock)
-            told = msgspec.Raw(await readBody(answer).addTimeout(SILENT_S, self._world.clock))
+            response = await self._agent.request(b"GET", url.encode()).addTimeout(POLL_TIMEOUT_S, self._backend.clock)
+            update = msgspec.Raw(await readBody(response).addTimeout(POLL_TIMEOUT_S, self._backend.clock))
         except TimeoutError:
-            return  # the page notices it, too
+            return  # The browser has its own timeout.
         except (ConnectError, ConnectionLost, ResponseFailed):
             pass
-        self._tell({"number": number, "told": told})
+        self._send({"id": request_id, "update": update})
 
-    async def _obey(self, order: str, node: NodeId) -> None:
-        trouble = self._trouble(node)
-        if trouble == BUSY or bool(trouble) != (order == MEND):
-            return  # somebody else was faster
-        self._troubles[node] = BUSY
-        self._look()
+    async def _perform(self, action: str, node: NodeId) -> None:
+        fault = self._get_fault(node)
+        if fault == BUSY or bool(fault) != (action == HEAL):
+            return  # Another request changed the node's state first.
+        self._faults[node] = BUSY
+        self._report_faults()
         try:
-            if order == MEND:
-                await self._world.mend(Blow(_fault(trouble, node), 0, 0))
+            if action == HEAL:
+                await self._backend.heal(InjectedFault(_make_fault(fault, node), 0, 0))
             else:
-                await self._world.strike(_fault(order, node))
-            trouble = order
+                await self._backend.inject(_make_fault(action, node))
+            fault = action
         except (ClusterError, NodeError) as error:
-            self._tell({"error": str(error)})
+            self._send({"error": str(error)})
         finally:
-            self._troubles[node] = trouble if trouble in RULES else ""
-        self._look()
+            self._faults[node] = fault if fault in FAULT_RULES else ""
+        self._report_faults()
 
-    def _trouble(self, node: NodeId) -> str:
-        """The order that has brought a node where it is; BUSY; or nothing."""
-        known = self._troubles.get(node, "")
-        if known == BUSY:
+    def _get_fault(self, node: NodeId) -> str:
+        """Return the action that caused the node's current fault, `BUSY`, or "" if the node is healthy."""
+        recorded = self._faults.get(node, "")
+        if recorded == BUSY:
             return BUSY
-        state = self._world.cluster.state(node)
-        if state == GONE:
-            self._troubles[node] = ""  # its next process knows no rules
-        return {GONE: KILL, FROZEN: FREEZE}.get(state, known)
+        state = self._backend.cluster.state(node)
+        if state == EXITED:
+            self._faults[node] = ""  # Fault rules do not survive a restart.
+        return {EXITED: KILL, PAUSED: PAUSE}.get(state, recorded)
 
-    def _look(self) -> None:
-        """Tell what is wrong with the nodes, if that has changed."""
-        troubles = {node: trouble for node in self._members if (trouble := self._trouble(node))}
-        if troubles != self._told:
-            self._told = troubles
-            self._tell({"troubles": troubles})
+    def _report_faults(self) -> None:
+        """Send the nodes' faults to the browser if they have changed."""
+        faults = {node: fault for node in self._members if (fault := self._get_fault(node))}
+        if faults != self._reported_faults:
+            self._reported_faults = faults
+            self._send({"faults": faults})
 
-    async def _find_rules(self) -> None:
-        """Somebody may have cut off a node before."""
-        for node, status in (await self._world.status()).items():
-            if isinstance(status, NodeStatus) and self._troubles.get(node) != BUSY:
-                self._troubles[node] = trouble_of(status.faults or ())
+    async def _load_fault_rules(self) -> None:
+        """Load the message faults that were injected before this session started."""
+        for node, status in (await self._backend.fetch_statuses()).items():
+            if isinstance(status, NodeStatus) and self._faults.get(node) != BUSY:
+                self._faults[node] = action_for_rules(status.faults or ())
 
 
-def _fault(order: str, node: NodeId) -> Fault:
-    if order in RULES:
-        return Fault(MESSAGES, (node,), {"rules": rules_for(order, node)})
-    return Fault(order, (node,))
+def _make_fault(action: str, node: NodeId) -> Fault:
+    if action in FAULT_RULES:
+        return Fault(MESSAGE_FAULT, (node,), {"rules": rules_for_action(action, node)})
+    return Fault(action, (node,))

@@ -1,6 +1,6 @@
-"""A simulated cluster that somebody plays with. Time stands still until there is an order.
+"""An interactive simulated cluster in which virtual time advances only after the player's actions.
 
-Where the player is the network, Prepare, Promise, Accept and Learn wait on their links until he delivers or loses them.
+With manual delivery, Prepare, Promise, Accept and Learn messages are held until the player delivers or drops them.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,317 +14,346 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, Prepare, Promise
-from paxos_twisted.observability.recording import Film, Message
+from paxos_twisted.observability.recording import RecordedMessage, Recording
 from paxos_twisted.protocol.command import Command
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
-from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants, MultiPaxosSubject
-from paxos_twisted_lab.simulator.applications import Habits, Workload
-from paxos_twisted_lab.simulator.clients import User
-from paxos_twisted_lab.simulator.cluster import Cluster
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.mutation import Mutant, applied
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter, MultiPaxosInvariants
+from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
+from paxos_twisted_lab.simulator.clients import SimClient
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant
 from paxos_twisted_lab.simulator.network import Link
 from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.trace import Trace
 
 EVENTS_MAX: Final = 30_000
-"""Of the simulator, in one game: some hundred orders. Each is answered with the film so far."""
+"""The event limit of a game, enough for a few hundred actions. It bounds the recording sent after each action."""
 
-KEPT: Final = (Prepare, Promise, Accept, Learn)
+HELD_MESSAGE_TYPES: Final = (Prepare, Promise, Accept, Learn)
 
-CALM_MS: Final = 100
-"""So much of the film is before the first order; and who waits, waits at least so long."""
+IDLE_MS: Final = 100
+"""The virtual time before the first action, and the minimum duration of a "wait" action."""
 
 NEVER_MS: Final = 10**7
 
 STEP_MS: Final = 12
-"""A message comes, its receiver writes something to its disk, and answers."""
+"""Enough time for a message to be delivered, persisted and replied to."""
 
-NEXT_MS: Final = 500
-"""Who is the network waits so long for the next message. After a death somebody has begun to ask for promises."""
+MESSAGE_WAIT_MS: Final = 500
+"""With manual delivery, the maximum wait for a new message. It is long enough for an election to start."""
 
-SERVED_MS: Final = 1500
-"""Else time passes until all clients are answered, but not longer."""
+REPLY_WAIT_MS: Final = 1500
+"""With automatic delivery, the maximum time to run while waiting for replies."""
 
-SOME: Final = 5
-"""Who asks all the time is served again when he has so many answers."""
+RECOVERY_REPLIES: Final = 5
+"""The number of replies after which a background client counts as served again."""
 
 ACCOUNT: Final = 1
 
-STRIKES: Final[Mapping[str, Callable[[Cluster, NodeId], object]]] = {
-    "kill": Cluster.kill,
-    "start": Cluster.restart,
-    "freeze": Cluster.freeze,
-    "thaw": Cluster.thaw,
+PROCESS_ACTIONS: Final[Mapping[str, Callable[[SimCluster, NodeId], object]]] = {
+    "kill": SimCluster.kill,
+    "restart": SimCluster.restart,
+    "pause": SimCluster.pause,
+    "resume": SimCluster.resume,
 }
-"""What can be done to a node, by the order that does it."""
+"""The cluster method for each action on a node's process."""
 
 
-class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The cluster with which a game begins."""
+class GameConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The initial cluster of a game or lesson."""
 
     engine: str = "multipaxos"
     nodes: Annotated[int, Meta(ge=1, le=NODES_MAX)] = 3
     clients: Annotated[int, Meta(ge=0, le=8)] = 0
-    """Who ask for one transaction after the other."""
-    network: bool = False
-    """The player is the network."""
-    asks_again: bool = True
-    """A client without an answer asks another node. Else it waits for ever where it has asked."""
+    """The number of background clients that send deposits continuously."""
+    manual_delivery: bool = False
+    """Whether the player delivers the Paxos messages."""
+    client_failover: bool = True
+    """Whether a client may retry on other nodes. If not, it can reach only the node that it first contacted."""
     settings: dict[str, Any] = {}
-    """Of the engine, where they differ from the usual ones."""
+    """Engine settings that override the defaults."""
 
     def __post_init__(self) -> None:
-        if self.engine not in SUBJECTS:
-            raise ValueError(f"there is no engine {self.engine!r}; there are {', '.join(SUBJECTS)}")
-        if unknown := self.settings.keys() - set(SUBJECTS[self.engine].settings.__struct_fields__):
+        if self.engine not in ADAPTERS:
+            raise ValueError(f"unknown engine {self.engine!r}; choose from {', '.join(ADAPTERS)}")
+        if unknown := self.settings.keys() - set(ADAPTERS[self.engine].settings.__struct_fields__):
             raise ValueError(f"{self.engine} has no setting {min(unknown)!r}")
-        if self.network and self.engine != MultiPaxosSubject.name:
-            raise ValueError(f"one can be the network of {MultiPaxosSubject.name} only")
+        if self.manual_delivery and self.engine != MultiPaxosAdapter.name:
+            raise ValueError(f"manual_delivery requires the {MultiPaxosAdapter.name} engine")
 
 
-class Kept(NamedTuple):
-    """A message that waits on its link."""
+class HeldMessage(NamedTuple):
+    """A message that awaits manual delivery."""
 
     link: Link
     payload: bytes
-    told: Message
+    message: RecordedMessage
 
 
 class Game:
-    """One cluster. `rule`: it is switched off."""
+    """An interactive simulation, optionally with one safety rule disabled by `mutant`."""
 
-    def __init__(self, title: str, setup: Setup, rule: Mutant | None = None) -> None:
-        self.setup = setup
-        self.kept: dict[int, Kept] = {}
-        """By their numbers, oldest first."""
-        self.harm = ""
-        """The contradiction, if there is one: the game is over."""
-        self._is_over = False
-        self._kept_count = 0
-        self._cut: set[NodeId] = set()
-        self._askers: list[User] = []
-        self._rule = rule
-        self._recorder = Recorder(title, has_heartbeats=False)
-        with self._without_rule():
-            self.cluster = self._made()
-            self.cluster.run_until(self.cluster.serves, 10_000, "the cluster serves")
-            self._add_clients(setup.clients, requests=10**6)
-            self.cluster.run(CALM_MS)
-        if setup.network:
-            self.cluster.network.keep = self._keep
-        self._start_ms = self.cluster.scheduler.now_ms - CALM_MS
-        self._first = self.cluster.leader()
+    def __init__(self, title: str, config: GameConfig, mutant: Mutant | None = None) -> None:
+        self.config = config
+        self.held: dict[int, HeldMessage] = {}
+        """The held messages by ID, oldest first."""
+        self.violation = ""
+        """The description of the violation that ended the game, or ""."""
+        self.violated_slots: tuple[str, ...] = ()
+        self._has_crashed = False
+        self._held_count = 0
+        self._partitioned: set[NodeId] = set()
+        self._pending_clients: list[SimClient] = []
+        self._mutant = mutant
+        self._recorder = Recorder(title, include_heartbeats=False)
+        with self._apply_mutant():
+            self.cluster = self._start_cluster()
+            self.cluster.run_until(self.cluster.is_serving, 10_000, "the cluster is serving")
+            self._add_clients(config.clients, requests=10**6)
+            self.cluster.run(IDLE_MS)
+        if config.manual_delivery:
+            self.cluster.network.intercept = self._intercept
+        self._start_ms = self.cluster.scheduler.now_ms - IDLE_MS
+        self._initial_leader = self.cluster.leader()
 
-    def _made(self) -> Cluster:
-        settings = SUBJECTS[self.setup.engine].settings
-        if self.setup.network:  # nobody repeats anything, and one slot is decided after the other
+    def _start_cluster(self) -> SimCluster:
+        settings = ADAPTERS[self.config.engine].settings
+        if self.config.manual_delivery:  # Disable retransmission, pipelining and thrifty mode.
             settings = msgspec.structs.replace(settings, phase1_ms=NEVER_MS, phase2_ms=NEVER_MS, alpha=1, thrifty=False)
         workload = Workload("bank")
-        workload.draw = lambda rand, habits, client: BankOp(DEPOSIT, ACCOUNT, 10 * (client + 1))
-        cluster = Cluster(
+        workload.generate = lambda rand, profile, client: BankOp(DEPOSIT, ACCOUNT, 10 * (client + 1))
+        cluster = SimCluster(
             "game",
-            nodes=self.setup.nodes,
-            engine=self.setup.engine,
+            nodes=self.config.nodes,
+            engine=self.config.engine,
             application=workload,
-            settings=msgspec.structs.replace(settings, **self.setup.settings),
+            settings=msgspec.structs.replace(settings, **self.config.settings),
             latency_ms=(3, 5),
-            trace=Trace(0, film=self._recorder),
+            trace=Trace(0, recorder=self._recorder),
         )
-        cluster.invariants.is_patient = True
+        cluster.invariants.is_lenient = True
         cluster.start()
         return cluster
 
-    def _without_rule(self) -> AbstractContextManager[None]:
-        return nullcontext() if self._rule is None else applied(self._rule)
+    def _apply_mutant(self) -> AbstractContextManager[None]:
+        return nullcontext() if self._mutant is None else apply_mutant(self._mutant)
 
-    def _add_clients(self, count: int, requests: int = 1) -> list[User]:
-        timeout_ms = NEVER_MS if self.setup.network else 400
-        habits = Habits(requests=requests, think_ms=20, timeout_ms=timeout_ms, give_up_share=0)
-        return self.cluster.add_clients(count, habits)
+    def _add_clients(self, count: int, requests: int = 1) -> list[SimClient]:
+        timeout_ms = NEVER_MS if self.config.manual_delivery else 400
+        profile = WorkloadProfile(requests=requests, think_ms=20, timeout_ms=timeout_ms, restart_share=0)
+        return self.cluster.add_clients(count, profile)
 
-    # Orders
+    # Actions
 
-    def obey(self, order: str) -> None:
-        """Do something, and let time pass until it has had its effect.
+    def perform(self, action: str) -> None:
+        """Perform an action, and advance virtual time until it has taken effect.
 
-            ask, kill, start, freeze, thaw, cut, mend, wipe NODE
-                a number, leader, follower, dead, frozen, or first: who led at the beginning
-            deliver, lose MESSAGE
-                its number; or Accept, or Accept 3>1: the oldest one that is meant
-            ask all, wait, admit
+        The actions are::
+
+            request|kill|restart|pause|resume|partition|heal|wipe NODE
+            deliver|drop MESSAGE
+            request all
+            wait
+            admit
+
+        NODE is an ID or one of `leader`, `follower`, `down`, `paused` and `first` (the initial leader). MESSAGE is an
+        ID, or a pattern such as `Accept` or `Accept 3>1` that selects the oldest match.
 
         Raises:
-            ValueError: that cannot be done.
+            ValueError: The action is invalid, or the game has ended.
         """
-        verb, _, what = order.partition(" ")
-        if self.harm or self._is_over:
-            raise ValueError("This game is over. Begin again.")
+        verb, _, target = action.partition(" ")
+        if self.violation or self._has_crashed:
+            raise ValueError("This game is over. Press Reset to start again.")
         if self.cluster.scheduler.events > EVENTS_MAX:
-            raise ValueError("This game has become too long. Begin again.")
-        with self._without_rule():
+            raise ValueError("This game has reached its length limit. Press Reset to start again.")
+        with self._apply_mutant():
             try:
-                self._do(verb, what)
-                self._let_time_pass(STEP_MS if verb in ("deliver", "lose") else NEXT_MS)
-            except Violation as violation:
-                code, _, text = str(violation).partition(": ")
-                self.harm = "A deposit was paid in twice." if code == "XO" else f"{text[:1].upper()}{text[1:]}."
-                self._tell("broken", self.harm)
-            except AssertionError as error:  # engines check themselves
-                if self._rule is None:
+                self._dispatch(verb, target)
+                self._advance(STEP_MS if verb in ("deliver", "drop") else MESSAGE_WAIT_MS)
+            except InvariantError as error:
+                invariant, self.violated_slots = error.violation.invariant, error.violation.slots
+                self.violation = (
+                    "A deposit was applied twice." if invariant == "exactly-once" else error.violation.summary
+                )
+                self._record_event("violation", self.violation)
+            except AssertionError as error:  # An engine's internal consistency check failed.
+                if self._mutant is None:
                     raise
-                self._is_over = True
-                raise ValueError("A node has noticed by itself that a rule is missing, and stopped.") from error
-        self._tell_answers()
+                self._has_crashed = True
+                raise ValueError("A node failed an internal consistency check and stopped.") from error
+        self._record_replies()
 
-    def _do(self, verb: str, what: str) -> None:
+    def _dispatch(self, verb: str, target: str) -> None:
         cluster, network = self.cluster, self.cluster.network
         if verb == "deliver":
-            one = self._taken(what)
-            network.let_go(one.link, self._recorder.send_later(one.told, one.payload))
-        elif verb == "lose":
-            one = self._taken(what)
-            self._recorder.send_later(msgspec.structs.replace(one.told, took_ms=network.latency_ms), one.payload)
-        elif verb == "ask":
-            for node in cluster.ids if what == "all" else [self._node(what)]:
-                (user,) = self._add_clients(1)
-                user.aim(node)
-                if not self.setup.asks_again:
-                    cluster.unreachable.update((user.number, other) for other in cluster.ids if other != node)
-                self._askers.append(user)
-                self._tell("asked", f"{_name(user)} asks node {node} to put {_amount(user)} into the account.")
+            held = self._pop_held(target)
+            network.release(held.link, self._recorder.on_release(held.message, held.payload))
+        elif verb == "drop":
+            held = self._pop_held(target)
+            self._recorder.on_release(
+                msgspec.structs.replace(held.message, latency_ms=network.latency_ms), held.payload
+            )
+        elif verb == "request":
+            for node in cluster.ids if target == "all" else [self._resolve_node(target)]:
+                (client,) = self._add_clients(1)
+                client.prefer_node(node)
+                if not self.config.client_failover:
+                    cluster.unreachable.update((client.index, other) for other in cluster.ids if other != node)
+                self._pending_clients.append(client)
+                self._record_event(
+                    "request",
+                    f"{_format_client(client)} sends a deposit of {_get_deposit_amount(client)} to node {node}.",
+                )
         elif verb == "admit":
-            epoch, end_ms = cluster.membership.epoch, cluster.scheduler.now_ms + SERVED_MS
+            epoch, end_ms = cluster.membership.epoch, cluster.scheduler.now_ms + REPLY_WAIT_MS
             cluster.operator.set_members(cluster.ids)
             while cluster.membership.epoch == epoch and cluster.scheduler.now_ms < end_ms:
                 cluster.run(STEP_MS)
-        elif verb in ("cut", "mend"):
-            self._cut_off(self._node(what), is_cut=verb == "cut")
+        elif verb in ("partition", "heal"):
+            self._set_partitioned(self._resolve_node(target), is_partitioned=verb == "partition")
         elif verb == "wipe":
-            cluster.lose_disk(self._node(what))
-        elif verb in STRIKES:
-            STRIKES[verb](cluster, self._node(what))
+            cluster.lose_disk(self._resolve_node(target))
+        elif verb in PROCESS_ACTIONS:
+            PROCESS_ACTIONS[verb](cluster, self._resolve_node(target))
         elif verb == "wait":
-            cluster.run(CALM_MS)
+            cluster.run(IDLE_MS)
         else:
-            raise ValueError(f"there is no order {verb!r}")
-        is_there = {node for node in cluster.ids if cluster.nodes[node].is_running}
-        self.kept = {number: one for number, one in self.kept.items() if {one.told.src, one.told.dst} <= is_there}
+            raise ValueError(f"unknown action {verb!r}")
+        running = {node for node in cluster.ids if cluster.nodes[node].is_running}
+        self.held = {
+            message_id: held
+            for message_id, held in self.held.items()
+            if {held.message.src, held.message.dst} <= running
+        }
 
-    def _cut_off(self, node: NodeId, *, is_cut: bool) -> None:
+    def _set_partitioned(self, node: NodeId, *, is_partitioned: bool) -> None:
         network = self.cluster.network
         for src, dst in network.links:
             if node in (src, dst):
-                (network.cut if is_cut else network.mend)(src, dst)
-        (self._cut.add if is_cut else self._cut.discard)(node)
-        text = f"Node {node} is cut off from the others." if is_cut else f"Node {node} reaches the others again."
-        self._tell("fault" if is_cut else "return", text, node)
+                (network.cut if is_partitioned else network.heal)(src, dst)
+        (self._partitioned.add if is_partitioned else self._partitioned.discard)(node)
+        text = f"Node {node} is partitioned from its peers." if is_partitioned else f"Node {node} is reconnected."
+        self._record_event("fault" if is_partitioned else "recovery", text, node)
 
-    def _node(self, what: str) -> NodeId:
+    def _resolve_node(self, target: str) -> NodeId:
         cluster = self.cluster
         leader, running = cluster.leader(), [node for node in cluster.ids if cluster.nodes[node].is_running]
-        meant: dict[str, list[NodeId]] = {
+        candidates: dict[str, list[NodeId]] = {
             "leader": [] if leader is None else [leader],
-            "first": [] if self._first is None else [self._first],
+            "first": [] if self._initial_leader is None else [self._initial_leader],
             "follower": [node for node in running if node != leader],
-            "frozen": [node for node in running if cluster.nodes[node].is_frozen],
-            "dead": [node for node in cluster.ids if node not in running],
+            "paused": [node for node in running if cluster.nodes[node].is_paused],
+            "down": [node for node in cluster.ids if node not in running],
             **{str(node): [node] for node in cluster.ids},
         }
-        if not meant.get(what):
-            raise ValueError(f"there is no node {what!r} now")
-        return meant[what][0]
+        if not candidates.get(target):
+            raise ValueError(f"no node matches {target!r}")
+        return candidates[target][0]
 
-    # The network
+    # Manual delivery
 
-    def _keep(self, link: Link, message: Any, payload: bytes) -> bool:
-        if not isinstance(message, KEPT):
+    def _intercept(self, link: Link, message: Any, payload: bytes) -> bool:
+        if not isinstance(message, HELD_MESSAGE_TYPES):
             return False
-        self._kept_count += 1
-        self.kept[self._kept_count] = Kept(link, payload, self._recorder.take_back())
+        self._held_count += 1
+        self.held[self._held_count] = HeldMessage(link, payload, self._recorder.pop_message())
         return True
 
-    def _taken(self, what: str) -> Kept:
-        for number, one in self.kept.items():
-            if what in (str(number), one.told.kind, f"{one.told.kind} {one.told.src}>{one.told.dst}"):
-                return self.kept.pop(number)
-        raise ValueError(f"no message {what!r} is under way")
+    def _pop_held(self, target: str) -> HeldMessage:
+        for message_id, held in self.held.items():
+            if target in (
+                str(message_id),
+                held.message.kind,
+                f"{held.message.kind} {held.message.src}>{held.message.dst}",
+            ):
+                return self.held.pop(message_id)
+        raise ValueError(f"no pending message matches {target!r}")
 
-    # Time
+    # Virtual time
 
-    def _let_time_pass(self, next_ms: int) -> None:
-        cluster, seen = self.cluster, self._kept_count
-        end_ms = cluster.scheduler.now_ms + (next_ms if self.setup.network else SERVED_MS)
-        waiting = [user for user in cluster.clients if not user.is_done]
-        wanted = {user: 1 if user in self._askers else user.answered_count + SOME for user in waiting}
+    def _advance(self, message_wait_ms: int) -> None:
+        cluster, held_before = self.cluster, self._held_count
+        end_ms = cluster.scheduler.now_ms + (message_wait_ms if self.config.manual_delivery else REPLY_WAIT_MS)
+        waiting = [client for client in cluster.clients if not client.is_done]
+        reply_targets = {
+            client: 1 if client in self._pending_clients else client.reply_count + RECOVERY_REPLIES
+            for client in waiting
+        }
         cluster.run(STEP_MS)
-        while cluster.scheduler.now_ms < end_ms and self._kept_count == seen:
-            is_served = all(user.answered_count >= count for user, count in wanted.items())
-            if not self.setup.network and is_served and self._is_calm():
+        while cluster.scheduler.now_ms < end_ms and self._held_count == held_before:
+            is_served = all(client.reply_count >= count for client, count in reply_targets.items())
+            if not self.config.manual_delivery and is_served and self._is_stable():
                 break
             cluster.run(STEP_MS)
 
-    def _is_calm(self) -> bool:
-        """Whether all nodes that can speak with a majority know the same, and follow the same one; or there is none."""
-        machines = [self.cluster.nodes[node] for node in self.cluster.live() if node not in self._cut]
-        engines = {one.node: one.engine for one in machines if one.engine is not None and not one.is_frozen}
+    def _is_stable(self) -> bool:
+        """Return whether the connected nodes are caught up and agree on a leader, or are too few for a quorum."""
+        hosts = [self.cluster.nodes[node] for node in self.cluster.get_live_nodes() if node not in self._partitioned]
+        engines = {host.node: host.engine for host in hosts if host.engine is not None and not host.is_paused}
         engines = {node: engine for node, engine in engines.items() if getattr(engine, "role", "") != "diverged"}
-        if len(engines) <= self.setup.nodes // 2:
+        if len(engines) <= self.config.nodes // 2:
             return True
-        reached = [engine.adu for engine in engines.values()]
-        if max(reached) - min(reached) > self.setup.clients:  # somebody has to catch up
+        decided_slots = [engine.adu for engine in engines.values()]
+        if max(decided_slots) - min(decided_slots) > self.config.clients:  # A node is still catching up.
             return False
-        if not self.cluster.subject.has_leader:
+        if not self.cluster.adapter.has_leader:
             return all(engine.leader == node for node, engine in engines.items())
         leaders = {engine.leader for engine in engines.values()}
         return len(leaders) == 1 and leaders <= engines.keys()
 
-    def _tell(self, kind: str, text: str, node: int = 0, time_ms: int | None = None) -> None:
-        self._recorder.tell(self.cluster.scheduler.now_ms if time_ms is None else time_ms, node, kind, text)
+    def _record_event(self, kind: str, text: str, node: int = 0, time_ms: int | None = None) -> None:
+        self._recorder.add_event(self.cluster.scheduler.now_ms if time_ms is None else time_ms, node, kind, text)
 
-    def _tell_answers(self) -> None:
-        for user in [user for user in self._askers if user.is_done]:
-            self._askers.remove(user)
-            asked = self.cluster.history.find(user.client, 1)
-            assert asked is not None and asked.end is not None
-            said = "gives up. It cannot know whether its money has arrived."
-            if asked.result is not None:
-                said = f"has its answer: the account holds {asked.result.balance}."
-            self._tell("answered", f"{_name(user)} {said}", time_ms=asked.end // 1_000_000)
+    def _record_replies(self) -> None:
+        for client in [client for client in self._pending_clients if client.is_done]:
+            self._pending_clients.remove(client)
+            operation = self.cluster.history.find(client.client, 1)
+            assert operation is not None and operation.end is not None
+            outcome = "times out. The outcome of its deposit is unknown."
+            if operation.result is not None:
+                outcome = f"receives a reply: the balance is {operation.result.balance}."
+            self._record_event("reply", f"{_format_client(client)} {outcome}", time_ms=operation.end // 1_000_000)
 
-    # What the player sees
+    # State shown to the player
 
-    def can(self, node: NodeId) -> list[str]:
-        """What makes sense at this node."""
-        machine = self.cluster.nodes[node]
-        if not machine.is_running:
-            return ["start"]
-        if machine.is_frozen:
-            return ["thaw"]
-        return ["ask", "kill", "freeze", "mend" if node in self._cut else "cut", "wipe"]
+    def get_actions(self, node: NodeId) -> list[str]:
+        """Return the actions that apply to a node in its current state."""
+        host = self.cluster.nodes[node]
+        if not host.is_running:
+            return ["restart"]
+        if host.is_paused:
+            return ["resume"]
+        return ["request", "kill", "pause", "heal" if node in self._partitioned else "partition", "wipe"]
 
-    def proposals(self) -> list[tuple[int, int, str]]:
-        """(slot, round, value) of all that was proposed."""
-        evidence = self.cluster.invariants
-        assert isinstance(evidence, MultiPaxosInvariants)
-        names = {user.client: _name(user).lower() for user in self.cluster.clients}
-        found = []
-        for (slot, rnd), value in sorted(evidence.proposed.items()):
+    def list_events(self) -> list[str]:
+        """Return the names of the events so far that a lesson goal can refer to, oldest first."""
+        events = [line.transition.value for line in self._recorder.lines if line.transition]
+        return [*events, "violation"] if self.violation else events
+
+    def get_proposals(self) -> list[tuple[int, int, str]]:
+        """Return (slot, round, description) for every proposal so far."""
+        checker = self.cluster.invariants
+        assert isinstance(checker, MultiPaxosInvariants)
+        names = {client.client: _format_client(client).lower() for client in self.cluster.clients}
+        proposals = []
+        for (slot, rnd), value in sorted(checker.proposed.items()):
             command = msgspec.msgpack.decode(value, type=Command[BankOp] | None)
-            text = "nothing" if command is None else f"{command.op.amount} from {names[command.client]}"
-            found.append((slot, rnd, text))
-        return found
+            text = "no-op" if command is None else f"{command.op.amount} from {names[command.client]}"
+            proposals.append((slot, rnd, text))
+        return proposals
 
-    def film(self) -> Film:
-        """From the moment on at which the game began."""
-        film = self._recorder.film()
-        film.start_ms = self._start_ms
-        return film
-
-
-def _name(user: User) -> str:
-    return f"Client {user.number + 1}"
+    def get_recording(self) -> Recording:
+        """Return the recording since the start of the game."""
+        recording = self._recorder.get_recording()
+        recording.start_ms = self._start_ms
+        return recording
 
 
-def _amount(user: User) -> int:
-    return 10 * (user.number + 1)
+def _format_client(client: SimClient) -> str:
+    return f"Client {client.index + 1}"
+
+
+def _get_deposit_amount(client: SimClient) -> int:
+    return 10 * (client.index + 1)

@@ -1,4 +1,4 @@
-"""Lessons: sentences, a cluster, and tasks that are done on it. Each one is a YAML file, see docs/teaching.md."""
+"""Interactive lessons, each defined by a YAML file with an introduction, a cluster and a list of tasks."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -7,75 +7,81 @@ from typing import Final
 import msgspec
 import yaml
 
-from paxos_twisted.observability.recording import Film
+from paxos_twisted.observability.recording import Recording
+from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted_lab.simulator.mutants import MUTANTS
-from paxos_twisted_lab.webui.game import Game, Setup
+from paxos_twisted_lab.webui.game import Game, GameConfig
 
-LESSONS: Final = Path(__file__).with_name("lessons")
+LESSONS_DIR: Final = Path(__file__).with_name("lessons")
 
-GAMES: Final = Path(__file__).with_name("games")
-"""Lessons with one task: to win, against an engine that lacks a rule."""
-
-
-ORDERS: Final = ("ask", "ask all", "kill", "freeze", "cut", "wipe", "wait", "admit")
-"""What a lesson may offer. Whoever kills a node can start it again, and so on."""
+GAMES_DIR: Final = Path(__file__).with_name("games")
+"""The directory of games: lessons whose goal is to violate an invariant, usually with one rule disabled."""
 
 
-class Done(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """When a task is done: all that is said here holds."""
+ACTIONS: Final = ("request", "request all", "kill", "pause", "partition", "wipe", "wait", "admit")
+"""The actions that a lesson can enable. Restart, resume and heal are always available."""
 
-    answered: int = 0
-    """So many answers have come since the task began."""
-    came: str = ""
-    """A message of this kind has arrived since then."""
-    told: str = ""
-    """These words stand in the story since then."""
+
+class TaskGoal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The conditions that must all hold for a task to be complete."""
+
+    replies: int = 0
+    """The minimum number of replies since the task started."""
+    delivered: str = ""
+    """A message type that must have been delivered since the task started."""
+    event: str = ""
+    """An event that must have occurred since the task started: a `Transition` value or "violation"."""
     down: int | None = None
-    """So many nodes are down now."""
+    """The exact number of nodes that must be down."""
     waiting: int | None = None
-    """So many clients wait now."""
+    """The exact number of requests that must be awaiting a reply."""
+
+    def __post_init__(self) -> None:
+        events = (*Transition, "violation")
+        if self.event and self.event not in events:
+            raise ValueError(f"unknown event {self.event!r}; choose from {', '.join(events)}")
 
 
 class Task(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Something to do."""
+    """One step of a lesson."""
 
-    do: str
-    done: Done
-    then: str
-    """What the reader is told when it is done."""
-    by: list[str]
-    """One way to do it, as orders of `Game.obey`."""
+    instruction: str
+    goal: TaskGoal
+    explanation: str
+    """The text shown when the task is complete."""
+    solution: list[str]
+    """A sequence of actions for `Game.perform` that completes the task."""
 
 
 class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One file."""
+    """The contents of a lesson file."""
 
     title: str
     text: list[str]
-    """Paragraphs above the tasks."""
-    orders: list[str]
-    """Some of ORDERS."""
+    """The introductory paragraphs."""
+    actions: list[str]
+    """The enabled subset of `ACTIONS`."""
     tasks: list[Task] = []
-    cluster: Setup = Setup()
+    cluster: GameConfig = GameConfig()
     rule: str = ""
-    """This one of `paxossim mutants` is switched off."""
+    """The name of the rule to disable, as listed by `paxossim mutants`, or ""."""
 
     def __post_init__(self) -> None:
-        if unknown := set(self.orders) - set(ORDERS):
-            raise ValueError(f"there is no order {min(unknown)!r}; there are {', '.join(ORDERS)}")
+        if unknown := set(self.actions) - set(ACTIONS):
+            raise ValueError(f"unknown action {min(unknown)!r}; choose from {', '.join(ACTIONS)}")
         if self.rule and (self.rule not in MUTANTS or MUTANTS[self.rule].engine != self.cluster.engine):
             raise ValueError(f"{self.cluster.engine} has no rule {self.rule!r}")
 
 
-def load(folders: Iterable[Path]) -> dict[str, Lesson]:
-    """All lessons, by the names of their files, in that order.
+def load_lessons(directories: Iterable[Path]) -> dict[str, Lesson]:
+    """Load the lessons in `directories`, keyed by file stem and sorted within each directory.
 
     Raises:
-        ValueError: one cannot be read. The text says which one, and why.
+        ValueError: A file is unreadable or invalid. The message names the file and the problem.
     """
     lessons = {}
-    for folder in folders:
-        for file in sorted(folder.glob("*.yaml")):
+    for directory in directories:
+        for file in sorted(directory.glob("*.yaml")):
             try:
                 lessons[file.stem] = msgspec.convert(yaml.safe_load(file.read_text(encoding="utf-8")), Lesson)
             except (OSError, ValueError, yaml.YAMLError) as error:
@@ -83,46 +89,49 @@ def load(folders: Iterable[Path]) -> dict[str, Lesson]:
     return lessons
 
 
-class Attempt:
-    """Somebody does a lesson, on a cluster of his own."""
+class LessonAttempt:
+    """One player's progress through a lesson, on a private simulated cluster."""
 
     def __init__(self, lesson: Lesson) -> None:
         self.lesson = lesson
         self.game = Game(lesson.title, lesson.cluster, MUTANTS[lesson.rule] if lesson.rule else None)
-        self.film = self.game.film()
-        """So far."""
-        self.done = 0
-        """Tasks."""
+        self.recording = self.game.get_recording()
+        """The recording up to the latest action."""
+        self.completed = 0
+        """The number of completed tasks."""
         self._begin_task()
 
     def _begin_task(self) -> None:
-        self._seen = len(self.film.events), len(self.film.messages), _answers(self.film)
+        self._baseline = len(self.game.list_events()), len(self.recording.messages), _count_replies(self.recording)
 
-    def obey(self, order: str) -> None:
-        """See `Game.obey`. Maybe that does the task."""
-        self.game.obey(order)
-        self.film = self.game.film()
-        if self.done < len(self.lesson.tasks) and self._is_done(self.lesson.tasks[self.done].done, self.film):
-            self.done += 1
+    def perform(self, action: str) -> None:
+        """Perform an action, and advance to the next task if it completes the current one."""
+        self.game.perform(action)
+        self.recording = self.game.get_recording()
+        if self.completed < len(self.lesson.tasks) and self._is_goal_met(
+            self.lesson.tasks[self.completed].goal, self.recording
+        ):
+            self.completed += 1
             self._begin_task()
 
-    def help(self) -> None:
-        """Do the task for him."""
-        for task in self.lesson.tasks[self.done : self.done + 1]:
-            for order in task.by:
-                self.obey(order)
+    def solve_task(self) -> None:
+        """Perform the solution of the current task."""
+        for task in self.lesson.tasks[self.completed : self.completed + 1]:
+            for action in task.solution:
+                self.perform(action)
 
-    def _is_done(self, wanted: Done, film: Film) -> bool:
-        events, messages, answers = self._seen
-        roles = {state.node: state.role for state in film.states}
+    def _is_goal_met(self, goal: TaskGoal, recording: Recording) -> bool:
+        events, messages, replies = self._baseline
+        roles = {state.node: state.role for state in recording.states}
         return (
-            _answers(film) - answers >= wanted.answered
-            and wanted.came in ["", *(one.kind for one in film.messages[messages:] if not one.is_lost)]
-            and any(wanted.told in text for text in ["", *(event.text for event in film.events[events:])])
-            and wanted.down in (None, list(roles.values()).count("down"))
-            and wanted.waiting in (None, sum(call.ended_ms is None for call in film.calls))
+            _count_replies(recording) - replies >= goal.replies
+            and goal.delivered
+            in ["", *(message.kind for message in recording.messages[messages:] if not message.is_lost)]
+            and goal.event in ["", *self.game.list_events()[events:]]
+            and goal.down in (None, list(roles.values()).count("down"))
+            and goal.waiting in (None, sum(call.ended_ms is None for call in recording.calls))
         )
 
 
-def _answers(film: Film) -> int:
-    return sum(call.ended_ms is not None for call in film.calls)
+def _count_replies(recording: Recording) -> int:
+    return sum(call.ended_ms is not None for call in recording.calls)

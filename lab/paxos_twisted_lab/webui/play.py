@@ -1,80 +1,84 @@
-"""Serves lessons and games to the page."""
+"""The web UI's lesson and game views."""
 
 from collections.abc import Mapping
 from typing import Any, Final
 
-from paxos_twisted_lab.simulator.trace_filter import slots_in
-from paxos_twisted_lab.webui.lessons import Attempt, Lesson
-from paxos_twisted_lab.webui.server import Part, Session, Tell
+from paxos_twisted_lab.webui.lessons import Lesson, LessonAttempt
+from paxos_twisted_lab.webui.server import Send, View, ViewSession
 
 GAMES_MAX: Final = 10
-"""At once, in each part. Who begins another one ends the game that has rested for longest."""
+"""The maximum number of concurrent games per view. At the limit, the least recently active game is evicted."""
 
 
-def part(lessons: Mapping[str, Lesson]) -> Part:
-    """Lets people choose one of these, and do it."""
-    players: dict[Player, None] = {}
-    return lambda tell: Player(lessons, players, tell)
+def make_lesson_view(lessons: Mapping[str, Lesson]) -> View:
+    """Return a session factory that offers the given lessons."""
+    sessions: dict[LessonSession, None] = {}
+    return lambda send: LessonSession(lessons, sessions, send)
 
 
-class Player(Session):
-    """One open page."""
+class LessonSession(ViewSession):
+    """The lesson or game of one browser connection."""
 
-    def __init__(self, lessons: Mapping[str, Lesson], players: "dict[Player, None]", tell: Tell) -> None:
+    def __init__(self, lessons: Mapping[str, Lesson], sessions: "dict[LessonSession, None]", send: Send) -> None:
         self._lessons = lessons
-        self._players = players
-        """Those who have a game. Who moved last stands last."""
-        self._tell = tell
-        self._attempt: Attempt | None = None
-        tell({"lessons": [(name, lesson.title) for name, lesson in lessons.items()]})
+        self._sessions = sessions
+        """The sessions that have a game, from least to most recently active."""
+        self._send = send
+        self._attempt: LessonAttempt | None = None
+        send({"lessons": [(name, lesson.title) for name, lesson in lessons.items()]})
 
-    def hear(self, message: Any) -> None:
-        """The page sends {"begin": name}, {"order": "kill 2"} or {"help": true}."""
+    def on_message(self, message: Any) -> None:
+        """Handle `{"start": name}`, `{"action": "kill 2"}` or `{"solve": true}`, and send the new state."""
         match message:
-            case {"begin": str(name)}:
+            case {"start": str(name)}:
                 if name not in self._lessons:
-                    raise ValueError(f"there is no lesson {name!r}")
-                if self not in self._players and len(self._players) >= GAMES_MAX:
-                    next(iter(self._players)).end()
-                self._attempt = Attempt(self._lessons[name])
-            case {"order": str(order)}:
-                self._playing().obey(order)
-            case {"help": True}:
-                self._playing().help()
+                    raise ValueError(f"unknown lesson {name!r}")
+                if self not in self._sessions and len(self._sessions) >= GAMES_MAX:
+                    next(iter(self._sessions)).close()
+                self._attempt = LessonAttempt(self._lessons[name])
+            case {"action": str(action)}:
+                self._require_attempt().perform(action)
+            case {"solve": True}:
+                self._require_attempt().solve_task()
             case _:
-                raise ValueError("no such order")
-        self._players.pop(self, None)
-        self._players[self] = None
-        self._show(self._playing())
+                raise ValueError(f"invalid lesson request: {message!r}")
+        self._sessions.pop(self, None)
+        self._sessions[self] = None
+        self._send_state(self._require_attempt())
 
-    def end(self) -> None:
-        """The page is gone, or somebody else needs the place."""
+    def close(self) -> None:
+        """Discard the game, on disconnection or eviction."""
         self._attempt = None
-        self._players.pop(self, None)
+        self._sessions.pop(self, None)
 
-    def _playing(self) -> Attempt:
+    def _require_attempt(self) -> LessonAttempt:
         if self._attempt is None:
-            raise ValueError("This game has ended, because others have begun newer ones. Begin again.")
+            raise ValueError("This game was closed because too many games are open. Press Reset to start again.")
         return self._attempt
 
-    def _show(self, attempt: Attempt) -> None:
+    def _send_state(self, attempt: LessonAttempt) -> None:
         game, lesson = attempt.game, attempt.lesson
-        orders = (*lesson.orders, "start", "thaw", "mend")
-        film = attempt.film.packed()
-        if lesson.cluster.network:
-            kept = [(number, one.src, one.dst, one.kind, one.text) for number, (_, _, one) in game.kept.items()]
-            film |= {"kept": kept, "proposals": game.proposals()}
-        if slots := slots_in(game.harm):
-            film["slot"] = int(slots[0])
-        self._tell(
+        actions = (*lesson.actions, "restart", "resume", "heal")
+        recording = attempt.recording.pack()
+        if lesson.cluster.manual_delivery:
+            held = [
+                (message_id, message.src, message.dst, message.kind, message.text)
+                for message_id, (_, _, message) in game.held.items()
+            ]
+            recording |= {"held": held, "proposals": game.get_proposals()}
+        if slots := game.violated_slots:
+            recording["slot"] = int(slots[0])
+        self._send(
             {
-                "film": film,
+                "recording": recording,
                 "title": lesson.title,
                 "text": lesson.text,
-                "tasks": [(task.do, task.then) for task in lesson.tasks],
-                "done": attempt.done,
-                "harm": game.harm,
-                "can": [(node, [verb for verb in game.can(node) if verb in orders]) for node in game.cluster.ids],
-                "more": [verb for verb in lesson.orders if verb in ("wait", "admit", "ask all")],
+                "tasks": [(task.instruction, task.explanation) for task in lesson.tasks],
+                "completed": attempt.completed,
+                "violation": game.violation,
+                "node_actions": [
+                    (node, [verb for verb in game.get_actions(node) if verb in actions]) for node in game.cluster.ids
+                ],
+                "cluster_actions": [verb for verb in lesson.actions if verb in ("wait", "admit", "request all")],
             }
         )

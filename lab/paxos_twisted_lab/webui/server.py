@@ -1,18 +1,19 @@
-"""The server of `paxoscluster page`: one page, and behind it parts, each with its own WebSocket.
+"""The HTTP server behind `paxoscluster ui`: a single-page application with one WebSocket endpoint per view.
 
-A part is a name and a function that serves one open page:
+A view is a named factory that creates a session for each connection::
 
-    def play(tell: Tell) -> Session:   # a page has connected; `tell` sends it anything that is JSON
-        return Game(tell)              # `hear` gets what the page sends, `end` is called when it is gone
+    def open_game(send: Send) -> ViewSession:
+        return GameSession(send)
 
-    make_page_site({"play": play}, key)
+    make_site({"play": open_game}, key)
 
-In `webui/src`, `connect("play", hear)` of `server.ts` is the other end.
+The browser side is `connect("play", onMessage)` in `webui/src/server.ts`.
 
-Only who knows the key may connect. The key stands behind the # of the printed address, which browsers tell nobody.
+Connections must present the access key. The printed URL carries it in the fragment, which browsers omit from requests
+and Referer headers.
 """
 # mypy: disallow-untyped-calls=False
-# (see paxos_twisted.server.web.http)
+# See paxos_twisted.server.web.http.
 
 import secrets
 from collections.abc import Callable, Mapping
@@ -26,52 +27,52 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 from twisted.web.websocket import WebSocketResource, WebSocketTransport
 
-from paxos_twisted.observability.recording import page_with
+from paxos_twisted.observability.recording import render_player
 
 SESSIONS_MAX: Final = 30
-"""Open pages, over all parts."""
+"""The maximum number of WebSocket connections across all views."""
 
 MESSAGE_CHARACTERS_MAX: Final = 10_000
-"""Of what a page sends."""
+"""The maximum length of a message from the browser."""
 
-Tell = Callable[[Any], None]
-"""Sends something to the page, as JSON."""
+Send = Callable[[Any], None]
+"""A function that sends a value to the browser as JSON."""
 
 
-class Session(Protocol):
-    """One open page, as a part serves it."""
+class ViewSession(Protocol):
+    """The server-side state of one browser connection to a view."""
 
-    def hear(self, message: Any) -> None:
-        """The page has sent this.
+    def on_message(self, message: Any) -> None:
+        """Handle a decoded JSON message from the browser.
 
         Raises:
-            ValueError: it makes no sense. The page is told why.
+            ValueError: The message is invalid. The error text is sent to the browser.
         """
         ...
 
-    def end(self) -> None:
-        """The page is gone."""
+    def close(self) -> None:
+        """Release the session's resources after the connection has closed."""
         ...
 
 
-Part = Callable[[Tell], Session]
-"""Raises ValueError when there is nothing to serve. The page is told why."""
+View = Callable[[Send], ViewSession]
+"""A session factory. If it raises ValueError, the error text is sent to the browser and the connection is closed."""
 
 
-def make_page_site(parts: Mapping[str, Part], key: str) -> Site:
-    """What to listen with."""
-    root = _Root(page_with({"parts": list(parts)}).encode())
-    door = _Door(key)
-    for name, part in parts.items():
-        root.putChild(name.encode(), _Way(door, part))  # type: ignore[arg-type]
+def make_site(views: Mapping[str, View], key: str) -> Site:
+    """Create the site that serves the application and the WebSocket endpoints of `views`."""
+    root = _IndexResource(render_player({"views": list(views)}).encode())
+    access = _AccessCheck(key)
+    for name, view in views.items():
+        root.putChild(name.encode(), _ViewResource(access, view))  # type: ignore[arg-type]
     site = Site(root)
     site.noisy = site.displayTracebacks = False
     site.log = lambda request: None  # type: ignore[method-assign]
     return site
 
 
-class _Root(Resource):
-    """The page."""
+class _IndexResource(Resource):
+    """The application's HTML page."""
 
     def __init__(self, page: bytes) -> None:
         super().__init__()
@@ -79,7 +80,7 @@ class _Root(Resource):
         self.putChild(b"", self)  # type: ignore[arg-type]
 
     def render_GET(self, request: Request) -> bytes:
-        """It may run its own script, and talk to this server; nothing else."""
+        """Serve the page with a policy that permits only inline assets and connections to this server."""
         request.setHeader("Content-Type", "text/html; charset=utf-8")
         request.setHeader(
             "Content-Security-Policy",
@@ -89,92 +90,86 @@ class _Root(Resource):
         return self._page
 
 
-class _Door:
-    """Lets pages in that came from here and know the key, as long as there are not too many."""
+class _AccessCheck:
+    """Enforcement of the same-origin check, the access key and the connection limit."""
 
     def __init__(self, key: str) -> None:
         self._key = key.encode()
-        self.inside = 0
+        self.connection_count = 0
 
-    def is_open(self, request: Request) -> bool:
-        """Whether this one may come in."""
+    def allows(self, request: Request) -> bool:
+        """Return whether the request may open a WebSocket."""
         key = (request.args or {}).get(b"key", [b""])[0]
-        is_ours = request.getHeader(b"origin") == b"http://" + (request.getHeader(b"host") or b"")
-        return is_ours and secrets.compare_digest(key, self._key) and self.inside < SESSIONS_MAX
+        is_same_origin = request.getHeader(b"origin") == b"http://" + (request.getHeader(b"host") or b"")
+        return is_same_origin and secrets.compare_digest(key, self._key) and self.connection_count < SESSIONS_MAX
 
 
-class _Way(Resource):
-    """Where the pages of one part connect."""
+class _ViewResource(Resource):
+    """The WebSocket endpoint of one view."""
 
     isLeaf = True
 
-    def __init__(self, door: _Door, part: Part) -> None:
+    def __init__(self, access: _AccessCheck, view: View) -> None:
         super().__init__()
-        self._door = door
-        self._part = part
+        self._access = access
+        self._view = view
         self._sockets = WebSocketResource(self)
 
     def render_GET(self, request: Request) -> bytes | int:
-        """Called by Twisted."""
-        if not self._door.is_open(request):
+        if not self._access.allows(request):
             request.setResponseCode(FORBIDDEN)
-            return b"only the page of this server may connect, with the key in its address\n"
+            return b"access denied: wrong origin, wrong access key or too many connections\n"
         return self._sockets.render_GET(request)
 
-    def buildProtocol(self, request: Request) -> "_Visit":
-        """Called by Twisted."""
-        return _Visit(self._door, self._part)
+    def buildProtocol(self, request: Request) -> "_ViewProtocol":
+        return _ViewProtocol(self._access, self._view)
 
 
-class _Visit:
-    """One WebSocket."""
+class _ViewProtocol:
+    """A WebSocket protocol that connects the browser to a view session."""
 
     _log = Logger()
-    _session: Session | None = None
+    _session: ViewSession | None = None
     _transport: WebSocketTransport
 
-    def __init__(self, door: _Door, part: Part) -> None:
-        self._door = door
-        self._part = part
+    def __init__(self, access: _AccessCheck, view: View) -> None:
+        self._access = access
+        self._view = view
 
-    def _tell(self, message: Any) -> None:
+    def _send(self, message: Any) -> None:
         self._transport.sendTextMessage(msgspec.json.encode(message).decode())
 
     def negotiationStarted(self, transport: WebSocketTransport) -> None:
-        """Called by Twisted."""
         self._transport = transport
-        self._door.inside += 1
+        self._access.connection_count += 1
 
     def negotiationFinished(self) -> None:
-        """Called by Twisted: now both sides may speak."""
         try:
-            self._session = self._part(self._tell)
+            self._session = self._view(self._send)
         except ValueError as error:
-            self._tell({"error": str(error)})
+            self._send({"error": str(error)})
             self._transport.loseConnection()
 
     def textMessageReceived(self, message: str) -> None:
-        """Called by Twisted."""
         assert self._session is not None
         try:
             if len(message) > MESSAGE_CHARACTERS_MAX:
-                raise ValueError("that is too long")
-            self._session.hear(msgspec.json.decode(message))
+                raise ValueError(f"message exceeds {MESSAGE_CHARACTERS_MAX} characters")
+            self._session.on_message(msgspec.json.decode(message))
         except ValueError as error:
-            self._tell({"error": str(error)})
+            self._send({"error": str(error)})
         except Exception:
-            self._log.failure("a page could not be served")
+            self._log.failure("web UI request failed")
             self._transport.loseConnection()
 
     def bytesMessageReceived(self, data: bytes | bytearray) -> None:
-        """Our pages send text."""
+        """Close the connection, because the protocol uses only text messages."""
         self._transport.loseConnection()
 
     def pongReceived(self, payload: bytes) -> None:
-        """Nobody asks for it."""
+        """Ignore the pong, because the server sends no pings."""
 
     def connectionLost(self, reason: Failure) -> None:
-        """Called by Twisted."""
-        self._door.inside -= 1
+        self._access.connection_count -= 1
         if self._session is not None:
-            self._session.end()
+            self._session.close()

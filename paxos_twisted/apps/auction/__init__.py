@@ -1,1 +1,1 @@
-"""Auctions."""
+"""The replicated auction application."""

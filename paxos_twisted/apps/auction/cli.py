@@ -1,4 +1,4 @@
-"""Auctions as their clients see them: bids in words, states in sentences, the bench."""
+"""Commands, output formatting and the benchmark workload for `auctionclient`."""
 
 import os
 import time
@@ -8,14 +8,14 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.apps.auction.error_messages import auction_refusal
+from paxos_twisted.apps.auction.error_messages import format_auction_error
 from paxos_twisted.apps.auction.limits import (
     AUCTION_BIDDER_CHARACTERS_MAX,
     AUCTION_DURATION_MS_MAX,
     AUCTION_NAME_CHARACTERS_MAX,
 )
 from paxos_twisted.apps.auction.state_machine import (
-    DURATION_MS,
+    DEFAULT_DURATION_MS,
     AuctionError,
     AuctionList,
     AuctionOp,
@@ -29,257 +29,281 @@ from paxos_twisted.apps.auction.state_machine import (
     Start,
     Status,
 )
-from paxos_twisted.apps.cli import ClientSide, Field, Function, Verb, is_of_program
-from paxos_twisted.apps.names import is_name
+from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, Function, is_inherited_from_env
+from paxos_twisted.apps.names import is_valid_name
 from paxos_twisted.common.parsing import parse_duration
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 
-AUCTION: Final = "auction"
-"""The auction that is meant when none is named: the systems of our sources have one only."""
+DEFAULT_AUCTION: Final = "auction"
+"""The auction used when none is specified. The course assignments have only one auction."""
 
 INTEGER_MAX: Final = 2**63 - 1
-"""Larger numbers do not fit the wire. What the auction refuses below that, the auction itself refuses."""
+"""The largest integer in the wire format. The state machine enforces its own, lower limit."""
 
-COMMANDS: Final = {
-    "/start": "open the auction: /start 45s, or /start open (until it is closed by hand)",
+SLASH_COMMANDS: Final = {
+    "/start": "start the auction: /start 45s, or /start open for no deadline",
     "/close": "close the auction",
-    "/auctions": "all auctions",
-    "/join": "go to another auction",
-    "/help": "this list",
-    "/quit": "leave (also Ctrl-D)",
+    "/auctions": "list the auctions",
+    "/join": "switch to another auction",
+    "/help": "list the commands",
+    "/quit": "exit (or press Ctrl-D)",
 }
-"""What the screen understands besides bids and questions."""
+"""The commands of the interactive screen, with their help text."""
 
 
-def auction_name(text: str) -> str:
-    """Read the name of an auction.
+def parse_auction_name(text: str) -> str:
+    """Parse an auction name.
 
     Raises:
-        ValueError: it is none.
+        ValueError: The name is empty, too long or contains unprintable characters.
     """
     name = text.strip()
-    if not 0 < len(name) <= AUCTION_NAME_CHARACTERS_MAX or not is_name(name):
-        raise ValueError(f"{text!r} is no name of an auction: 1 to {AUCTION_NAME_CHARACTERS_MAX} printable characters")
+    if not 0 < len(name) <= AUCTION_NAME_CHARACTERS_MAX or not is_valid_name(name):
+        raise ValueError(
+            f"invalid auction name {text!r}: expected 1 to {AUCTION_NAME_CHARACTERS_MAX} printable characters"
+        )
     return name
 
 
-def amount(text: str) -> int:
-    """Read an amount.
+def parse_amount(text: str) -> int:
+    """Parse a bid amount, ignoring the digit separators `_` and `'`.
 
     Raises:
-        ValueError: it is none.
+        ValueError: The text is not a 64-bit integer.
     """
     try:
         number = int(text.strip().replace("_", "").replace("'", ""))
     except ValueError:
-        raise ValueError(f"{text.strip()!r} is not a whole number") from None
+        raise ValueError(f"{text.strip()!r} is not an integer") from None
     if abs(number) > INTEGER_MAX:
-        raise ValueError(f"{text.strip()} is larger than any bid can be")
+        raise ValueError(f"{text.strip()} is out of range")
     return number
 
 
-def duration_ms(text: str) -> int:
-    """Read how long an auction is open.
+def parse_duration_ms(text: str) -> int:
+    """Parse an auction's duration into milliseconds, returning 0 for "open" (no deadline).
 
     Raises:
-        ValueError: it is no duration.
+        ValueError: The duration is malformed, zero or too long.
     """
     if text.strip() == "open":
         return 0
     try:
         duration = parse_duration(text.strip(), AUCTION_DURATION_MS_MAX)
     except ValueError as error:
-        raise ValueError(f"{error}; or open, until it is closed by hand") from None
+        raise ValueError(f"{error}; use 'open' for no deadline") from None
     if not duration:
-        raise ValueError("nobody could bid in that time; open means until it is closed by hand")
+        raise ValueError("must be greater than zero; use 'open' for no deadline")
     return duration
 
 
-def _bidder(text: str) -> str:
-    if not 0 < len(text) <= AUCTION_BIDDER_CHARACTERS_MAX or not is_name(text):
-        raise ValueError(f"{text!r} is no id: 1 to {AUCTION_BIDDER_CHARACTERS_MAX} printable characters")
+def _parse_bidder(text: str) -> str:
+    if not 0 < len(text) <= AUCTION_BIDDER_CHARACTERS_MAX or not is_valid_name(text):
+        raise ValueError(
+            f"invalid bidder ID {text!r}: expected 1 to {AUCTION_BIDDER_CHARACTERS_MAX} printable characters"
+        )
     return text
 
 
-NAME: Final = Field("auction", "auction", auction_name)
+AUCTION_ARGUMENT: Final = CliArgument("auction", "auction", parse_auction_name)
 
 
-class AuctionSide(ClientSide):
-    """The client side of `paxos_twisted.apps.auction.state_machine`."""
+class AuctionCli(AppCli):
+    """The command-line interface of the auction application."""
 
     application = "auction"
     unit = "operation"
-    server = "the auction"
-    intro = "Auctions that survive crashes of their servers."
+    service_name = "the auction"
+    intro = "Client for the replicated auction service."
     examples = (
-        ("--id ann", "a screen: a number is a bid"),
-        ("start", "open the auction for 45 seconds"),
-        ("bid 120", "one bid"),
-        ("status", "the highest bid, the time left, and whether you lead"),
-        ("bidders --count 50", "50 automatic bidders"),
+        ("--id ann", "bid interactively"),
+        ("start", "start a 45-second auction"),
+        ("bid 120", "place one bid"),
+        ("status", "show the highest bid and the time remaining"),
+        ("bidders --count 50", "run 50 automatic bidders"),
     )
     example = "bid 120"
     rejected_key = "rejected_by_auction"
-    verbs: tuple[Verb, ...]
+    commands: tuple[CliCommand, ...]
 
     def __init__(self) -> None:
-        self.auction = AUCTION
+        self.auction = DEFAULT_AUCTION
         self.bidder = f"{os.environ.get('USER') or 'bidder'}-{os.getpid()}"
-        self._has_chosen = False
-        self.line: Callable[[], str] = str
-        """What the screen shows of its auction in the bottom line."""
-        self.verbs = (
-            Verb(
-                "bid", (Field("amount", "amount", amount),), self.bid, "Bid AMOUNT in AUCTION.", "bid",
-                optional=(NAME,),
+        self._has_explicit_name = False
+        self.format_status_line: Callable[[], str] = lambda: ""
+        """A callback, set by the interactive screen, that returns the auction status for the toolbar."""
+        self.commands = (
+            CliCommand(
+                "bid",
+                (CliArgument("amount", "amount", parse_amount),),
+                self.make_bid,
+                "Bid AMOUNT in AUCTION.",
+                "place a bid",
+                optional=(AUCTION_ARGUMENT,),
             ),
-            Verb(
-                "status", (), self.status, "Print the state of AUCTION, and whether you lead or have won.",
-                "how it stands", optional=(NAME,),
+            CliCommand(
+                "status",
+                (),
+                self.make_status,
+                "Print the status of AUCTION, and whether you lead or have won.",
+                "show the status",
+                optional=(AUCTION_ARGUMENT,),
             ),
-            Verb(
-                "start", (), self.start,
-                f"Open AUCTION for DURATION. Default: {DURATION_MS // 1000}s; open: until you close it.",
-                "open an auction", optional=(NAME, Field("duration", "duration", duration_ms)),
+            CliCommand(
+                "start",
+                (),
+                self.make_start,
+                f"Start AUCTION for DURATION. The default is {DEFAULT_DURATION_MS // 1000}s; use 'open' for no "
+                "deadline.",
+                "start an auction",
+                optional=(AUCTION_ARGUMENT, CliArgument("duration", "duration", parse_duration_ms)),
             ),
-            Verb("close", (), self.close, "Close AUCTION by hand.", "close an auction", optional=(NAME,)),
-            Verb(
-                "auctions", (), Auctions, "List the auctions. With AFTER: those after this one.", "all auctions",
-                optional=(Field("after", "auction after which to begin", str),),
+            CliCommand(
+                "close", (), self.make_close, "Close AUCTION now.", "close an auction", optional=(AUCTION_ARGUMENT,)
             ),
-            Verb("remove", (NAME,), _remove, "Remove AUCTION, which must be over.", "remove an auction that is over"),
-        )  # fmt: skip
+            CliCommand(
+                "auctions",
+                (),
+                Auctions,
+                "List the auctions, optionally starting after AFTER.",
+                "list the auctions",
+                optional=(CliArgument("after", "start after", str),),
+            ),
+            CliCommand(
+                "remove",
+                (AUCTION_ARGUMENT,),
+                _make_remove,
+                "Remove AUCTION, which must be closed.",
+                "remove a closed auction",
+            ),
+        )
 
     @property
-    def words(self) -> dict[str, str]:
-        """What the screen completes."""
-        return dict(COMMANDS)
+    def completions(self) -> dict[str, str]:
+        return dict(SLASH_COMMANDS)
 
-    def toolbar(self) -> str:
-        """Who we are, and how the auction stands."""
-        return self.line()
+    def format_toolbar(self) -> str:
+        return self.format_status_line()
 
     # Operations
 
-    def bid(self, amount: int, auction: str | None = None) -> Bid:
-        """A bid of ours."""
+    def make_bid(self, amount: int, auction: str | None = None) -> Bid:
+        """Build a bid by this client's bidder, by default in the current auction."""
         return Bid(auction or self.auction, self.bidder, amount)
 
-    def status(self, auction: str | None = None) -> Status:
-        """How it stands, for us."""
+    def make_status(self, auction: str | None = None) -> Status:
+        """Build a status query on behalf of this client's bidder."""
         return Status(auction or self.auction, self.bidder)
 
-    def start(self, auction: str | None = None, duration: int = DURATION_MS) -> Start:
-        """Open it."""
+    def make_start(self, auction: str | None = None, duration: int = DEFAULT_DURATION_MS) -> Start:
+        """Build an operation that starts an auction lasting `duration` milliseconds."""
         return Start(auction or self.auction, duration)
 
-    def close(self, auction: str | None = None) -> Close:
-        """Close it by hand."""
+    def make_close(self, auction: str | None = None) -> Close:
+        """Build an operation that closes an auction immediately."""
         return Close(auction or self.auction)
 
-    # Answers
+    # Results
 
-    def say(self, op: AuctionOp, result: AuctionResult) -> str:
-        """How it stands."""
+    def format_result(self, op: AuctionOp, result: AuctionResult) -> str:
         match result:
             case BidResult(outcome="success"):
                 return f"success: {result.highest} is the highest bid"
             case BidResult():
-                return f"{result.outcome}: {visible(auction_refusal(op, result))}"
+                return f"{result.outcome}: {escape_control_chars(format_auction_error(op, result))}"
             case AuctionStatus():
-                return status_sentence(result)
+                return format_status(result)
             case AuctionList(auctions=auctions):
-                return "\n".join(status_sentence(status) for status in auctions) or "there are no auctions"
+                return "\n".join(format_status(status) for status in auctions) or "no auctions"
             case AuctionError():
-                return f"refused: {visible(auction_refusal(op, result))}"
+                return f"rejected: {escape_control_chars(format_auction_error(op, result))}"
 
-    def note(self, op: AuctionOp, result: AuctionResult) -> str:
-        """Where a list goes on."""
-        if isinstance(result, AuctionList) and not result.is_all:
-            return f"there are more: auctions {result.auctions[-1].name}"
+    def format_note(self, op: AuctionOp, result: AuctionResult) -> str:
+        """Return the command for the next page of a truncated listing."""
+        if isinstance(result, AuctionList) and not result.is_last_page:
+            return f"next page: auctions {result.auctions[-1].name}"
         return ""
 
     # Options
 
-    def verb_options(self, command: Function) -> Function:
-        """Who; the auction is an argument."""
-        text = "Under which name to bid; else that of the user and the process.  [env: PAXOS_ID]"
-        own = click.option("--id", "own_id", callback=self._keep, expose_value=False, envvar="PAXOS_ID", help=text)
-        return own(command)
+    def add_command_options(self, command: Function) -> Function:
+        """Add `--id`. Subcommands take the auction as a positional argument."""
+        help_text = "Bidder name. Default: the authenticated user, or $USER-PID.  [env: PAXOS_ID]"
+        option = click.option(
+            "--id", "bidder_id", callback=self._store_option, expose_value=False, envvar="PAXOS_ID", help=help_text
+        )
+        return option(command)
 
-    def identity_options(self, command: Function) -> Function:
-        """Who bids, and where, for the other commands."""
-        text = f"The auction to be in.  [default: {AUCTION}]"
-        option = click.option("--auction", "own_auction", callback=self._keep, expose_value=False, help=text)
-        return option(self.verb_options(command))
+    def add_identity_options(self, command: Function) -> Function:
+        """Add `--id` and `--auction` to a command that has no auction argument."""
+        help_text = f"Auction to join.  [default: {DEFAULT_AUCTION}]"
+        option = click.option(
+            "--auction", "current_auction", callback=self._store_option, expose_value=False, help=help_text
+        )
+        return option(self.add_command_options(command))
 
-    def sign_in(self, user: str) -> None:
-        """Bid under this name."""
-        if not self._has_chosen:
+    def set_default_user(self, user: str) -> None:
+        if not self._has_explicit_name:
             self.bidder = user
 
-    def _keep(self, context: click.Context, option: click.Parameter, value: str | None) -> None:
-        if value is None or is_of_program(context, option):
+    def _store_option(self, context: click.Context, option: click.Parameter, value: str | None) -> None:
+        if value is None or is_inherited_from_env(context, option):
             return
         try:
-            if option.name == "own_auction":
-                self.auction = auction_name(value)
+            if option.name == "current_auction":
+                self.auction = parse_auction_name(value)
             else:
-                self.bidder, self._has_chosen = _bidder(value), True
+                self.bidder, self._has_explicit_name = _parse_bidder(value), True
         except ValueError as error:
             raise click.BadParameter(str(error)) from error
 
-    def bench_options(self, command: Function) -> Function:
-        """Who and where; and what is asked."""
-        share = click.option(
+    def add_bench_options(self, command: Function) -> Function:
+        share_option = click.option(
             "--status-share",
             type=click.FloatRange(0, 100),
             default=20,
             show_default=True,
-            help="Bench: percentage of questions for the status; the rest are bids.",
+            help="Bench: percentage of status queries; the rest are bids.",
         )
-        return self.identity_options(share(command))
+        return self.add_identity_options(share_option(command))
 
-    def workload_of(self, given: dict[str, Any]) -> Mapping[str, Any]:
-        """The auction and the share of questions."""
-        return {"auction": self.auction, "status_share": given.pop("status_share")}
+    def pop_workload_options(self, params: dict[str, Any]) -> Mapping[str, Any]:
+        return {"auction": self.auction, "status_share": params.pop("status_share")}
 
-    def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "AuctionWorkload":
-        """Random bids."""
+    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "AuctionWorkload":
         return AuctionWorkload(seed, process, options)
 
 
 class AuctionWorkload:
-    """Bids that rise about as fast for all clients, so that many succeed and many fail; and questions."""
+    """A mix of status queries and bids that rise at a similar rate for all clients, so that many bids compete."""
 
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
         self._rng = Random(f"{seed}/{process}")
         self._bidder = f"client-{process + 1}"
-        self._auction, self._share = options["auction"], options["status_share"] / 100
+        self._auction, self._status_share = options["auction"], options["status_share"] / 100
         self._amount = 0
 
     def next(self) -> AuctionOp:
-        """Draw one operation."""
-        if self._rng.random() < self._share:
+        if self._rng.random() < self._status_share:
             return Status(self._auction, self._bidder)
         self._amount += self._rng.randrange(1, 20)
         return Bid(self._auction, self._bidder, self._amount)
 
 
-def status_sentence(status: AuctionStatus) -> str:
-    """How an auction stands, in one line."""
-    name = visible(status.name)
-    who = visible(status.bidder)
-    highest = f"highest bid {status.highest} by {who}" if status.highest else "no bids"
+def format_status(status: AuctionStatus) -> str:
+    """Format an auction's status as one line."""
+    name = escape_control_chars(status.name)
+    bidder = escape_control_chars(status.bidder)
+    highest = f"highest bid {status.highest} by {bidder}" if status.highest else "no bids"
     started = f"started {status.started // 1000} ({time.strftime('%H:%M:%S', time.localtime(status.started / 1000))})"
     if not status.is_live:
-        won = " - you have won" if status.is_yours else ""
-        result = f"won by {who} with {status.highest}" if status.highest else "nobody has bid"
-        return f"{name}: finished, {result}{won}; {started}"
-    left = f"{status.remaining_ms / 1000:.1f} s left" if status.remaining_ms is not None else "until it is closed"
-    lead = " - you lead" if status.is_yours else ""
-    return f"{name}: live, {left}, {highest}{lead}; {started}"
+        won_suffix = " - you have won" if status.is_yours else ""
+        result = f"won by {bidder} with {status.highest}" if status.highest else "no bids"
+        return f"{name}: finished, {result}{won_suffix}; {started}"
+    remaining = f"{status.remaining_ms / 1000:.1f} s left" if status.remaining_ms is not None else "no deadline"
+    lead_suffix = " - you lead" if status.is_yours else ""
+    return f"{name}: live, {remaining}, {highest}{lead_suffix}; {started}"
 
 
-def _remove(auction: str) -> Remove:
+def _make_remove(auction: str) -> Remove:
     return Remove(auction)

@@ -1,18 +1,18 @@
-"""Bidders, and operators who open and close."""
+"""Random auction operations for tests."""
 
 from collections.abc import Callable
 
 from paxos_twisted.apps.auction.state_machine import AuctionOp, Auctions, Bid, Close, Remove, Start, Status
-from paxos_twisted.apps.generator import Habits, Users
+from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 
 
-class AuctionUsers(Users):
-    """Mostly bids."""
+class AuctionOpGenerator(OpGenerator):
+    """A generator of bids, mixed with queries and operations that start, close and remove auctions."""
 
-    def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> AuctionOp:
-        """An operation. Auctions last for a part of a simulated run, or until somebody closes them."""
-        is_own = rand() < habits.own_share
-        name = f"sale of {client}" if is_own else f"sale {int(rand() * habits.accounts)}"
+    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> AuctionOp:
+        """Generate an operation. Deadlines are short enough to expire during a simulation."""
+        is_private = rand() < profile.private_key_share
+        name = f"sale of {client}" if is_private else f"sale {int(rand() * profile.accounts)}"
         choice = rand()
         if choice < 0.2:
             return Start(name, int(rand() * 1500) if rand() < 0.7 else 0)
@@ -20,10 +20,9 @@ class AuctionUsers(Users):
             return Bid(name, f"bidder {client}", int(rand() * 1000) - 20)
         if choice < 0.85:
             return Status(name, f"bidder {client}")
-        if choice < 0.95 - habits.transfer_share / 2 or is_own:
+        if choice < 0.95 - profile.transfer_share / 2 or is_private:
             return Close(name)
         return Remove(name) if rand() < 0.5 else Auctions()
 
-    def readings(self, keys: int) -> list[AuctionOp]:
-        """The list, and each auction."""
+    def make_final_reads(self, keys: int) -> list[AuctionOp]:
         return [Auctions(), *(Status(f"sale {number}") for number in range(keys))]

@@ -1,28 +1,26 @@
-"""Limits of auctions."""
+"""Size limits of the auction application."""
 
 from typing import Final
 
-from paxos_twisted.common.limits import FEED_TOPIC_CHARACTERS_MAX
+from paxos_twisted.common.limits import TOPIC_CHARACTERS_MAX
 
 AUCTION_NAME_CHARACTERS_MAX: Final = 64
-"""The name of an auction."""
 
 AUCTION_BIDDER_CHARACTERS_MAX: Final = 64
-"""The name of a bidder."""
 
 AUCTION_BID_MAX: Final = 10**15
-"""Largest bid, in the smallest unit of the currency."""
+"""Maximum bid, in the smallest currency unit."""
 
 AUCTION_DURATION_MS_MAX: Final = 366 * 24 * 3600 * 1000
-"""Longest duration of an auction that closes by itself: a year."""
+"""Maximum duration of an auction with a deadline: one year."""
 
 AUCTION_EVENTS_MAX: Final = 200
-"""Events (start, new highest bids, end) that an auction keeps for those who follow it."""
+"""Maximum number of events retained per auction for subscribers."""
 
 AUCTIONS_LISTED_MAX: Final = 200
-"""Auctions in one answer to a request for their list."""
+"""Maximum number of auctions in one page of a listing."""
 
 AUCTIONS_MEASURED_MAX: Final = 10_000
-"""Auctions that metrics look at: whoever asks for them makes nobody wait, however many there are."""
+"""Maximum number of auctions scanned for metrics, which bounds how long a scrape blocks the reactor."""
 
-assert AUCTION_NAME_CHARACTERS_MAX <= FEED_TOPIC_CHARACTERS_MAX
+assert AUCTION_NAME_CHARACTERS_MAX <= TOPIC_CHARACTERS_MAX

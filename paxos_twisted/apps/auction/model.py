@@ -1,15 +1,15 @@
-"""Auctions as the checker sees them: each auction is a part of the state of its own.
+"""The checker model for auctions, with one key per auction.
 
-Times are the proposers' and not known to clients, and an auction with a deadline ends by itself. So in this model an
-auction that has a deadline may be over from any moment on; the first answer that says so is that moment, and behind it
-no bid may succeed. What must hold whatever the clocks do is checked; that clocks are right is not.
+Clients do not know the timestamps that proposers assign, so the model allows an auction with a deadline to close at any
+time. Once a result reports it closed, no later bid may succeed. The model checks the properties that must hold
+regardless of clocks, but not clock accuracy.
 """
 
 from collections import Counter
 from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
-from paxos_twisted.apps.auction.error_messages import auction_refusal
+from paxos_twisted.apps.auction.error_messages import format_auction_error
 from paxos_twisted.apps.auction.limits import AUCTION_BID_MAX, AUCTIONS_LISTED_MAX
 from paxos_twisted.apps.auction.state_machine import (
     AuctionError,
@@ -26,23 +26,23 @@ from paxos_twisted.apps.auction.state_machine import (
     Start,
     Status,
 )
-from paxos_twisted.apps.model import Operation, Rules, State
+from paxos_twisted.apps.model import CheckerModel, Operation, State
 
-NOWHERE: Final = ""
-"""The key of a list that can see none of the auctions of the history. No auction has this name."""
+EMPTY_RANGE_KEY: Final = ""
+"""The placeholder key for a listing whose range contains no auction in the history. It is not a valid name."""
 
-Part = tuple[AuctionOp, AuctionResult | None]
+Projection = tuple[AuctionOp, AuctionResult | None]
 
 
 ABSENT: Final = None
-"""There is no such auction."""
+"""The value of an auction that does not exist."""
 
 ANY: Final = "any"
-"""Nobody has looked at it since the history began, when the auctions were in use before."""
+"""The value of an auction that has not been observed yet, when the initial state is unknown."""
 
 
-class Row(NamedTuple):
-    """What is known of an auction; None where nobody has told."""
+class AuctionState(NamedTuple):
+    """The model's knowledge of an auction. Fields that have not been observed are None."""
 
     is_live: bool
     highest: int | None = None
@@ -52,82 +52,78 @@ class Row(NamedTuple):
     started: int | None = None
     deadline: int | None = None
     ended: int | None = None
-    """0 while it is live."""
+    """The closing time, or 0 while the auction is open."""
 
     @property
-    def may_end(self) -> bool:
-        """It ends by itself some day."""
+    def may_expire(self) -> bool:
+        """Whether the auction is open and may have a deadline."""
         return self.is_live and self.deadline != 0
 
 
-Value = Row | str | None
-"""A Row, ABSENT or ANY."""
+Value = AuctionState | str | None
+"""An `AuctionState`, `ABSENT` or `ANY`."""
 
 
-class AuctionModel(Rules[AuctionOp, AuctionResult]):
-    """The rules of `paxos_twisted.apps.auction.state_machine.AuctionHouse` once more, without clocks, one auction at a
-    time."""
+class AuctionModel(CheckerModel[AuctionOp, AuctionResult]):
+    """An independent, clock-free specification of `AuctionHouse`."""
 
     application = AuctionHouse
 
     def __init__(self, *, fresh: bool = True) -> None:
-        """`fresh`: there were no auctions when the history began. Otherwise the first look at one is believed."""
         super().__init__(fresh=fresh)
-        self._known: list[str] = []  # every auction of the history, in order
-        self._reopened: set[str] = set()  # where the highest bid may have gone back to nothing
+        self._names: list[str] = []  # All auctions in the history, sorted.
+        self._restarted: set[str] = set()  # Auctions whose highest bid may have been reset.
 
     def prepare(self, operations: Sequence[Operation[AuctionOp, AuctionResult]]) -> None:
-        """Learn all auctions of a history: those that a list does not show do not exist."""
-        known: set[str] = set()
-        openings: Counter[str] = Counter()
+        """Collect all auction names, so that an auction omitted from a listing can be checked for absence."""
+        names: set[str] = set()
+        start_counts: Counter[str] = Counter()
         for operation in operations:
             if not isinstance(operation.op, Auctions):
-                known.add(operation.op.name)
+                names.add(operation.op.name)
             if isinstance(operation.op, Start) and not isinstance(operation.result, AuctionError):
-                openings[operation.op.name] += 1
+                start_counts[operation.op.name] += 1
             if isinstance(operation.result, AuctionList):
-                known.update(status.name for status in operation.result.auctions)
-        self._known = sorted(known)
-        first = 1 if self.fresh else 0  # what was there before the history may have been opened once already
-        self._reopened = {name for name, count in openings.items() if count > first}
+                names.update(status.name for status in operation.result.auctions)
+        self._names = sorted(names)
+        initial_starts = 1 if self.fresh else 0  # An auction may have been started before the history began.
+        self._restarted = {name for name, count in start_counts.items() if count > initial_starts}
 
     def keys(self, op: AuctionOp, result: AuctionResult | None) -> tuple[Hashable, ...]:
-        """The auction; for a list all auctions of the history in its range."""
+        """Return the auction's name or, for a listing, every known name in its range."""
         if not isinstance(op, Auctions):
             return (op.name,)
         last = None
-        if isinstance(result, AuctionList) and not result.is_all and result.auctions:
+        if isinstance(result, AuctionList) and not result.is_last_page and result.auctions:
             last = result.auctions[-1].name
-        found = tuple(name for name in self._known if name > op.after and (last is None or name <= last))
-        return found or (NOWHERE,)
+        in_range = tuple(name for name in self._names if name > op.after and (last is None or name <= last))
+        return in_range or (EMPTY_RANGE_KEY,)
 
-    def initial(self, key: Hashable) -> Hashable:
-        """Nothing, or anything."""
-        return ABSENT if self.fresh or key == NOWHERE else ANY
+    def initial_value(self, key: Hashable) -> Hashable:
+        return ABSENT if self.fresh or key == EMPTY_RANGE_KEY else ANY
 
     def step(self, state: State, op: AuctionOp, result: AuctionResult | None) -> State | None:
-        """Execute `op` where its auctions are like this, see `Model.step`."""
         if isinstance(op, Auctions):
-            return self._list(state, op, result)
+            return self._step_list(state, op, result)
         value: Value = state[0]  # type: ignore[assignment]
         if result is None:
-            return (_unseen(value, op),)
-        if _misfit(op, result) is not None:
+            return (_step_unknown(value, op),)
+        if _validate_result(op, result) is not None:
             return None
         match result:
             case AuctionError(error):
-                after = _refused(value, op, error)
+                after = _step_error(value, op, error)
             case BidResult():
                 assert isinstance(op, Bid)
-                after = _bid(value, op, result)
+                after = _step_bid(value, op, result)
             case AuctionStatus():
-                after = _told(value, op, result)
+                after = _step_status(value, op, result)
             case _:
                 return None
-        return None if after is _WRONG else (after,)
+        return None if after is _INCONSISTENT else (after,)
 
     def is_read(self, op: AuctionOp, result: AuctionResult | None) -> bool:
-        """What shows an auction that is open and did not open it; refusals. To see that it is over may be its end."""
+        """Return whether `op` is read-only. An operation that reports a closed auction may itself have closed it."""
         match result:
             case AuctionError():
                 return True
@@ -141,45 +137,43 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
                 return isinstance(op, Status | Auctions)
 
     def rank(self, op: AuctionOp, result: AuctionResult) -> int | None:
-        """Bids that became the highest did so from the lowest to the highest, unless the auction was opened again."""
+        """Rank successful bids by amount, unless the auction may have been restarted."""
         if isinstance(op, Bid) and isinstance(result, BidResult) and result.outcome == "success":
-            return None if op.name in self._reopened else op.amount
+            return None if op.name in self._restarted else op.amount
         return None
 
-    def parts(self, op: AuctionOp, result: AuctionResult | None) -> Sequence[Part] | None:
-        """A list cannot be taken apart: that an auction is missing in it is no other operation's answer."""
+    def decompose(self, op: AuctionOp, result: AuctionResult | None) -> Sequence[Projection] | None:
+        """Return single-auction operations unchanged. Listings cannot be decomposed."""
         return None if isinstance(op, Auctions) else ((op, result),)
 
-    def misfit(self, op: AuctionOp, result: AuctionResult) -> str | None:
-        """Why no auction house answers like that, however its auctions stand."""
-        wrong = _misfit(op, result)
-        return wrong and f"was answered {self.say_result(op, result)}: {wrong}"
+    def validate_result(self, op: AuctionOp, result: AuctionResult) -> str | None:
+        problem = _validate_result(op, result)
+        return problem and f"returned {self.format_result(op, result)}: {problem}"
 
-    def _list(self, state: State, op: Auctions, result: AuctionResult | None) -> State | None:
+    def _step_list(self, state: State, op: Auctions, result: AuctionResult | None) -> State | None:
         if result is None:
             return state
-        if not isinstance(result, AuctionList) or _misfit(op, result) is not None:
+        if not isinstance(result, AuctionList) or _validate_result(op, result) is not None:
             return None
-        shown = {status.name: status for status in result.auctions}
+        listed = {status.name: status for status in result.auctions}
         after: list[Value] = []
         for key, value in zip(self.keys(op, result), state, strict=True):
-            status = shown.get(str(key))
-            known: Value = value  # type: ignore[assignment]
-            seen = ABSENT if status is None else _told(known, op, status)
-            if isinstance(seen, _Wrong) or (status is None and isinstance(known, Row)):
+            status = listed.get(str(key))
+            current: Value = value  # type: ignore[assignment]
+            observed = ABSENT if status is None else _step_status(current, op, status)
+            if isinstance(observed, _Inconsistent) or (status is None and isinstance(current, AuctionState)):
                 return None
-            after.append(seen)
+            after.append(observed)
         return tuple(after)
 
-    # The language of history files and of explanations, see `Rules`.
+    # Formatting
 
-    def say_op(self, op: AuctionOp) -> str:
-        """As `auctionclient` takes it."""
+    def format_op(self, op: AuctionOp) -> str:
         match op:
             case Start(name=name, duration_ms=duration):
                 return f"start {name}" + (f" for {duration / 1000:g} s" if duration else "")
             case Bid(name=name, bidder=bidder, amount=amount):
-                return f"bid {amount} by {bidder or 'somebody'} in {name}"
+                return f"bid {amount} by {bidder or 'anonymous'} in {name}"
             case Status(name=name):
                 return f"status {name}"
             case Close(name=name):
@@ -189,83 +183,97 @@ class AuctionModel(Rules[AuctionOp, AuctionResult]):
             case Remove(name=name):
                 return f"remove {name}"
 
-    def say_result(self, op: AuctionOp, result: AuctionResult) -> str:
-        """The answer in a few words."""
+    def format_result(self, op: AuctionOp, result: AuctionResult) -> str:
         match result:
             case BidResult(outcome=outcome, highest=highest, bidder=bidder):
-                return f"{outcome}, highest {highest} by {bidder or 'nobody'}"
+                return f"{outcome}, highest {highest} by {bidder or '(none)'}"
             case AuctionStatus():
-                word = "open" if result.is_live else "over"
-                return f"{word}, highest {result.highest} by {result.bidder or 'nobody'}, edition {result.edition}"
+                phase = "open" if result.is_live else "closed"
+                return f"{phase}, highest {result.highest} by {result.bidder or '(none)'}, edition {result.edition}"
             case AuctionList(auctions=auctions):
                 return f"{len(auctions)} auctions"
             case AuctionError():
-                return f"refused: {auction_refusal(op, result)}"
+                return f"rejected: {format_auction_error(op, result)}"
 
-    def say_value(self, key: Hashable, value: Hashable) -> str:
-        """How the auction stands."""
-        if not isinstance(value, Row):
-            return f"there is no auction {key}" if value is ABSENT else f"{key} may be anything"
+    def format_value(self, key: Hashable, value: Hashable) -> str:
+        if not isinstance(value, AuctionState):
+            return f"auction {key} does not exist" if value is ABSENT else f"{key} is unknown"
         highest = "unknown" if value.highest is None else value.highest
-        return f"{key} is {'open' if value.is_live else 'over'}, highest {highest} by {value.bidder or 'nobody'}"
+        return f"{key} is {'open' if value.is_live else 'closed'}, highest {highest} by {value.bidder or '(none)'}"
 
 
-class _Wrong:
-    """The answer cannot have been given there."""
+class _Inconsistent:
+    """A sentinel for a result that is impossible in the given state."""
 
 
-_WRONG: Final = _Wrong()
+_INCONSISTENT: Final = _Inconsistent()
 
 
-def _merge(row: Row, **told: object) -> Row | _Wrong:
-    """The row with what was told; wrong when it contradicts what is known."""
-    for name, value in told.items():
-        known = getattr(row, name)
-        if known is not None and known != value:
-            return _WRONG
-    return row._replace(**told)  # type: ignore[arg-type]
+def _merge(auction: AuctionState, **observed: object) -> AuctionState | _Inconsistent:
+    """Merge observed fields into `auction`, or return `_INCONSISTENT` if they contradict it."""
+    for name, value in observed.items():
+        current = getattr(auction, name)
+        if current is not None and current != value:
+            return _INCONSISTENT
+    return auction._replace(**observed)  # type: ignore[arg-type]
 
 
-def _as_row(value: Value, is_live: bool) -> Row | _Wrong:
-    """The auction as it must be to be seen open, or over: it may just have ended."""
+def _observe_phase(value: Value, is_live: bool) -> AuctionState | _Inconsistent:
+    """Return the state after observing the auction as open or closed, allowing for an expired deadline."""
     if value is ABSENT:
-        return _WRONG
-    if not isinstance(value, Row):
-        return Row(is_live)
+        return _INCONSISTENT
+    if not isinstance(value, AuctionState):
+        return AuctionState(is_live)
     if value.is_live == is_live:
         return value
-    if is_live or not value.may_end:
-        return _WRONG
-    # It ended by itself, at its deadline.
+    if is_live or not value.may_expire:
+        return _INCONSISTENT
+    # The auction expired at its deadline.
     return value._replace(is_live=False, ended=value.deadline)
 
 
-def _bid(value: Value, op: Bid, result: BidResult) -> Value | _Wrong:
+def _step_bid(value: Value, op: Bid, result: BidResult) -> Value | _Inconsistent:
     if result.outcome == "exception" and result.error == "unknown":
-        return ABSENT if value in (ABSENT, ANY) else _WRONG
-    row = _as_row(value, result.is_live)
-    if isinstance(row, _Wrong) or result.outcome != "success":
-        return row if isinstance(row, _Wrong) else _merge(row, highest=result.highest, bidder=result.bidder)
-    if row.highest is not None and row.highest >= op.amount:
-        return _WRONG
-    bids = None if row.bids is None else row.bids + 1
-    return row._replace(highest=op.amount, bidder=op.bidder, bids=bids)
+        return ABSENT if value in (ABSENT, ANY) else _INCONSISTENT
+    auction = _observe_phase(value, result.is_live)
+    if isinstance(auction, _Inconsistent) or result.outcome != "success":
+        return (
+            auction
+            if isinstance(auction, _Inconsistent)
+            else _merge(auction, highest=result.highest, bidder=result.bidder)
+        )
+    if auction.highest is not None and auction.highest >= op.amount:
+        return _INCONSISTENT
+    bids = None if auction.bids is None else auction.bids + 1
+    return auction._replace(highest=op.amount, bidder=op.bidder, bids=bids)
 
 
-def _told(value: Value, op: AuctionOp, status: AuctionStatus) -> Value | _Wrong:
+def _step_status(value: Value, op: AuctionOp, status: AuctionStatus) -> Value | _Inconsistent:
     if isinstance(op, Start):
-        return _started(value, op, status)
-    if isinstance(op, Close) and isinstance(value, Row) and value.is_live and not status.is_live and not value.deadline:
+        return _step_start(value, op, status)
+    if (
+        isinstance(op, Close)
+        and isinstance(value, AuctionState)
+        and value.is_live
+        and not status.is_live
+        and not value.deadline
+    ):
         if op.deadline not in (0, value.deadline):
-            return _WRONG
+            return _INCONSISTENT
         value = value._replace(is_live=False, ended=None)
-    elif isinstance(op, Close) and not op.deadline and isinstance(value, Row) and value.is_live and not status.is_live:
-        value = value._replace(is_live=False, ended=None)  # by hand, before the deadline or at it
-    row = _as_row(value, status.is_live)
-    if isinstance(row, _Wrong):
-        return row
-    row = _merge(
-        row,
+    elif (
+        isinstance(op, Close)
+        and not op.deadline
+        and isinstance(value, AuctionState)
+        and value.is_live
+        and not status.is_live
+    ):
+        value = value._replace(is_live=False, ended=None)  # Closed manually, no later than the deadline.
+    auction = _observe_phase(value, status.is_live)
+    if isinstance(auction, _Inconsistent):
+        return auction
+    auction = _merge(
+        auction,
         highest=status.highest,
         bidder=status.bidder,
         bids=status.bids,
@@ -274,104 +282,108 @@ def _told(value: Value, op: AuctionOp, status: AuctionStatus) -> Value | _Wrong:
         deadline=status.deadline,
         ended=status.ended,
     )
-    return ABSENT if isinstance(op, Remove) and isinstance(row, Row) else row
+    return ABSENT if isinstance(op, Remove) and isinstance(auction, AuctionState) else auction
 
 
-def _started(value: Value, op: Start, status: AuctionStatus) -> Value | _Wrong:
+def _step_start(value: Value, op: Start, status: AuctionStatus) -> Value | _Inconsistent:
     edition: int | None = 1
-    if isinstance(value, Row):
-        if value.is_live and not value.may_end:
-            return _WRONG
+    if isinstance(value, AuctionState):
+        if value.is_live and not value.may_expire:
+            return _INCONSISTENT
         edition = None if value.edition is None else value.edition + 1
     elif value is ANY:
         edition = None
     if edition is not None and status.edition != edition:
-        return _WRONG
-    return Row(True, 0, "", 0, status.edition, status.started, status.deadline, 0)
+        return _INCONSISTENT
+    return AuctionState(True, 0, "", 0, status.edition, status.started, status.deadline, 0)
 
 
-def _refused(value: Value, op: AuctionOp, error: str) -> Value | _Wrong:
+def _step_error(value: Value, op: AuctionOp, error: str) -> Value | _Inconsistent:
     if isinstance(op, Start):
         if error == "name":
-            return value if value in (ABSENT, ANY) else _WRONG
-        return _as_row(value, True)
+            return value if value in (ABSENT, ANY) else _INCONSISTENT
+        return _observe_phase(value, True)
     if error == "unknown":
-        return ABSENT if value in (ABSENT, ANY) else _WRONG
-    return _as_row(value, True)  # Remove: it is open
+        return ABSENT if value in (ABSENT, ANY) else _INCONSISTENT
+    return _observe_phase(value, True)  # A Remove was rejected because the auction is open.
 
 
-def _unseen(value: Value, op: AuctionOp) -> Value:
-    """The effect of an operation whose answer nobody saw, if it has one: the search tries to leave it out as well."""
-    if not isinstance(value, Row):
-        return Row(True, 0, "", 0, 1, None, _deadline(op), 0) if isinstance(op, Start) and value is ABSENT else value
+def _step_unknown(value: Value, op: AuctionOp) -> Value:
+    """Apply an operation whose outcome is unknown. The search also tries omitting it."""
+    if not isinstance(value, AuctionState):
+        return (
+            AuctionState(True, 0, "", 0, 1, None, _infer_deadline(op), 0)
+            if isinstance(op, Start) and value is ABSENT
+            else value
+        )
     match op:
-        case Start() if not value.is_live or value.may_end:
+        case Start() if not value.is_live or value.may_expire:
             edition = None if value.edition is None else value.edition + 1
-            return Row(True, 0, "", 0, edition, None, _deadline(op), 0)
+            return AuctionState(True, 0, "", 0, edition, None, _infer_deadline(op), 0)
         case Bid() if value.is_live and value.highest is not None and value.highest < op.amount <= AUCTION_BID_MAX:
             bids = None if value.bids is None else value.bids + 1
             return value._replace(highest=op.amount, bidder=op.bidder, bids=bids)
         case Close() if value.is_live and op.deadline in (0, value.deadline):
             return value._replace(is_live=False, ended=None)
-        case Remove() if not value.is_live or value.may_end:
+        case Remove() if not value.is_live or value.may_expire:
             return ABSENT
     return value
 
 
-def _deadline(op: Start) -> int | None:
+def _infer_deadline(op: Start) -> int | None:
     return None if op.duration_ms else 0
 
 
-def _misfit(op: AuctionOp, result: AuctionResult) -> str | None:
+def _validate_result(op: AuctionOp, result: AuctionResult) -> str | None:
     match op, result:
         case (Bid(), BidResult()):
-            return _bid_misfit(op, result)
+            return _validate_bid(op, result)
         case (Start() | Status() | Close() | Remove(), AuctionError()):
             return None
         case (Start() | Status() | Close() | Remove(), AuctionStatus()):
-            return _status_misfit(op, result)
+            return _validate_status(op, result)
         case (Auctions(), AuctionList(auctions=auctions)):
             names = [status.name for status in auctions]
             if names != sorted(set(names)) or any(name <= op.after for name in names):
-                return "its auctions are not in order, or not those asked for"
+                return "the auctions are unsorted or outside the requested range"
             if len(names) > AUCTIONS_LISTED_MAX:
-                return "no list is as long as that"
-            return next((wrong for status in auctions if (wrong := _status_misfit(op, status)) is not None), None)
+                return "the listing exceeds the page size"
+            return next((problem for status in auctions if (problem := _validate_status(op, status)) is not None), None)
         case _:
-            return "that is the answer to another request"
+            return "the result belongs to a different request"
 
 
-def _bid_misfit(op: Bid, result: BidResult) -> str | None:
-    is_bid = 0 < op.amount <= AUCTION_BID_MAX
+def _validate_bid(op: Bid, result: BidResult) -> str | None:
+    is_valid_amount = 0 < op.amount <= AUCTION_BID_MAX
     if result.outcome == "success":
-        if not is_bid or not result.is_live or (result.highest, result.bidder) != (op.amount, op.bidder):
-            return "no bid succeeds like that"
+        if not is_valid_amount or not result.is_live or (result.highest, result.bidder) != (op.amount, op.bidder):
+            return "the result is inconsistent with a successful bid"
     elif result.outcome == "fail":
-        if not is_bid or (result.is_live and result.highest < op.amount):
-            return "no bid fails like that"
-    elif is_bid and result.error != "unknown":
-        return "that is no exception"
+        if not is_valid_amount or (result.is_live and result.highest < op.amount):
+            return "the result is inconsistent with a failed bid"
+    elif is_valid_amount and result.error != "unknown":
+        return "a valid bid cannot cause this exception"
     return None
 
 
-def _status_misfit(op: Start | Status | Close | Remove | Auctions, status: AuctionStatus) -> str | None:
+def _validate_status(op: Start | Status | Close | Remove | Auctions, status: AuctionStatus) -> str | None:
     if not isinstance(op, Auctions) and status.name != op.name:
-        return "that is the answer to another request"
-    asker = op.bidder if isinstance(op, Status) else ""
-    if status.is_yours != (bool(asker) and asker == status.bidder):
-        return "whether the asker leads is told wrongly"
+        return "the result belongs to a different request"
+    requester = op.bidder if isinstance(op, Status) else ""
+    if status.is_yours != (bool(requester) and requester == status.bidder):
+        return "is_yours does not match the highest bidder"
     is_timed = status.is_live and status.deadline > 0
     if status.is_live != (not status.ended) or is_timed != (status.remaining_ms is not None):
-        return "its times contradict each other"
+        return "the timestamps are inconsistent"
     if status.edition < 1 or status.highest < 0 or (status.highest > 0) != (status.bids > 0):
-        return "no auction looks like that"
-    left = status.remaining_ms or 0
-    if status.deadline and (status.ended > status.deadline or left > status.deadline - status.started):
-        return "its times contradict its deadline"
+        return "the edition, highest bid or bid count is invalid"
+    remaining_ms = status.remaining_ms or 0
+    if status.deadline and (status.ended > status.deadline or remaining_ms > status.deadline - status.started):
+        return "the timestamps contradict the deadline"
     if isinstance(op, Start):
         fresh = status.is_live and not status.highest
-        length = status.deadline - status.started if status.deadline else 0
-        return None if fresh and length == op.duration_ms else "that is not the beginning that was asked for"
+        duration_ms = status.deadline - status.started if status.deadline else 0
+        return None if fresh and duration_ms == op.duration_ms else "the new auction does not match the request"
     if isinstance(op, Remove) and status.is_live:
-        return "it cannot be removed while it is open"
+        return "an open auction cannot be removed"
     return None

@@ -1,1 +1,1 @@
-"""The bank."""
+"""The replicated bank application."""

@@ -1,11 +1,11 @@
-"""Why the bank did not do what it was asked, as sentences for people."""
+"""Human-readable messages for the bank's error codes."""
 
 from paxos_twisted.apps.bank.limits import BANK_AMOUNT_MAX, BANK_BALANCE_MAX
 from paxos_twisted.apps.bank.state_machine import KIND_NAMES, TRANSFER, BankOp, BankResult
 
 
-def bank_refusal(op: BankOp, result: BankResult) -> str:
-    """Why the bank refused a transaction."""
+def format_bank_error(op: BankOp, result: BankResult) -> str:
+    """Return the error message for a rejected transaction."""
     account, amount, balance = op.account, op.amount, result.balance
     match result.error:
         case "unknown":
@@ -13,12 +13,12 @@ def bank_refusal(op: BankOp, result: BankResult) -> str:
         case "amount" if amount < 0:
             return f"cannot {KIND_NAMES[op.kind]} a negative amount ({amount})"
         case "amount":
-            return f"cannot {KIND_NAMES[op.kind]} {amount}: the most in one transaction is {BANK_AMOUNT_MAX}"
+            return f"cannot {KIND_NAMES[op.kind]} {amount}: the maximum per transaction is {BANK_AMOUNT_MAX}"
         case "funds":
-            return f"not enough funds: account {account} holds {balance}, {amount} was requested"
+            return f"insufficient funds: account {account} has {balance}, requested {amount}"
         case "full":
             if op.kind == TRANSFER:
                 account, balance = op.to, result.to_balance
-            holds = "" if balance is None else f" holds {balance} and"
-            return f"account {account}{holds} cannot take {amount} more: the most is {BANK_BALANCE_MAX}"
+            balance_text = "" if balance is None else f" has {balance} and"
+            return f"account {account}{balance_text} cannot receive {amount}: the maximum balance is {BANK_BALANCE_MAX}"
     return str(result.error)

@@ -1,33 +1,31 @@
-"""Customers of the bank."""
+"""Random bank transactions for tests."""
 
 from collections.abc import Callable
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp
-from paxos_twisted.apps.generator import Habits, Users
+from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 
-OWN_ACCOUNTS = 1000
-"""Accounts from here on belong to one client each."""
+FIRST_PRIVATE_ACCOUNT = 1000
+"""The start of the range in which each account is used by only one client."""
 
 
-class BankUsers(Users):
-    """Deposits, withdrawals, enquiries, transfers."""
+class BankOpGenerator(OpGenerator):
+    """A generator of deposits, withdrawals, balance queries and transfers."""
 
-    def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> BankOp:
-        """A transaction."""
-        is_own = habits.own_share > 0 and rand() < habits.own_share
-        account, choice = int(rand() * habits.accounts), rand()
+    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> BankOp:
+        is_private = profile.private_key_share > 0 and rand() < profile.private_key_share
+        account, choice = int(rand() * profile.accounts), rand()
         amount = int(rand() * 100)
-        if is_own:
-            account = OWN_ACCOUNTS + client
-        elif choice < habits.transfer_share:
-            return BankOp(TRANSFER, account, amount, int(rand() * habits.accounts))
-        choice = (choice - habits.transfer_share) / (1 - habits.transfer_share)
+        if is_private:
+            account = FIRST_PRIVATE_ACCOUNT + client
+        elif choice < profile.transfer_share:
+            return BankOp(TRANSFER, account, amount, int(rand() * profile.accounts))
+        choice = (choice - profile.transfer_share) / (1 - profile.transfer_share)
         if choice < 0.45:
             return BankOp(DEPOSIT, account, amount)
         if choice < 0.75:
             return BankOp(WITHDRAW, account, amount)
         return BankOp(BALANCE, account)
 
-    def readings(self, keys: int) -> list[BankOp]:
-        """Every balance."""
+    def make_final_reads(self, keys: int) -> list[BankOp]:
         return [BankOp(BALANCE, account) for account in range(keys)]

@@ -1,14 +1,14 @@
-"""Limits of the bank."""
+"""Numeric limits of the bank application."""
 
 from typing import Final
 
 BANK_AMOUNT_MAX: Final = 10**15
-"""Largest amount of one transaction, in the smallest unit of the currency."""
+"""Maximum amount per transaction, in the smallest currency unit."""
 
 BANK_BALANCE_MAX: Final = 2**62
-"""Largest balance: it still fits a signed 64-bit integer in every tool that will ever read it."""
+"""Maximum balance, chosen to fit in a signed 64-bit integer."""
 
 BANK_ACCOUNT_MAX: Final = 2**53 - 1
-"""Largest account number: exact in JSON readers that know only doubles."""
+"""Maximum account number, chosen to stay exact in JSON parsers that use doubles."""
 
 assert BANK_AMOUNT_MAX < BANK_BALANCE_MAX

@@ -1,1 +1,1 @@
-"""The chat."""
+"""The replicated chat application."""

@@ -1,4 +1,4 @@
-"""The chat as its clients see it: messages in words, the bench, and the automatic mode's random bodies."""
+"""Commands, output formatting and the benchmark workload for `chatclient`."""
 
 import os
 import secrets
@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.apps.chat.error_messages import chat_refusal
+from paxos_twisted.apps.chat.error_messages import format_chat_error
 from paxos_twisted.apps.chat.limits import (
     CHAT_AUTHOR_CHARACTERS_MAX,
     CHAT_BODY_CHARACTERS_MAX,
@@ -30,192 +30,195 @@ from paxos_twisted.apps.chat.state_machine import (
     RoomList,
     Rooms,
 )
-from paxos_twisted.apps.cli import ClientSide, Field, Function, Verb, is_of_program
-from paxos_twisted.apps.names import is_name
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, Function, is_inherited_from_env
+from paxos_twisted.apps.names import is_valid_name
+from paxos_twisted.common.sanitize import escape_control_chars
 
-ROOM: Final = "hall"
-"""Where one is when one names no room."""
+DEFAULT_ROOM: Final = "hall"
 
-WORDS: Final = (
+VOCABULARY: Final = (
     "acceptor", "ballot", "commit", "decree", "epoch", "failover", "gossip", "heartbeat", "island", "journal", "kernel",
     "leader", "majority", "node", "olive", "parliament", "quorum", "round", "slot", "temple", "urn", "vote", "wave",
 )  # fmt: skip
-"""Of which random messages consist."""
+"""The words used in generated messages."""
 
-COMMANDS: Final = {
-    "/join": "go to another room",
-    "/rooms": "all rooms",
-    "/who": "who has said something here lately",
-    "/history": "older messages: /history 100",
-    "/status": "where we are connected",
-    "/help": "this list",
-    "/quit": "leave (also Ctrl-D)",
+SLASH_COMMANDS: Final = {
+    "/join": "switch to another room",
+    "/rooms": "list the rooms",
+    "/who": "list recent authors in this room",
+    "/history": "show older messages: /history 100",
+    "/status": "show the connection",
+    "/help": "list the commands",
+    "/quit": "exit (or press Ctrl-D)",
 }
-"""What the screen understands besides messages."""
+"""The commands of the interactive screen, with their help text."""
 
 
-def _room(text: str) -> str:
+def _parse_room(text: str) -> str:
     name = text.strip()
-    if not 0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX or not is_name(name):
-        raise ValueError(
-            f"{text!r} is no name of a room: 1 to {CHAT_ROOM_CHARACTERS_MAX} characters that can be printed"
-        )
+    if not 0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX or not is_valid_name(name):
+        raise ValueError(f"invalid room name {text!r}: expected 1 to {CHAT_ROOM_CHARACTERS_MAX} printable characters")
     return name
 
 
-def _body(text: str) -> str:
+def _parse_body(text: str) -> str:
     if not 0 < len(text) <= CHAT_BODY_CHARACTERS_MAX:
-        raise ValueError(f"a message has 1 to {CHAT_BODY_CHARACTERS_MAX} characters, this one has {len(text)}")
+        raise ValueError(f"must have 1 to {CHAT_BODY_CHARACTERS_MAX} characters, got {len(text)}")
     return text
 
 
-def _count(text: str) -> int:
+def _parse_count(text: str) -> int:
     if not (text.isascii() and text.isdigit() and 0 < int(text) <= CHAT_PAGE_MESSAGES_MAX):
         raise ValueError(f"{text!r} is not a number from 1 to {CHAT_PAGE_MESSAGES_MAX}")
     return int(text)
 
 
-def _start(text: str) -> int:
+def _parse_position(text: str) -> int:
     if not (text.isascii() and text.isdigit()):
-        raise ValueError(f"{text!r} is not a position: 0 or more")
+        raise ValueError(f"{text!r} is not a non-negative integer")
     return int(text)
 
 
-def own_name() -> str:
-    """The name under which somebody talks who says none: that of the user and the process."""
+def get_default_name() -> str:
+    """Return the default author name, built from the login name and the process ID."""
     return f"{os.environ.get('USER') or 'guest'}-{os.getpid()}"
 
 
-class ChatSide(ClientSide):
-    """The client side of `paxos_twisted.apps.chat.state_machine`."""
+class ChatCli(AppCli):
+    """The command-line interface of the chat application."""
 
     application = "chat"
     unit = "message"
-    server = "the chat"
-    intro = "A chat that survives crashes of its servers."
+    service_name = "the chat"
+    intro = "Client for the replicated chat."
     examples = (
-        ("--name ann", "a chat in the room hall: type, and see what others say"),
-        ('post hall "hello there"', "one message"),
-        ("history hall", "the last messages of a room"),
-        ("talk --count 100", "the automatic mode: random messages, one after the other"),
-        ("listen hall", "print new messages as they come"),
+        ("--name ann", "chat interactively in the room hall"),
+        ('post hall "hello there"', "send one message"),
+        ("history hall", "print a room's latest messages"),
+        ("talk --count 100", "send random messages (automatic mode)"),
+        ("listen hall", "print new messages as they arrive"),
     )
     example = "post hall hello"
-    verbs: tuple[Verb, ...]
+    commands: tuple[CliCommand, ...]
 
     def __init__(self) -> None:
-        self.room = ROOM
-        self.name = own_name()
-        self._has_chosen = False
-        self.verbs = (
-            Verb(
+        self.room = DEFAULT_ROOM
+        self.name = get_default_name()
+        self._has_explicit_name = False
+        self.commands = (
+            CliCommand(
                 "post",
-                (Field("room", "room", _room), Field("body", "message", _body, is_piped=True, is_line=True)),
-                self.post,
-                "Send the message BODY to ROOM. It may also come from a pipe.",
-                "say something",
+                (
+                    CliArgument("room", "room", _parse_room),
+                    CliArgument("body", "message", _parse_body, accepts_stdin=True, strip_newline=True),
+                ),
+                self.make_post,
+                "Post BODY to ROOM. If BODY is omitted, read it from stdin.",
+                "post a message",
             ),
-            Verb(
+            CliCommand(
                 "history",
-                (Field("room", "room", _room),),
-                _history,
-                f"Print the last COUNT messages of ROOM, {CHAT_PAGE_MESSAGES_MAX} at most. With START: from there on.",
-                "what was said",
+                (CliArgument("room", "room", _parse_room),),
+                _make_history,
+                "Print up to COUNT messages from ROOM. Print the latest ones, or begin at position "
+                f"START. The maximum COUNT is {CHAT_PAGE_MESSAGES_MAX}.",
+                "show past messages",
                 optional=(
-                    Field("count", "how many", _count),
-                    Field("start", "position of the first message", _start),
+                    CliArgument("count", "count", _parse_count),
+                    CliArgument("start", "position of the first message", _parse_position),
                 ),
             ),
-            Verb(
+            CliCommand(
                 "remove",
-                (Field("room", "room", _room),),
+                (CliArgument("room", "room", _parse_room),),
                 Remove,
-                "Remove ROOM with all its messages.",
-                "forget a room",
+                "Remove ROOM and all its messages.",
+                "remove a room",
             ),
-            Verb(
-                "rooms", (), Rooms, "List the rooms. With AFTER: those after this one.", "all rooms",
-                optional=(Field("after", "room after which to begin", str),),
+            CliCommand(
+                "rooms",
+                (),
+                Rooms,
+                "List the rooms, optionally starting after AFTER.",
+                "list the rooms",
+                optional=(CliArgument("after", "start after", str),),
             ),
-        )  # fmt: skip
+        )
 
     @property
-    def words(self) -> dict[str, str]:
-        """What the screen completes."""
-        return dict(COMMANDS)
+    def completions(self) -> dict[str, str]:
+        return dict(SLASH_COMMANDS)
 
-    def toolbar(self) -> str:
-        """Who we are, and where."""
+    def format_toolbar(self) -> str:
         return f"{self.name} in {self.room}"
 
-    def post(self, room: str, body: str) -> Post:
-        """A new message. Its id makes it one message, however often it is sent."""
+    def make_post(self, room: str, body: str) -> Post:
+        """Build a post with a random ID, which the state machine uses to deduplicate retries."""
         return Post(room, secrets.token_bytes(16), self.name, body)
 
-    def say(self, op: ChatOp, result: ChatResult) -> str:
-        """The messages, the rooms, or what became of the message."""
+    def format_result(self, op: ChatOp, result: ChatResult) -> str:
         match result:
             case Posted(position):
                 return f"message {position}"
             case Page(messages=messages):
-                return "\n".join(message_line(message) for message in messages) or "nothing was said here"
+                return "\n".join(format_message(message) for message in messages) or "no messages"
             case RoomList(rooms=rooms):
                 return (
                     "\n".join(
-                        f"{visible(line.name)}\t{line.end} messages, the last at {clock_time(line.at)}"
-                        for line in rooms
+                        f"{escape_control_chars(room.name)}\t{room.end} messages, "
+                        f"latest at {format_time(room.timestamp_ms)}"
+                        for room in rooms
                     )
-                    or "there are no rooms"
+                    or "no rooms"
                 )
             case Removed(messages=count):
-                return f"removed, with {count} messages"
+                return f"removed room and {count} messages"
             case ChatError():
-                return f"refused: {visible(chat_refusal(op, result))}"
+                return f"rejected: {escape_control_chars(format_chat_error(op, result))}"
 
-    def note(self, op: ChatOp, result: ChatResult) -> str:
-        """What is not shown."""
+    def format_note(self, op: ChatOp, result: ChatResult) -> str:
+        """Return the command for the next page, or a notice that older messages were discarded."""
         if isinstance(result, Page):
-            behind = result.first + len(result.messages)
-            if behind < result.end:
-                return f"there are more: history {visible(result_room(op))} {CHAT_PAGE_MESSAGES_MAX} {behind}"
-            if result.kept:
-                return f"the first {result.kept} messages of this room are forgotten"
-        if isinstance(result, RoomList) and not result.is_all:
-            return f"there are more: rooms {visible(result.rooms[-1].name)}"
+            next_position = result.first + len(result.messages)
+            if next_position < result.end:
+                return (
+                    f"next page: history {escape_control_chars(get_room(op))} {CHAT_PAGE_MESSAGES_MAX} {next_position}"
+                )
+            if result.oldest:
+                return f"the first {result.oldest} messages in this room are no longer retained"
+        if isinstance(result, RoomList) and not result.is_last_page:
+            return f"next page: rooms {escape_control_chars(result.rooms[-1].name)}"
         return ""
 
-    def verb_options(self, command: Function) -> Function:
-        """Who; the room is an argument."""
-        text = "Under which name to talk; else that of the user and the process.  [env: PAXOS_NAME]"
+    def add_command_options(self, command: Function) -> Function:
+        """Add `--name`. Subcommands take the room as a positional argument."""
+        help_text = "Author name. Default: the authenticated user, or $USER-PID.  [env: PAXOS_NAME]"
         return click.option(
-            "--name", "own_name", callback=self._keep, expose_value=False, envvar="PAXOS_NAME", help=text
+            "--name", "author", callback=self._store_option, expose_value=False, envvar="PAXOS_NAME", help=help_text
         )(command)
 
-    def identity_options(self, command: Function) -> Function:
-        """Who and where, for the other commands."""
-        text = f"The room to be in.  [default: {ROOM}]"
-        option = click.option("--room", "own_room", callback=self._keep, expose_value=False, help=text)
-        return option(self.verb_options(command))
+    def add_identity_options(self, command: Function) -> Function:
+        """Add `--name` and `--room` to a command that has no required room argument."""
+        help_text = f"Room to join.  [default: {DEFAULT_ROOM}]"
+        option = click.option("--room", "current_room", callback=self._store_option, expose_value=False, help=help_text)
+        return option(self.add_command_options(command))
 
-    def sign_in(self, user: str) -> None:
-        """Talk under this name."""
-        if not self._has_chosen:
+    def set_default_user(self, user: str) -> None:
+        if not self._has_explicit_name:
             self.name = user
 
-    def _keep(self, context: click.Context, option: click.Parameter, value: str | None) -> None:
-        if value is None or is_of_program(context, option):
+    def _store_option(self, context: click.Context, option: click.Parameter, value: str | None) -> None:
+        if value is None or is_inherited_from_env(context, option):
             return
         try:
-            if option.name == "own_room":
-                self.room = _room(value)
+            if option.name == "current_room":
+                self.room = _parse_room(value)
             else:
-                self.name, self._has_chosen = _name(value), True
+                self.name, self._has_explicit_name = _parse_author(value), True
         except ValueError as error:
             raise click.BadParameter(str(error)) from error
 
-    def bench_options(self, command: Function) -> Function:
-        """Who and where; and what random messages look like."""
+    def add_bench_options(self, command: Function) -> Function:
         options = [
             click.option(
                 "--rooms",
@@ -223,7 +226,7 @@ class ChatSide(ClientSide):
                 type=click.IntRange(1, 1000),
                 default=1,
                 show_default=True,
-                help="Bench: rooms in which is talked.",
+                help="Bench: number of rooms.",
             ),
             click.option(
                 "--words",
@@ -231,62 +234,60 @@ class ChatSide(ClientSide):
                 type=click.IntRange(1, 100),
                 default=6,
                 show_default=True,
-                help="Bench: words in a message.",
+                help="Bench: words per message.",
             ),
         ]
         for option in reversed(options):
             command = option(command)
-        return self.identity_options(command)
+        return self.add_identity_options(command)
 
-    def workload_of(self, given: dict[str, Any]) -> Mapping[str, Any]:
-        """Rooms and words."""
-        return {"room": self.room, "rooms": given.pop("room_count"), "words": given.pop("word_count")}
+    def pop_workload_options(self, params: dict[str, Any]) -> Mapping[str, Any]:
+        return {"room": self.room, "rooms": params.pop("room_count"), "words": params.pop("word_count")}
 
-    def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "ChatWorkload":
-        """Random messages."""
+    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "ChatWorkload":
         return ChatWorkload(seed, process, options)
 
 
 class ChatWorkload:
-    """Messages of random words. The same for the same seed, but for their ids: those are never used twice."""
+    """An infinite source of random posts. The seed determines everything except the unique message IDs."""
 
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
         self._rng = Random(f"{seed}/{process}")
         self._name = f"client-{process + 1}"
-        self._room, self._rooms, self._words = options["room"], options["rooms"], options["words"]
+        self._room, self._room_count, self._word_count = options["room"], options["rooms"], options["words"]
 
     def next(self) -> Post:
-        """Draw one message."""
-        number = self._rng.randrange(self._rooms)
-        room = self._room if not number else f"{self._room}-{number}"
-        return Post(room, secrets.token_bytes(16), self._name, random_body(self._rng, self._words))
+        index = self._rng.randrange(self._room_count)
+        room = self._room if not index else f"{self._room}-{index}"
+        return Post(room, secrets.token_bytes(16), self._name, generate_body(self._rng, self._word_count))
 
 
-def random_body(rng: Random, words: int) -> str:
-    """A message that nobody wrote."""
-    return " ".join(rng.choice(WORDS) for _ in range(words))
+def generate_body(rng: Random, word_count: int) -> str:
+    """Generate a message body of random words."""
+    return " ".join(rng.choice(VOCABULARY) for _ in range(word_count))
 
 
-def clock_time(at_ms: int) -> str:
-    """A time of day, where we are."""
-    return time.strftime("%H:%M:%S", time.localtime(at_ms / 1000))
+def format_time(timestamp_ms: int) -> str:
+    """Format a Unix timestamp in milliseconds as a local time of day."""
+    return time.strftime("%H:%M:%S", time.localtime(timestamp_ms / 1000))
 
 
-def message_line(message: Message) -> str:
-    """A message as one line."""
-    return f"{clock_time(message.at)} {visible(message.author) or 'somebody'}: {visible(message.body)}"
+def format_message(message: Message) -> str:
+    """Format a message as one line, with control characters escaped."""
+    author = escape_control_chars(message.author) or "anonymous"
+    return f"{format_time(message.timestamp_ms)} {author}: {escape_control_chars(message.body)}"
 
 
-def result_room(op: ChatOp) -> str:
-    """The room that was asked for."""
+def get_room(op: ChatOp) -> str:
+    """Return the room that `op` refers to, or "" for a room listing."""
     return "" if isinstance(op, Rooms) else op.room
 
 
-def _history(room: str, count: int = 50, start: int | None = None) -> History:
+def _make_history(room: str, count: int = 50, start: int | None = None) -> History:
     return History(room, -count if start is None else start, count)
 
 
-def _name(text: str) -> str:
-    if not 0 < len(text) <= CHAT_AUTHOR_CHARACTERS_MAX or not is_name(text):
-        raise ValueError(f"{text!r} is no name: 1 to {CHAT_AUTHOR_CHARACTERS_MAX} characters that can be printed")
+def _parse_author(text: str) -> str:
+    if not 0 < len(text) <= CHAT_AUTHOR_CHARACTERS_MAX or not is_valid_name(text):
+        raise ValueError(f"invalid name {text!r}: expected 1 to {CHAT_AUTHOR_CHARACTERS_MAX} printable characters")
     return text

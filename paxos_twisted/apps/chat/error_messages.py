@@ -1,14 +1,14 @@
-"""Why the chat did not do what it was asked, as sentences for people."""
+"""Human-readable messages for the chat's error codes."""
 
 from paxos_twisted.apps.chat.state_machine import ChatError, ChatOp, Post, Remove
 
 
-def chat_refusal(op: ChatOp, result: ChatError) -> str:
-    """Why the chat did not take a message, or did not remove a room."""
+def format_chat_error(op: ChatOp, result: ChatError) -> str:
+    """Return the error message for a rejected post or removal."""
     room = op.room if isinstance(op, Post | Remove) else ""
     match result.error:
         case "unknown":
-            return f"there is no room {room!r}"
+            return f"room {room!r} does not exist"
         case "name":
-            return f"{room!r} cannot be the name of a room: it has letters that cannot be seen"
+            return f"room name {room!r} contains unprintable characters"
     return result.error

@@ -1,20 +1,19 @@
-"""People who talk in a few rooms, and read back what was said."""
+"""Random chat operations for tests."""
 
 from collections.abc import Callable
 
 from paxos_twisted.apps.chat.state_machine import ChatOp, History, Post, Remove, Rooms
-from paxos_twisted.apps.generator import Habits, Users
+from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 
 
-class ChatUsers(Users):
-    """Mostly messages."""
+class ChatOpGenerator(OpGenerator):
+    """A generator of posts, mixed with queries and occasional room removals."""
 
-    def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> ChatOp:
-        """A message, or a question."""
-        is_own = rand() < habits.own_share
-        room = f"room of {client}" if is_own else f"room {int(rand() * habits.accounts)}"
+    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> ChatOp:
+        is_private = rand() < profile.private_key_share
+        room = f"room of {client}" if is_private else f"room {int(rand() * profile.accounts)}"
         choice = rand()
-        if choice < habits.transfer_share and not is_own:
+        if choice < profile.transfer_share and not is_private:
             return Rooms()
         if choice > 0.99:
             return Remove(room)
@@ -23,6 +22,5 @@ class ChatUsers(Users):
             return Post(room, number.to_bytes(16, "big"), f"client {client}", f"message {number % 1000}")
         return History(room, int(rand() * 20) - 10, 1 + int(rand() * 10))
 
-    def readings(self, keys: int) -> list[ChatOp]:
-        """The list, and each room."""
+    def make_final_reads(self, keys: int) -> list[ChatOp]:
         return [Rooms(), *(History(f"room {number}") for number in range(keys))]

@@ -1,33 +1,31 @@
-"""Limits of the chat."""
+"""Size limits of the chat application."""
 
 from typing import Final
 
-from paxos_twisted.common.limits import CLIENT_FRAME_BYTES_MAX, FEED_EVENTS_PER_FRAME_MAX, FEED_TOPIC_CHARACTERS_MAX
+from paxos_twisted.common.limits import CLIENT_FRAME_BYTES_MAX, EVENTS_PER_FRAME_MAX, TOPIC_CHARACTERS_MAX
 
 CHAT_ROOM_CHARACTERS_MAX: Final = 64
-"""The name of a room."""
 
 CHAT_AUTHOR_CHARACTERS_MAX: Final = 64
-"""Who says it."""
 
 CHAT_BODY_CHARACTERS_MAX: Final = 2000
-"""What is said in one message: about a page of text. At most four times as many bytes."""
+"""Maximum length of a message body. Its UTF-8 encoding can be up to four times as long."""
 
 CHAT_ROOM_MESSAGES_MAX: Final = 1000
-"""Messages that a room keeps. The oldest ones are forgotten; positions go on."""
+"""Maximum number of messages retained per room. Older messages are evicted, and their positions are not reused."""
 
 CHAT_ROOM_BYTES_MAX: Final = 128 * 1024
-"""The same in bytes (1000 messages of 80 bytes and what stands around them)."""
+"""Maximum total size of a room's retained messages: enough for 1000 messages of 80 bytes plus overhead."""
 
 CHAT_PAGE_MESSAGES_MAX: Final = 100
-"""Messages in one answer to a request for history; the client asks again behind them."""
+"""Maximum number of messages in one page of history."""
 
 CHAT_PAGE_BYTES: Final = 32 * 1024
-"""The same in bytes; at least one message goes into an answer, whatever its size."""
+"""Size limit for one page of history. The first message is included regardless of its size."""
 
 CHAT_ROOMS_LISTED_MAX: Final = 200
-"""Rooms in one answer to a request for their list."""
+"""Maximum number of rooms in one page of a listing."""
 
 assert 4 * CHAT_BODY_CHARACTERS_MAX < CHAT_PAGE_BYTES < CHAT_ROOM_BYTES_MAX
-assert CHAT_ROOM_CHARACTERS_MAX <= FEED_TOPIC_CHARACTERS_MAX
-assert FEED_EVENTS_PER_FRAME_MAX * 4 * (CHAT_BODY_CHARACTERS_MAX + 100) < CLIENT_FRAME_BYTES_MAX
+assert CHAT_ROOM_CHARACTERS_MAX <= TOPIC_CHARACTERS_MAX
+assert EVENTS_PER_FRAME_MAX * 4 * (CHAT_BODY_CHARACTERS_MAX + 100) < CLIENT_FRAME_BYTES_MAX

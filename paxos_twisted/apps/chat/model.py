@@ -1,6 +1,6 @@
-"""The chat as the checker sees it: each room is a part of the state of its own.
+"""The checker model for the chat, with one key per room.
 
-Times of messages are the proposer's and not known to clients before they read them, so they are not compared.
+Message timestamps are not compared, because the proposer assigns them and clients cannot predict them.
 """
 
 from collections.abc import Hashable, Sequence
@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from paxos_twisted.apps.chat.error_messages import chat_refusal
+from paxos_twisted.apps.chat.error_messages import format_chat_error
 from paxos_twisted.apps.chat.limits import CHAT_ROOM_BYTES_MAX, CHAT_ROOM_MESSAGES_MAX, CHAT_ROOMS_LISTED_MAX
 from paxos_twisted.apps.chat.state_machine import (
     Chat,
@@ -22,129 +22,124 @@ from paxos_twisted.apps.chat.state_machine import (
     Posted,
     Remove,
     Removed,
-    RoomLine,
     RoomList,
     Rooms,
-    size_of,
+    RoomSummary,
+    message_size,
 )
-from paxos_twisted.apps.model import Operation, Rules, State
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.apps.model import CheckerModel, Operation, State
+from paxos_twisted.common.sanitize import escape_control_chars
 
-NOWHERE: Final = ""
-"""The key of a list that can see none of the rooms of the history. No room has this name."""
+EMPTY_RANGE_KEY: Final = ""
+"""The placeholder key for a listing whose range contains no room in the history. It is not a valid name."""
 
-Part = tuple[ChatOp, ChatResult | None]
+Projection = tuple[ChatOp, ChatResult | None]
 
-_line = msgspec.msgpack.Encoder().encode
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class RoomState(NamedTuple):
-    """What a room holds, as far as the history tells."""
+    """The contents of a room, as far as they can be inferred from the history."""
 
     end: int
-    lines: tuple[bytes, ...]
-    """The newest messages, up to position `end` - 1, each as bytes without its time."""
+    messages: tuple[bytes, ...]
+    """The latest messages up to position `end - 1`, each encoded without its timestamp."""
     size: int | None
-    """Bytes of the kept messages; None: it is not known how far back the room remembers (it was in use before)."""
+    """The size of the retained messages in bytes, or None if the room may retain older messages that are unknown."""
 
     @property
     def first(self) -> int:
-        """Position of `lines[0]`."""
-        return self.end - len(self.lines)
+        """The position of `messages[0]`."""
+        return self.end - len(self.messages)
 
 
 EMPTY: Final = RoomState(0, (), 0)
 ANY: Final = "any"
-"""What a room holds at which nobody has looked since the history began, when the chat was in use before."""
+"""The value of a room that has not been observed yet, when the initial state is unknown."""
 
 
-class ChatModel(Rules[ChatOp, ChatResult]):
-    """The rules of `paxos_twisted.apps.chat.state_machine.Chat` once more, in their plainest form, one room at a
-    time."""
+class ChatModel(CheckerModel[ChatOp, ChatResult]):
+    """An independent specification of `Chat` that operates on one room at a time.
+
+    It assumes that no message ID in the history was posted before the history began, which holds for random IDs.
+    """
 
     application = Chat
 
     def __init__(self, *, fresh: bool = True) -> None:
-        """`fresh`: there were no rooms when the history began. Otherwise the first look at a room is believed.
-
-        Ids of messages in the history are new: none was posted before it began. They are random, so that is so.
-        """
         super().__init__(fresh=fresh)
-        self._known: list[str] = []  # every room of the history, in order
-        self._has_removals = not fresh  # perhaps; then a new room may begin anywhere
+        self._names: list[str] = []  # All rooms in the history, sorted.
+        self._has_removals = not fresh  # After a possible removal, a new room may start at any position.
 
     def prepare(self, operations: Sequence[Operation[ChatOp, ChatResult]]) -> None:
-        """Learn all rooms of a history: those that a list does not show do not exist."""
-        known: set[str] = set()
+        """Collect all room names, so that a room omitted from a listing can be checked for absence."""
+        names: set[str] = set()
         for operation in operations:
             if not isinstance(operation.op, Rooms):
-                known.add(operation.op.room)
+                names.add(operation.op.room)
             self._has_removals |= isinstance(operation.op, Remove)
             if isinstance(operation.result, RoomList):
-                known.update(line.name for line in operation.result.rooms)
-        self._known = sorted(known)
+                names.update(summary.name for summary in operation.result.rooms)
+        self._names = sorted(names)
 
     def keys(self, op: ChatOp, result: ChatResult | None) -> tuple[Hashable, ...]:
-        """The room; for a list all rooms of the history in its range."""
+        """Return the room's name or, for a listing, every known name in its range."""
         if not isinstance(op, Rooms):
             return (op.room,)
-        last = result.rooms[-1].name if isinstance(result, RoomList) and not result.is_all and result.rooms else None
-        found = tuple(name for name in self._known if name > op.after and (last is None or name <= last))
-        return found or (NOWHERE,)
+        last = (
+            result.rooms[-1].name if isinstance(result, RoomList) and not result.is_last_page and result.rooms else None
+        )
+        in_range = tuple(name for name in self._names if name > op.after and (last is None or name <= last))
+        return in_range or (EMPTY_RANGE_KEY,)
 
-    def initial(self, key: Hashable) -> Hashable:
-        """Nothing, or anything."""
-        return EMPTY if self.fresh or key == NOWHERE else ANY
+    def initial_value(self, key: Hashable) -> Hashable:
+        return EMPTY if self.fresh or key == EMPTY_RANGE_KEY else ANY
 
     def step(self, state: State, op: ChatOp, result: ChatResult | None) -> State | None:
-        """Execute `op` where its rooms hold this, see `Model.step`."""
         match op:
             case Post():
                 before = state[0]
                 if self._has_removals and isinstance(before, RoomState) and not before.end:
                     before = RoomState(result.position, (), 0) if isinstance(result, Posted) else ANY
-                room = _post(before, op, result)
+                room = _step_post(before, op, result)
                 return None if room is None else (room,)
             case Remove():
-                return _remove(state[0], result)
+                return _step_remove(state[0], result)
             case History():
-                room = _history(state[0], op, result)
+                room = _step_history(state[0], op, result)
                 return None if room is None else (room,)
             case Rooms():
-                return self._list(state, op, result)
+                return self._step_list(state, op, result)
 
     def is_read(self, op: ChatOp, result: ChatResult | None) -> bool:
-        """What only looks, and what was refused."""
         return isinstance(op, History | Rooms) or isinstance(result, ChatError)
 
-    def parts(self, op: ChatOp, result: ChatResult | None) -> Sequence[Part] | None:
-        """A list cannot be taken apart: no other operation tells where a room begins and ends, and nothing more."""
+    def decompose(self, op: ChatOp, result: ChatResult | None) -> Sequence[Projection] | None:
+        """Return single-room operations unchanged. A listing has no single-room equivalent and is not decomposed."""
         return None if isinstance(op, Rooms) else ((op, result),)
 
-    def misfit(self, op: ChatOp, result: ChatResult) -> str | None:
-        """Why no chat answers like that, whatever its rooms hold."""
-        wrong = _misfit(op, result)
-        return wrong and f"was answered {self.say_result(op, result)}: {wrong}"
+    def validate_result(self, op: ChatOp, result: ChatResult) -> str | None:
+        problem = _validate_result(op, result)
+        return problem and f"returned {self.format_result(op, result)}: {problem}"
 
-    def _list(self, state: State, op: Rooms, result: ChatResult | None) -> State | None:
+    def _step_list(self, state: State, op: Rooms, result: ChatResult | None) -> State | None:
         if result is None:
             return state
-        if not isinstance(result, RoomList) or _misfit(op, result) is not None:
+        if not isinstance(result, RoomList) or _validate_result(op, result) is not None:
             return None
-        shown = {line.name: line for line in result.rooms}
+        listed = {summary.name: summary for summary in result.rooms}
         for key, room in zip(self.keys(op, result), state, strict=True):
-            line = shown.get(str(key))
-            if isinstance(room, RoomState) and not _fits_line(room, line):
+            summary = listed.get(str(key))
+            if isinstance(room, RoomState) and not _matches_summary(room, summary):
                 return None
         return state
 
-    # The language of history files and of explanations, see `Rules`.
+    # Formatting
 
-    def say_op(self, op: ChatOp) -> str:
-        """As `chatclient` takes it."""
+    def format_op(self, op: ChatOp) -> str:
         match op:
             case Post(room=room, body=body):
-                return f"post {room} {_short(body)}"
+                return f"post {room} {_abbreviate(body)}"
             case History(room=room, start=start):
                 return f"history {room} {start}"
             case Rooms(after=after):
@@ -152,130 +147,134 @@ class ChatModel(Rules[ChatOp, ChatResult]):
             case Remove(room=room):
                 return f"remove {room}"
 
-    def say_result(self, op: ChatOp, result: ChatResult) -> str:
-        """The answer in a few words."""
+    def format_result(self, op: ChatOp, result: ChatResult) -> str:
         match result:
             case Posted(position):
                 return f"message {position}"
             case Page(first=first, messages=messages, end=end):
-                return f"{len(messages)} messages from {first} on, {end} in all"
+                return f"{len(messages)} messages from position {first}, {end} in total"
             case RoomList(rooms=rooms):
                 return f"{len(rooms)} rooms"
             case Removed(messages=count):
-                return f"removed, with {count} messages"
+                return f"removed room and {count} messages"
             case ChatError():
-                return f"refused: {chat_refusal(op, result)}"
+                return f"rejected: {format_chat_error(op, result)}"
 
-    def say_value(self, key: Hashable, value: Hashable) -> str:
-        """What the room holds."""
+    def format_value(self, key: Hashable, value: Hashable) -> str:
         if not isinstance(value, RoomState):
-            return f"{key} holds anything or nothing"
+            return f"{key} is unknown"
         if not value.end:
             return f"{key} does not exist"
-        last = f", the last one {_shown(value.lines[-1])}" if value.lines else ""
-        return f"{key} has had {value.end} messages{last}"
+        last = f", most recently {_format_body(value.messages[-1])}" if value.messages else ""
+        return f"{key} has received {value.end} messages{last}"
 
 
-def _post(room: Hashable, op: Post, result: ChatResult | None) -> RoomState | str | None:
+def _step_post(room: Hashable, op: Post, result: ChatResult | None) -> RoomState | str | None:
     if isinstance(result, ChatError):
         return room if not isinstance(room, RoomState) or not room.end else None  # type: ignore[return-value]
     if result is not None and not isinstance(result, Posted):
         return None
-    line = _line((op.id, op.author, op.body))
+    encoded = _encode((op.id, op.author, op.body))
     if not isinstance(room, RoomState):
-        return ANY if result is None else RoomState(result.position + 1, (line,), None)
-    for position, kept in enumerate(room.lines, room.first):
-        if kept.startswith(line[: 1 + 2 + 16]):  # the same id: sent again under another session
+        return ANY if result is None else RoomState(result.position + 1, (encoded,), None)
+    for position, retained in enumerate(room.messages, room.first):
+        if retained.startswith(encoded[: 1 + 2 + 16]):  # Same message ID: a retry from another session.
             return room if result is None or result.position == position else None
     if result is not None and result.position != room.end:
-        forgotten = room.size is None and result.position < room.first
-        return room if forgotten else None
-    size = None if room.size is None else room.size + _size(line)
-    lines = (*room.lines, line)
-    drop = 0
-    while len(lines) - drop > CHAT_ROOM_MESSAGES_MAX or (
-        size is not None and size > CHAT_ROOM_BYTES_MAX and len(lines) - drop > 1
+        predates_history = room.size is None and result.position < room.first
+        return room if predates_history else None
+    size = None if room.size is None else room.size + _message_size(encoded)
+    messages = (*room.messages, encoded)
+    evicted = 0
+    while len(messages) - evicted > CHAT_ROOM_MESSAGES_MAX or (
+        size is not None and size > CHAT_ROOM_BYTES_MAX and len(messages) - evicted > 1
     ):
-        size = None if size is None else size - _size(lines[drop])
-        drop += 1
-    return RoomState(room.end + 1, lines[drop:], size)
+        size = None if size is None else size - _message_size(messages[evicted])
+        evicted += 1
+    return RoomState(room.end + 1, messages[evicted:], size)
 
 
-def _remove(room: Hashable, result: ChatResult | None) -> State | None:
+def _step_remove(room: Hashable, result: ChatResult | None) -> State | None:
     if isinstance(result, ChatError):
         return (room,) if not isinstance(room, RoomState) or not room.end else None
     if isinstance(result, Removed) and isinstance(room, RoomState):
-        count = len(room.lines)
+        count = len(room.messages)
         if not room.end or (result.messages != count if room.size is not None else result.messages < count):
             return None
     return (EMPTY,) if result is None or isinstance(result, Removed) else None
 
 
-def _history(room: Hashable, op: History, result: ChatResult | None) -> RoomState | str | None:
+def _step_history(room: Hashable, op: History, result: ChatResult | None) -> RoomState | str | None:
     if result is None:
         return room  # type: ignore[return-value]
-    if not isinstance(result, Page) or _misfit(op, result) is not None:
+    if not isinstance(result, Page) or _validate_result(op, result) is not None:
         return None
-    seen = tuple(_line((message.id, message.author, message.body)) for message in result.messages)
-    stop = result.first + len(seen)
+    observed = tuple(_encode((message.id, message.author, message.body)) for message in result.messages)
+    stop = result.first + len(observed)
     if not isinstance(room, RoomState):
-        whole = result.first == result.kept and stop == result.end
-        return RoomState(result.end, seen if stop == result.end else (), sum(map(_size, seen)) if whole else None)
-    if result.end != room.end or (room.size is not None and result.kept != room.first):
+        is_complete = result.first == result.oldest and stop == result.end
+        return RoomState(
+            result.end,
+            observed if stop == result.end else (),
+            sum(map(_message_size, observed)) if is_complete else None,
+        )
+    if result.end != room.end or (room.size is not None and result.oldest != room.first):
         return None
     low, high = max(result.first, room.first), min(stop, room.end)
     if (
         low < high
-        and seen[low - result.first : high - result.first] != room.lines[low - room.first : high - room.first]
+        and observed[low - result.first : high - result.first] != room.messages[low - room.first : high - room.first]
     ):
         return None
     return room
 
 
-def _fits_line(room: RoomState, line: RoomLine | None) -> bool:
-    if line is None:
+def _matches_summary(room: RoomState, summary: RoomSummary | None) -> bool:
+    if summary is None:
         return not room.end
-    return line.end == room.end > 0 and (room.size is None or line.kept == room.first)
+    return summary.end == room.end > 0 and (room.size is None or summary.oldest == room.first)
 
 
-def _misfit(op: ChatOp, result: ChatResult) -> str | None:
+def _validate_result(op: ChatOp, result: ChatResult) -> str | None:
     match op, result:
         case (Post(), Posted() | ChatError()) | (Remove(), Removed() | ChatError()):
             return None
         case (History(), Page()):
-            return _page_misfit(op, result)
+            return _validate_page(op, result)
         case (Rooms(), RoomList()):
-            names = [line.name for line in result.rooms]
+            names = [summary.name for summary in result.rooms]
             if names != sorted(set(names)) or any(name <= op.after for name in names):
-                return "its rooms are not in order, or not those asked for"
-            if len(names) > CHAT_ROOMS_LISTED_MAX or any(not 0 <= line.kept < line.end for line in result.rooms):
-                return "no list looks like that"
+                return "the rooms are unsorted or outside the requested range"
+            if len(names) > CHAT_ROOMS_LISTED_MAX or any(
+                not 0 <= summary.oldest < summary.end for summary in result.rooms
+            ):
+                return "the listing is too long or has invalid positions"
             return None
         case _:
-            return "that is the answer to another request"
+            return "the result belongs to a different request"
 
 
-def _page_misfit(op: History, page: Page) -> str | None:
+def _validate_page(op: History, page: Page) -> str | None:
     start = max(page.end + op.start, 0) if op.start < 0 else op.start
-    start = max(start, page.kept)
+    start = max(start, page.oldest)
     count = len(page.messages)
-    if not 0 <= page.kept <= page.end:
-        return "no room looks like that"
+    if not 0 <= page.oldest <= page.end:
+        return "the room's position range is invalid"
     if page.first != start:
-        return f"its first message should be {start}"
+        return f"the page should start at position {start}"
     if count > op.limit or (count and page.first + count > page.end) or (not count and start < page.end):
-        return "no page has that length"
+        return "the page length is invalid"
     return None
 
 
-def _size(line: bytes) -> int:
-    message_id, author, body = msgspec.msgpack.decode(line, type=tuple[bytes, str, str])
-    return size_of(Message(message_id, 0, author, body))
+def _message_size(encoded: bytes) -> int:
+    message_id, author, body = msgspec.msgpack.decode(encoded, type=tuple[bytes, str, str])
+    return message_size(Message(message_id, 0, author, body))
 
 
-def _shown(line: bytes) -> str:
-    return _short(msgspec.msgpack.decode(line, type=tuple[bytes, str, str])[2])
+def _format_body(encoded: bytes) -> str:
+    return _abbreviate(msgspec.msgpack.decode(encoded, type=tuple[bytes, str, str])[2])
 
 
-def _short(text: str) -> str:
-    return visible(text) if len(text) <= 40 else f"{visible(text[:40])}…"
+def _abbreviate(text: str) -> str:
+    return escape_control_chars(text) if len(text) <= 40 else f"{escape_control_chars(text[:40])}…"

@@ -1,7 +1,6 @@
-"""The chat: rooms of ordered messages that clients post, read back, and follow while they grow.
+"""The chat state machine: rooms of ordered messages that clients can post to, read and subscribe to.
 
-A room comes into being with its first message. It keeps its newest messages; what is older is forgotten, and `first`
-says from which position on messages are still there. Somebody may remove it, with all that was said there.
+The first post creates a room. Each room retains only its most recent messages.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -21,46 +20,49 @@ from paxos_twisted.apps.chat.limits import (
     CHAT_ROOM_MESSAGES_MAX,
     CHAT_ROOMS_LISTED_MAX,
 )
-from paxos_twisted.apps.names import is_name
-from paxos_twisted.apps.row_validation import WrongRow, are_counts
-from paxos_twisted.statemachine.application import Application, Footprint, Number
+from paxos_twisted.apps.names import is_valid_name
+from paxos_twisted.apps.row_validation import InvalidRow, are_valid_counters
+from paxos_twisted.statemachine.application import Application, Footprint, MetricSpec
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.statemachine.users import SPEAK_AS
 
 RoomName = Annotated[str, Meta(min_length=1, max_length=CHAT_ROOM_CHARACTERS_MAX)]
 MessageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
-"""128 random bits, chosen by the client that writes the message."""
+"""A random 128-bit ID chosen by the client that posts the message."""
 
 
 class Post(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Say something in a room."""
+    """An operation that appends a message to a room."""
 
     room: RoomName
     id: MessageId
     author: Annotated[str, Meta(max_length=CHAT_AUTHOR_CHARACTERS_MAX)]
     body: Annotated[str, Meta(max_length=CHAT_BODY_CHARACTERS_MAX)]
-    at: int = 0
-    """When it was proposed, Unix milliseconds; whatever the client writes here is replaced."""
+    timestamp_ms: int = 0
+    """The proposal time in Unix milliseconds. The proposer overwrites the client's value."""
 
 
 class History(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Read a room back."""
+    """A query for one page of a room's messages."""
 
     room: RoomName
     start: int = -CHAT_PAGE_MESSAGES_MAX
-    """Position of the first message wanted; negative: counted from the end."""
+    """The position of the first message to return. Negative values count from the end."""
     limit: Annotated[int, Meta(ge=1, le=CHAT_PAGE_MESSAGES_MAX)] = CHAT_PAGE_MESSAGES_MAX
 
 
 class Rooms(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
-    """List the rooms whose names come behind `after`, in the order of their names."""
+    """A query for one page of the rooms whose names sort after `after`."""
 
     after: Annotated[str, Meta(max_length=CHAT_ROOM_CHARACTERS_MAX)] = ""
 
 
 class Remove(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Forget a room and its messages. Whoever posts there again makes a new one, whose positions lie behind those of
-    all rooms that were ever removed: so a follower never takes a new message for an old one."""
+    """An operation that deletes a room and its messages.
+
+    New rooms start after the positions used by all removed rooms, so a subscriber never mistakes a message in a
+    recreated room for an old one.
+    """
 
     room: RoomName
 
@@ -69,85 +71,87 @@ ChatOp = Post | History | Rooms | Remove
 
 
 class Message(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A message as the room keeps it, and as followers get it."""
+    """A message as stored in a room and delivered to subscribers."""
 
     id: MessageId
-    at: int
+    timestamp_ms: int
     author: str
     body: str
 
 
 class Posted(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
-    """The message stands in the room."""
+    """The result of a successful post."""
 
     position: int
-    """Where: 0 is the first message that was ever posted there."""
+    """The message's position in the room. Positions start at 0 unless a room has been removed before."""
 
 
 class Page(msgspec.Struct, array_like=True, tag=1, frozen=True):
-    """Part of a room's history."""
+    """One page of a room's messages."""
 
     first: int
-    """Position of the first message in `messages`."""
+    """The position of `messages[0]`."""
     messages: tuple[Message, ...]
-    kept: int
-    """Position of the oldest message that the room still has."""
+    oldest: int
+    """The position of the room's oldest retained message."""
     end: int
-    """How many messages were ever posted there."""
+    """The position that the room's next message will get."""
 
 
-class RoomLine(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One room in a list."""
+class RoomSummary(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """An entry in a room listing."""
 
     name: str
-    kept: int
+    oldest: int
     end: int
-    at: int
-    """When its newest message was proposed."""
+    timestamp_ms: int
+    """The proposal time of the room's latest message, in Unix milliseconds."""
 
 
 class RoomList(msgspec.Struct, array_like=True, tag=2, frozen=True):
-    """Some rooms."""
+    """One page of rooms, sorted by name."""
 
-    rooms: tuple[RoomLine, ...]
-    is_all: bool
-    """No more rooms come behind these."""
+    rooms: tuple[RoomSummary, ...]
+    is_last_page: bool
 
 
 class ChatError(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """What was asked cannot be done; nothing was changed."""
+    """The result of a rejected operation."""
 
     error: str
-    """Why, in a word (see `refusals`). name: no room can have it. unknown: there is no such room."""
+    """The error code: "name" (invalid room name) or "unknown" (no such room)."""
 
 
 class Removed(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """The room is gone."""
+    """The result of removing a room."""
 
     messages: int
-    """How many it still had."""
+    """The number of messages deleted."""
 
 
 ChatResult = Posted | Page | RoomList | ChatError | Removed
 
 
 class Room(msgspec.Struct, array_like=True, gc=False):
-    """What the state holds of a room, beside its messages."""
+    """The stored state of a room, excluding its messages."""
 
-    kept: int
-    """Position of the oldest message that is kept."""
+    oldest: int
+    """The position of the oldest retained message."""
     end: int
-    """Position of the next message; kept <= end."""
+    """The position of the next message. It is never less than `oldest`."""
     bytes: int
-    """Size of the kept messages, as `size_of` counts."""
-    at: int
+    """The sum of `message_size` over the retained messages."""
+    timestamp_ms: int
 
 
 class Chat(Application):
-    """Rooms and their messages.
+    """The state machine for rooms and their messages.
 
-    Invariants: a room keeps the messages kept … end - 1, without gaps; at most CHAT_ROOM_MESSAGES_MAX of them and, but
-    for the newest one, CHAT_ROOM_BYTES_MAX bytes. `ids` knows exactly the messages that are kept.
+    Invariants:
+
+    - A room retains the messages at positions `oldest` through `end - 1`, without gaps.
+    - It retains at most `CHAT_ROOM_MESSAGES_MAX` messages and `CHAT_ROOM_BYTES_MAX` bytes, but always the latest one.
+    - `ids` indexes exactly the retained messages.
     """
 
     name = "chat"
@@ -155,113 +159,109 @@ class Chat(Application):
     result_type = ChatResult
     read_types = (History, Rooms)
     event_type = Message
-    stamps = True
+    uses_timestamps = True
 
-    numbers = (
-        Number("chat_rooms", "Rooms."),
-        Number("chat_messages", "Messages that the rooms keep."),
-        Number("chat_messages_posted_total", "Messages put into rooms since this node started."),
+    metrics = (
+        MetricSpec("chat_rooms", "Number of chat rooms."),
+        MetricSpec("chat_messages", "Messages retained across all rooms."),
+        MetricSpec("chat_messages_posted_total", "Total messages posted since this node started."),
     )
 
     def __init__(self) -> None:
         self.rooms: Table[str, Room] = Table("rooms", tuple[str, Room])
         self.messages: Table[tuple[str, int], Message] = Table("messages", tuple[tuple[str, int], Message])
         self.ids: Table[tuple[str, bytes], int] = Table("ids", tuple[tuple[str, bytes], int])
-        self.horizon: Table[int, int] = Table("horizon", tuple[int, int])
-        """One row, 0: where the positions of a new room begin. There is none before a room was removed."""
-        self.bytes = 0
-        """What the messages of all rooms count for. No part of the state: it follows from it."""
-        self.posted = 0
-        """Messages that this replica has put into rooms since it started, for the metrics. No part of the state."""
+        self.watermark: Table[int, int] = Table("horizon", tuple[int, int])
+        """The first position for new rooms, stored under key 0. The table is empty until a room is removed."""
+        self.total_bytes = 0
+        """The size of all retained messages. It is derived from the state and not replicated."""
+        self.post_count = 0
+        """Messages posted since this replica started. The count is only for metrics and is not replicated."""
 
     def tables(self) -> Iterable[Table[Any, Any]]:
-        """Rooms, their messages, where each message id stands, and where new rooms begin."""
-        return self.rooms, self.messages, self.ids, self.horizon
+        return self.rooms, self.messages, self.ids, self.watermark
 
-    def derive(self) -> None:
-        """How long the messages are."""
-        self.bytes = sum(room.bytes for part in self.rooms.parts for room in part.values())
+    def rebuild_indexes(self) -> None:
+        self.total_bytes = sum(room.bytes for shard in self.rooms.shards for room in shard.values())
 
-    def wrong_rows(self) -> Iterator[WrongRow]:
-        """See `paxos_twisted.apps.row_validation`."""
+    def find_invalid_rows(self) -> Iterator[InvalidRow]:
         for name, room in self.rooms.items():
-            if not (0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX and is_name(name)):
-                yield self.rooms, name, "no room can have this name"
-            if not (are_counts(room.kept) and 0 <= room.end - room.kept <= CHAT_ROOM_MESSAGES_MAX):
-                yield self.rooms, name, f"its positions must be those of at most {CHAT_ROOM_MESSAGES_MAX} messages"
-            keys = [(name, position) for position in range(room.kept, room.end)]
-            yield from ((self.messages, key, "it is missing") for key in keys if self.messages.get(key) is None)
-            if room.bytes != (size := sum(size_of(self.messages[key]) for key in keys)):
-                yield self.rooms, name, f"its messages count for {size} bytes, not for {room.bytes}"
+            if not (0 < len(name) <= CHAT_ROOM_CHARACTERS_MAX and is_valid_name(name)):
+                yield self.rooms, name, "invalid room name"
+            if not (are_valid_counters(room.oldest) and 0 <= room.end - room.oldest <= CHAT_ROOM_MESSAGES_MAX):
+                yield self.rooms, name, f"the position range must span 0 to {CHAT_ROOM_MESSAGES_MAX} messages"
+            keys = [(name, position) for position in range(room.oldest, room.end)]
+            yield from (
+                (self.messages, key, "the message is missing") for key in keys if self.messages.get(key) is None
+            )
+            if room.bytes != (size := sum(message_size(self.messages[key]) for key in keys)):
+                yield self.rooms, name, f"the recorded size is {room.bytes} bytes, but the messages total {size}"
         for (name, position), message in self.messages.items():
-            if (its := self.rooms.get(name)) is None or not its.kept <= position < its.end:
-                yield self.messages, (name, position), "no room keeps it"
+            if (parent := self.rooms.get(name)) is None or not parent.oldest <= position < parent.end:
+                yield self.messages, (name, position), "the message is not in any room's retained range"
             if self.ids.get((name, message.id)) != position:
-                yield self.messages, (name, position), "the table ids must have its position"
+                yield self.messages, (name, position), "the ids table has no matching position"
             if len(message.author) > CHAT_AUTHOR_CHARACTERS_MAX or len(message.body) > CHAT_BODY_CHARACTERS_MAX:
-                yield self.messages, (name, position), "its author or its text is too long"
-        for (name, its_id), position in self.ids.items():
-            if (meant := self.messages.get((name, position))) is None or meant.id != its_id or len(its_id) != 16:
-                yield self.ids, (name, its_id), "it must be the id of that message, 16 bytes"
-        for key, position in self.horizon.items():
-            if key or not are_counts(position):
-                yield self.horizon, key, "there is one row, 0, with a position"
+                yield self.messages, (name, position), "the author or body is too long"
+        for (name, message_id), position in self.ids.items():
+            if (
+                (indexed := self.messages.get((name, position))) is None
+                or indexed.id != message_id
+                or len(message_id) != 16
+            ):
+                yield self.ids, (name, message_id), "the ID must be 16 bytes long and match the message"
+        for key, position in self.watermark.items():
+            if key or not are_valid_counters(position):
+                yield self.watermark, key, "expected a single row with key 0 and a valid position"
 
-    def needs(self, op: ChatOp) -> Sequence[str]:
-        """Everybody may read everything, and write under his own name."""
+    def required_permissions(self, op: ChatOp) -> Sequence[str]:
+        """Allow any user to read, and to post under their own name. Removing a room requires `moderator`."""
         if type(op) is Post:
             return (SPEAK_AS + op.author,)
         return ("moderator",) if type(op) is Remove else ()
 
-    def needs_to_follow(self, topic: str) -> Sequence[str]:
-        """Nothing."""
+    def subscribe_permissions(self, topic: str) -> Sequence[str]:
         return ()
 
-    def price(self, op: ChatOp) -> int:
-        """A long message may push out many short ones."""
+    def cost(self, op: ChatOp) -> int:
+        """Estimate the cost of `op`. A post's cost grows with its length, because it may evict many short messages."""
         if type(op) is Post:
             return 1 + len(op.body) // 16
         if type(op) is Remove:
             return CHAT_ROOM_MESSAGES_MAX // 2
         return 5 + op.limit // 5 if type(op) is History else 30
 
-    def grows(self, op: ChatOp) -> bool:
-        """What brings a message."""
+    def may_grow_state(self, op: ChatOp) -> bool:
         return type(op) is Post
 
-    def adds(self, op: ChatOp) -> bool:
-        """A message for which no older one is forgotten."""
+    def would_grow_state(self, op: ChatOp) -> bool:
+        """Return whether `op` would add a message without evicting one."""
         if type(op) is not Post:
             return False
         room = self.rooms.get(op.room)
-        if room is None or room.end - room.kept >= CHAT_ROOM_MESSAGES_MAX:
+        if room is None or room.end - room.oldest >= CHAT_ROOM_MESSAGES_MAX:
             return room is None
-        return room.bytes + size_of(Message(op.id, op.at, op.author, op.body)) <= CHAT_ROOM_BYTES_MAX
+        return room.bytes + message_size(Message(op.id, op.timestamp_ms, op.author, op.body)) <= CHAT_ROOM_BYTES_MAX
 
     def size(self) -> int:
-        """With the messages."""
-        return super().size() + self.bytes
+        return super().size() + self.total_bytes
 
-    def measure(self) -> tuple[int, int, int]:
-        """See `numbers`."""
-        return len(self.rooms), len(self.messages), self.posted
+    def collect_metrics(self) -> tuple[int, int, int]:
+        return len(self.rooms), len(self.messages), self.post_count
 
     def outcome(self, result: ChatResult) -> str:
-        """Only an error is a refusal."""
         return "rejected" if type(result) is ChatError else "ok"
 
     def footprint(self, op: ChatOp) -> Footprint:
-        """The room: rooms have nothing to do with each other, unless one is removed."""
+        """Use the room as the key. Listings and removals, which update the shared watermark, touch all rooms."""
         if isinstance(op, Rooms | Remove):
             return Footprint(writes=isinstance(op, Remove), everything=True)
         return Footprint((op.room,), writes=isinstance(op, Post))
 
     def stamp(self, op: ChatOp, now_ms: int) -> ChatOp:
-        """Messages carry the time at which they were proposed."""
-        return msgspec.structs.replace(op, at=now_ms) if type(op) is Post else op
+        return msgspec.structs.replace(op, timestamp_ms=now_ms) if type(op) is Post else op
 
     def apply(self, op: ChatOp, client: int) -> ChatResult:
-        """Execute one operation."""
         if type(op) is Post:
             return self._post(op)
         if type(op) is History:
@@ -271,90 +271,91 @@ class Chat(Application):
         assert type(op) is Remove
         return self._remove(op)
 
-    def feeds_of(self, op: ChatOp, result: ChatResult) -> Sequence[str]:
-        """A room is a topic."""
+    def affected_topics(self, op: ChatOp, result: ChatResult) -> Sequence[str]:
         return (op.room,) if type(op) is Post and type(result) is Posted else ()
 
-    def read_feed(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Message]]:
-        """The room's messages, see `Application.read_feed`."""
+    def read_events(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Message]]:
         room = self.rooms.get(topic)
         if room is None:
             return max(start, 0), ()
         if start < 0:
             start = max(room.end + start, 0)
-        start = max(start, room.kept)
+        start = max(start, room.oldest)
         stop = min(start + limit, room.end)
         return start, [self.messages[topic, position] for position in range(start, stop)]
 
     def _post(self, op: Post) -> Posted | ChatError:
         name = op.room
-        known = self.ids.get((name, op.id))
-        if known is not None:  # sent again under another session
-            return Posted(known)
-        room = self.rooms.change(name)
+        existing_position = self.ids.get((name, op.id))
+        if existing_position is not None:  # A retry from another session.
+            return Posted(existing_position)
+        room = self.rooms.get_for_update(name)
         if room is None:
-            if not is_name(name):
+            if not is_valid_name(name):
                 return ChatError("name")
-            first = self.horizon.get(0) or 0
+            first = self.watermark.get(0) or 0
             self.rooms.writable(name)[name] = room = Room(first, first, 0, 0)
-        message = Message(op.id, op.at, op.author, op.body)
+        message = Message(op.id, op.timestamp_ms, op.author, op.body)
         position = room.end
         self.messages.writable((name, position))[name, position] = message
         self.ids.writable((name, op.id))[name, op.id] = position
         room.end += 1
-        size = size_of(message)
+        size = message_size(message)
         room.bytes += size
-        self.bytes += size
-        room.at = op.at
-        while room.kept < position and (
-            room.end - room.kept > CHAT_ROOM_MESSAGES_MAX or room.bytes > CHAT_ROOM_BYTES_MAX
+        self.total_bytes += size
+        room.timestamp_ms = op.timestamp_ms
+        while room.oldest < position and (
+            room.end - room.oldest > CHAT_ROOM_MESSAGES_MAX or room.bytes > CHAT_ROOM_BYTES_MAX
         ):
-            self._forget_oldest(name, room)
-        self.posted += 1
+            self._evict_oldest(name, room)
+        self.post_count += 1
         return Posted(position)
 
     def _remove(self, op: Remove) -> Removed | ChatError:
         name = op.room
-        room = self.rooms.change(name)
+        room = self.rooms.get_for_update(name)
         if room is None:
             return ChatError("unknown")
-        count = room.end - room.kept
+        count = room.end - room.oldest
         for _ in range(count):
-            self._forget_oldest(name, room)
-        self.horizon.writable(0)[0] = max(self.horizon.get(0) or 0, room.end)
+            self._evict_oldest(name, room)
+        self.watermark.writable(0)[0] = max(self.watermark.get(0) or 0, room.end)
         self.rooms.pop(name)
         return Removed(count)
 
-    def _forget_oldest(self, name: str, room: Room) -> None:
-        key = name, room.kept
+    def _evict_oldest(self, name: str, room: Room) -> None:
+        key = name, room.oldest
         message = self.messages.pop(key)
         self.ids.pop((name, message.id))
-        size = size_of(message)
+        size = message_size(message)
         room.bytes -= size
-        self.bytes -= size
-        room.kept += 1
+        self.total_bytes -= size
+        room.oldest += 1
 
     def _history(self, op: History) -> Page:
         room = self.rooms.get(op.room)
         if room is None:
             return Page(max(op.start, 0), (), 0, 0)
-        first, messages = self.read_feed(op.room, op.start, op.limit)
+        first, messages = self.read_events(op.room, op.start, op.limit)
         size = count = 0
         for message in messages:
-            size += size_of(message)
+            size += message_size(message)
             if count and size > CHAT_PAGE_BYTES:
                 break
             count += 1
-        return Page(first, tuple(messages[:count]), room.kept, room.end)
+        return Page(first, tuple(messages[:count]), room.oldest, room.end)
 
     def _list(self, op: Rooms) -> RoomList:
-        behind = (row for row in self.rooms.walk(op.after) if row[0] != op.after)
-        lines = tuple(
-            [RoomLine(name, room.kept, room.end, room.at) for name, room in islice(behind, CHAT_ROOMS_LISTED_MAX)]
+        remaining = (row for row in self.rooms.scan(op.after) if row[0] != op.after)
+        summaries = tuple(
+            [
+                RoomSummary(name, room.oldest, room.end, room.timestamp_ms)
+                for name, room in islice(remaining, CHAT_ROOMS_LISTED_MAX)
+            ]
         )
-        return RoomList(lines, next(behind, None) is None)
+        return RoomList(summaries, next(remaining, None) is None)
 
 
-def size_of(message: Message) -> int:
-    """Bytes that a message counts for: its texts, and about what stands around them."""
+def message_size(message: Message) -> int:
+    """Return a message's accounted size in bytes: its author and body plus a fixed overhead."""
     return len(message.author.encode()) + len(message.body.encode()) + 48

@@ -1,1 +1,1 @@
-"""The key-value store."""
+"""The replicated key-value store application."""

@@ -1,4 +1,4 @@
-"""The key-value store as its clients see it: operations in words, values byte by byte, the options of the bench."""
+"""Commands, output formatting and benchmark options for `kvclient`."""
 
 import shlex
 from collections.abc import Mapping
@@ -6,17 +6,17 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.apps.cli import ClientSide, Field, FormError, Function, Verb
-from paxos_twisted.apps.kv.error_messages import kv_refusal
-from paxos_twisted.apps.kv.json import show
+from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, Function, InputError
+from paxos_twisted.apps.kv.error_messages import format_kv_error
+from paxos_twisted.apps.kv.json import format_bytes
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
+    CompareFailed,
     Delete,
     Deleted,
-    Denied,
-    Different,
     Get,
+    InvalidArgument,
     KvOp,
     KvResult,
     List,
@@ -25,209 +25,224 @@ from paxos_twisted.apps.kv.state_machine import (
     Value,
 )
 from paxos_twisted.apps.kv.workload import BENCH_KEYS_MAX, DISTRIBUTIONS, KINDS, UNIFORM, ZIPF, KvWorkload
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 
 
-def _text(text: str) -> str:
+def _parse_key(text: str) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise ValueError("keys are text in UTF-8, this is not") from None
+        raise ValueError("must be valid UTF-8") from None
     return text
 
 
-def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")  # a word of the command line may be any bytes
+def _parse_value(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")  # Command-line arguments may contain arbitrary bytes.
 
 
-def _limit(text: str) -> int:
+def _parse_limit(text: str) -> int:
     if not (text.isascii() and text.isdigit() and 0 < int(text) <= KV_PAGE_KEYS_MAX):
         raise ValueError(f"{text!r} is not a number from 1 to {KV_PAGE_KEYS_MAX}")
     return int(text)
 
 
-def _create(key: str, value: bytes) -> CompareAndSet:
+def _make_create(key: str, value: bytes) -> CompareAndSet:
     return CompareAndSet(key, None, value)
 
 
-KEY: Final = Field("key", "key", _text)
-VALUE: Final = Field("value", "value", _bytes, is_piped=True)
-EXPECTED: Final = Field("expected", "expected value", _bytes)
-PREFIX: Final = Field("prefix", "prefix", _text)
-AFTER: Final = Field("after", "key after which to begin", _text)
-LIMIT: Final = Field("limit", "limit", _limit)
+KEY: Final = CliArgument("key", "key", _parse_key)
+VALUE: Final = CliArgument("value", "value", _parse_value, accepts_stdin=True)
+EXPECTED: Final = CliArgument("expected", "expected value", _parse_value)
+PREFIX: Final = CliArgument("prefix", "prefix", _parse_key)
+AFTER: Final = CliArgument("after", "start key", _parse_key)
+LIMIT: Final = CliArgument("limit", "limit", _parse_limit)
 
 
-class Mix(click.ParamType[dict[str, float]]):
-    """Shares of operations, e.g. get=80,put=20."""
+class OperationMixType(click.ParamType[dict[str, float]]):
+    """A Click parameter type for operation percentages, such as `get=80,put=20`."""
 
     name = "mix"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> dict[str, float]:
-        """Percentages by kind, in the order of `KINDS`, without those that are 0."""
+        """Return the nonzero percentages by operation kind, in the order of `KINDS`."""
         if isinstance(value, dict):
             return value
         shares: dict[str, float] = {}
-        for part in value.split(","):
-            kind, _, text = part.strip().partition("=")
+        for item in value.split(","):
+            kind, _, text = item.strip().partition("=")
             try:
                 share = float(text)
             except ValueError:
                 share = -1.0
             if kind not in KINDS or kind in shares or not 0 <= share <= 100:
-                self.fail(f"{part.strip()!r} is not one of {', '.join(KINDS)}, each once, with =PERCENT", param, ctx)
+                self.fail(
+                    (
+                        f"invalid or repeated entry {item.strip()!r}; expected KIND=PERCENT, where KIND is one of "
+                        f"{', '.join(KINDS)}"
+                    ),
+                    param,
+                    ctx,
+                )
             shares[kind] = share
         if sum(shares.values()) != 100:
-            self.fail(f"{value!r} adds up to {sum(shares.values()):g} %, not to 100 %", param, ctx)
+            self.fail(f"{value!r} must add up to 100%, got {sum(shares.values()):g}%", param, ctx)
         return {kind: shares[kind] for kind in KINDS if shares.get(kind)}
 
 
-class KvSide(ClientSide):
-    """The client side of `paxos_twisted.apps.kv.state_machine`."""
+class KvCli(AppCli):
+    """The command-line interface of the key-value store."""
 
     application = "kv"
     unit = "operation"
-    server = "the store"
-    intro = "A client of the replicated key-value store."
+    service_name = "the store"
+    intro = "Client for the replicated key-value store."
     examples = (
-        ("", "type operations at a prompt"),
-        ("put greeting hello", "one operation; a value may also come from a pipe"),
-        ("get greeting", "print the value, to a pipe byte by byte"),
-        ("--bench --reads 90", "many random ones, 90 % gets, with statistics"),
+        ("", "enter operations at a prompt"),
+        ("put greeting hello", "set a key (the value can be piped in)"),
+        ("get greeting", "print a value (raw bytes if piped)"),
+        ("--bench --reads 90", "run a benchmark with 90% gets"),
     )
     example = "put greeting hello"
-    asked = "the operation and what it needs"
+    prompted_inputs = "the operation and its arguments"
     hints = (
-        "What you leave out is asked for. Words may be shortened; Tab completes; 'quotes' keep blanks together.\n"
-        f"  Keys are text of up to {KV_KEY_BYTES_MAX} bytes, values up to {KV_VALUE_BYTES_MAX} bytes."
+        "Omit arguments to be prompted. Commands can be abbreviated; Tab completes; 'quotes' preserve spaces.\n"
+        f"  Keys can have up to {KV_KEY_BYTES_MAX} bytes, and values up to {KV_VALUE_BYTES_MAX} bytes."
     )
-    verbs = (
-        Verb("get", (KEY,), Get, "Print the value of KEY. Exit code 1 if there is none.", "the value of a key"),
-        Verb("put", (KEY, VALUE), Put, "Set KEY to VALUE, or to what comes from a pipe.", "set a key"),
-        Verb("create", (KEY, VALUE), _create, "Set KEY to VALUE if it does not exist.", "set a new key"),
-        Verb(
+    commands = (
+        CliCommand("get", (KEY,), Get, "Print the value of KEY. Exit with code 1 if it does not exist.", "get a value"),
+        CliCommand("put", (KEY, VALUE), Put, "Set KEY to VALUE, or to the contents of stdin.", "set a key"),
+        CliCommand("create", (KEY, VALUE), _make_create, "Set KEY to VALUE if it does not exist.", "set a new key"),
+        CliCommand(
             "cas",
             (KEY, EXPECTED, VALUE),
             CompareAndSet,
             "Set KEY to VALUE if its value is EXPECTED.",
-            "the same if it holds the expected value",
+            "set a key if it has the expected value",
         ),
-        Verb("delete", (KEY,), Delete, "Delete KEY.", "delete a key"),
-        Verb(
+        CliCommand("delete", (KEY,), Delete, "Delete KEY.", "delete a key"),
+        CliCommand(
             "list",
             (),
             List,
-            "Print the keys that begin with PREFIX, and their values. With AFTER: those after this key. LIMIT at most.",
-            "keys and values in order",
+            "List keys that start with PREFIX, with their values. Start after key AFTER and print at most LIMIT.",
+            "list keys and values in order",
             optional=(PREFIX, AFTER, LIMIT),
         ),
     )
 
     def split(self, line: str) -> list[str]:
-        """As a shell does."""
+        """Split a line using shell quoting rules."""
         try:
             return shlex.split(line)
         except ValueError:
-            raise FormError("a quote is not closed, or nothing follows a backslash") from None
+            raise InputError("unclosed quote or trailing backslash") from None
 
-    def did(self, op: KvOp, result: KvResult) -> bool:
-        """A value was found, set or deleted. What did not exist need not be deleted: that is done, too."""
-        return not (isinstance(result, Different | Denied) or (isinstance(result, Value) and result.value is None))
+    def succeeded(self, op: KvOp, result: KvResult) -> bool:
+        """Return whether `op` succeeded. Getting a missing key fails, but deleting one succeeds."""
+        return not (
+            isinstance(result, CompareFailed | InvalidArgument) or (isinstance(result, Value) and result.value is None)
+        )
 
     def is_rejected(self, op: KvOp, result: KvResult) -> bool:
-        """A get of nothing is not the store's refusal."""
-        return isinstance(result, Different | Denied)
+        return isinstance(result, CompareFailed | InvalidArgument)
 
-    def say(self, op: KvOp, result: KvResult) -> str:
-        """The value, the pairs, or what became of it."""
+    def format_result(self, op: KvOp, result: KvResult) -> str:
         match result:
             case Value(value):
                 assert isinstance(op, Get)
-                return f"{visible(op.key)} does not exist" if value is None else show(value)
-            case Deleted(was_there):
-                return "deleted" if was_there else "did not exist"
-            case Different(was_there):
+                return f"{escape_control_chars(op.key)} does not exist" if value is None else format_bytes(value)
+            case Deleted(existed):
+                return "deleted" if existed else "did not exist"
+            case CompareFailed(existed):
                 assert isinstance(op, CompareAndSet)
-                why = "exists" if op.expected is None else "holds another value" if was_there else "does not exist"
-                return f"not done: {visible(op.key)} {why}"
+                reason = (
+                    "already exists"
+                    if op.expected is None
+                    else "has a different value"
+                    if existed
+                    else "does not exist"
+                )
+                return f"not applied: {escape_control_chars(op.key)} {reason}"
             case Page(pairs):
-                return "\n".join(f"{visible(key)}\t{show(value)}" for key, value in pairs) or "no such keys"
-            case Denied():
-                return f"refused: {visible(kv_refusal(op, result))}"
+                return (
+                    "\n".join(f"{escape_control_chars(key)}\t{format_bytes(value)}" for key, value in pairs)
+                    or "no such keys"
+                )
+            case InvalidArgument():
+                return f"rejected: {escape_control_chars(format_kv_error(op, result))}"
         return "done"
 
-    def note(self, op: KvOp, result: KvResult) -> str:
-        """Where a list goes on."""
+    def format_note(self, op: KvOp, result: KvResult) -> str:
+        """Return the command for the next page of a truncated listing."""
         if isinstance(op, List) and isinstance(result, Page) and result.more:
-            words = [op.prefix, result.pairs[-1][0], *([] if op.limit == KV_PAGE_KEYS_MAX else [str(op.limit)])]
-            return f"there are more: list {visible(shlex.join(words))}"
+            args = [op.prefix, result.pairs[-1][0], *([] if op.limit == KV_PAGE_KEYS_MAX else [str(op.limit)])]
+            return f"next page: list {escape_control_chars(shlex.join(args))}"
         return ""
 
-    def raw(self, op: KvOp, result: KvResult) -> bytes | None:
-        """A value byte by byte; a list as lines of key, tab, value."""
+    def format_raw(self, op: KvOp, result: KvResult) -> bytes | None:
+        """Return a value unmodified, or a listing as tab-separated lines."""
         if isinstance(result, Value):
             return result.value
         if isinstance(result, Page):
-            return "".join(f"{visible(key)}\t{show(value)}\n" for key, value in result.pairs).encode()
+            return "".join(
+                f"{escape_control_chars(key)}\t{format_bytes(value)}\n" for key, value in result.pairs
+            ).encode()
         return None
 
-    def bench_options(self, command: Function) -> Function:
-        """What is read and written."""
+    def add_bench_options(self, command: Function) -> Function:
         percent = click.FloatRange(0, 100)
         options = [
             click.option("--reads", type=percent, help="Bench: percentage of gets; the rest are puts.  [default: 50]"),
             click.option(
                 "--mix",
-                type=Mix(),
+                type=OperationMixType(),
                 metavar="KIND=PERCENT,…",
-                help=f"Bench: instead of --reads, percentages of {', '.join(KINDS)}.",
+                help=f"Bench: percentages of {', '.join(KINDS)}; an alternative to --reads.",
             ),
             click.option(
                 "--keys",
                 type=click.IntRange(1, BENCH_KEYS_MAX),
                 default=1000,
                 show_default=True,
-                help="Bench: number of keys; with --conflicts, of each client.",
+                help="Bench: number of keys (per client with --conflicts).",
             ),
             click.option(
                 "--distribution",
                 type=click.Choice(DISTRIBUTIONS),
-                help="Bench: which keys are used: all alike, or some much more often.  [default: uniform]",
+                help="Bench: key popularity distribution.  [default: uniform]",
             ),
             click.option(
                 "--skew",
                 type=click.FloatRange(0, 5),
-                help="Bench: with zipf: key number i is used in proportion to 1 / i**SKEW.  [default: 0.99]",
+                help="Bench: Zipf exponent; key i is chosen in proportion to 1 / i**SKEW.  [default: 0.99]",
             ),
             click.option(
                 "--conflicts",
                 type=percent,
-                help="Bench: percentage of operations on one key that all clients share; the others are on keys of the "
-                "client's own.",
+                help="Bench: percentage of operations on a single shared key; the rest use per-client keys.",
             ),
             click.option(
                 "--value-size",
                 type=click.IntRange(0, KV_VALUE_BYTES_MAX),
                 default=100,
                 show_default=True,
-                help="Bench: size of a value in bytes.",
+                help="Bench: value size in bytes.",
             ),
         ]
         for option in reversed(options):
             command = option(command)
         return command
 
-    def workload_of(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Everything that says which operations are drawn."""
-        reads, mix = given.pop("reads"), given.pop("mix")
-        keys, value_size = given.pop("keys"), given.pop("value_size")
-        distribution, skew, conflicts = given.pop("distribution"), given.pop("skew"), given.pop("conflicts")
+    def pop_workload_options(self, params: dict[str, Any]) -> dict[str, Any]:
+        reads, mix = params.pop("reads"), params.pop("mix")
+        keys, value_size = params.pop("keys"), params.pop("value_size")
+        distribution, skew, conflicts = params.pop("distribution"), params.pop("skew"), params.pop("conflicts")
         if reads is not None and mix is not None:
-            raise click.UsageError("--reads and --mix exclude each other")
+            raise click.UsageError("--reads and --mix are mutually exclusive")
         if conflicts is not None and (distribution is not None or skew is not None):
-            raise click.UsageError("--conflicts and --distribution exclude each other: it says which keys are drawn")
+            raise click.UsageError("--conflicts cannot be combined with --distribution or --skew")
         if skew is not None and distribution != ZIPF:
-            raise click.UsageError("--skew belongs to --distribution zipf")
+            raise click.UsageError("--skew requires --distribution zipf")
         reads = 50.0 if reads is None else reads
         mix = mix or {kind: share for kind, share in (("get", reads), ("put", 100 - reads)) if share}
         options = {"mix": mix, "keys": keys, "value_size": value_size}
@@ -236,19 +251,18 @@ class KvSide(ClientSide):
         options["distribution"] = distribution or UNIFORM
         return options | ({"skew": 0.99 if skew is None else skew} if distribution == ZIPF else {})
 
-    def workload(self, seed: int, process: int, options: Mapping[str, Any]) -> KvWorkload:
-        """See `KvWorkload`."""
+    def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> KvWorkload:
         return KvWorkload(seed, process, options)
 
-    def say_workload(self, options: Mapping[str, Any]) -> str:
-        """E.g. "get 50 %, put 50 %, 1000 keys, uniform, 100 bytes"."""
-        words = [f"{kind} {share:g} %" for kind, share in options["mix"].items()]
-        words.append(f"{options['keys']} keys")
+    def describe_workload(self, options: Mapping[str, Any]) -> str:
+        """Return a summary such as "get 50%, put 50%, 1000 keys, uniform, 100 bytes"."""
+        parts = [f"{kind} {share:g}%" for kind, share in options["mix"].items()]
+        parts.append(f"{options['keys']} keys")
         if "conflicts" in options:
-            words.append(f"conflicts {options['conflicts']:g} %")
+            parts.append(f"conflicts {options['conflicts']:g}%")
         else:
-            words.append(options["distribution"] + (f" {options['skew']:g}" if "skew" in options else ""))
-        return ", ".join([*words, f"{options['value_size']} bytes"])
+            parts.append(options["distribution"] + (f" {options['skew']:g}" if "skew" in options else ""))
+        return ", ".join([*parts, f"{options['value_size']} bytes"])
 
 
-KV: Final = KvSide()
+KV_CLI: Final = KvCli()

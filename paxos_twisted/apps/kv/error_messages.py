@@ -1,22 +1,24 @@
-"""Why the key-value store did not do what it was asked, as sentences for people."""
+"""Human-readable messages for the key-value store's error codes."""
 
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
-from paxos_twisted.apps.kv.state_machine import CompareAndSet, Denied, KvOp, List, Put
+from paxos_twisted.apps.kv.state_machine import CompareAndSet, InvalidArgument, KvOp, List, Put
 
 
-def kv_refusal(op: KvOp, result: Denied) -> str:
-    """Why the store denied an operation."""
+def format_kv_error(op: KvOp, result: InvalidArgument) -> str:
+    """Return the error message for an operation with an invalid argument."""
     match op, result.error:
         case Put(value=value) | CompareAndSet(value=value), "value":
-            return f"a value of {len(value)} bytes; {KV_VALUE_BYTES_MAX} are allowed"
+            return f"value must be at most {KV_VALUE_BYTES_MAX} bytes, got {len(value)}"
         case List(prefix=text), "prefix":
-            return _wrong_key("prefix", text)
+            return _format_key_error("prefix", text)
         case List(after=text), "after":
-            return _wrong_key("key after which to begin", text)
+            return _format_key_error("start key", text)
         case _, "key" if not isinstance(op, List):
-            return _wrong_key("key", op.key)
+            return _format_key_error("key", op.key)
     return result.error
 
 
-def _wrong_key(what: str, text: str) -> str:
-    return f"a {what} of {len(text.encode())} bytes; {KV_KEY_BYTES_MAX} are allowed" if text else f"an empty {what}"
+def _format_key_error(label: str, text: str) -> str:
+    if not text:
+        return f"{label} must not be empty"
+    return f"{label} must be at most {KV_KEY_BYTES_MAX} bytes, got {len(text.encode())}"

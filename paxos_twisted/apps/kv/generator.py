@@ -1,20 +1,20 @@
-"""Users of the key-value store."""
+"""Random key-value operations for tests."""
 
 from collections.abc import Callable
 
-from paxos_twisted.apps.generator import Habits, Users
+from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KvOp, List, Put
 
 
-class KvUsers(Users):
-    """Puts, gets, deletes, compare-and-sets, and lists where the bank has transfers."""
+class KvOpGenerator(OpGenerator):
+    """A generator of all key-value operations. `transfer_share` sets the fraction of listings."""
 
-    def draw(self, rand: Callable[[], float], habits: Habits, client: int) -> KvOp:
-        """An operation. Few different values, so that some comparisons succeed."""
-        is_own = rand() < habits.own_share
-        key = f"own/{client}" if is_own else f"key/{int(rand() * habits.accounts)}"
+    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> KvOp:
+        """Generate an operation, using few distinct values so that some comparisons succeed."""
+        is_private = rand() < profile.private_key_share
+        key = f"own/{client}" if is_private else f"key/{int(rand() * profile.accounts)}"
         value, choice = b"%d" % (rand() * 4), rand()
-        if choice < habits.transfer_share and not is_own:
+        if choice < profile.transfer_share and not is_private:
             return List("key/" if rand() < 0.5 else "", limit=1 + int(rand() * 5))
         if choice < 0.45:
             return Put(key, value)
@@ -24,6 +24,6 @@ class KvUsers(Users):
             return Delete(key)
         return CompareAndSet(key, None if rand() < 0.3 else b"%d" % (rand() * 4), value)
 
-    def readings(self, keys: int) -> list[List]:
-        """All keys fit one page."""
+    def make_final_reads(self, keys: int) -> list[List]:
+        """Return a single listing, since all generated keys fit in one page."""
         return [List()]

@@ -1,6 +1,6 @@
-"""The key-value store's operations and answers as JSON: in histories, in reports, for programs.
+"""JSON conversion of key-value operations and results.
 
-A value that is UTF-8 text is a JSON string; other bytes are {"base64": "…"}; no value is null.
+A UTF-8 value becomes a JSON string, other bytes become `{"base64": "…"}`, and a missing value becomes null.
 """
 
 from base64 import b64decode, b64encode
@@ -11,20 +11,20 @@ import msgspec
 from paxos_twisted.apps.kv.limits import KV_PAGE_KEYS_MAX
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
+    CompareFailed,
     Delete,
     Deleted,
-    Denied,
-    Different,
-    Done,
     Get,
+    InvalidArgument,
     KvOp,
     KvResult,
     List,
     Page,
     Put,
+    Stored,
     Value,
 )
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.sanitize import escape_control_chars
 
 Json = dict[str, object]
 
@@ -36,7 +36,7 @@ class _Base64(msgspec.Struct, forbid_unknown_fields=True):
 _JsonValue = str | _Base64 | None
 
 
-class _OpLine(msgspec.Struct):
+class _OpJson(msgspec.Struct):
     kind: str
     key: str = ""
     value: _JsonValue = None
@@ -46,21 +46,21 @@ class _OpLine(msgspec.Struct):
     limit: int = KV_PAGE_KEYS_MAX
 
 
-class _ResultLine(msgspec.Struct):
+class _ResultJson(msgspec.Struct):
     error: str | None = None
     value: _JsonValue | msgspec.UnsetType = msgspec.UNSET
     done: bool | None = None
-    was_there: bool | None = None
+    existed: bool | None = None
     pairs: tuple[tuple[str, _JsonValue], ...] | None = None
     more: bool = False
 
 
-_read_op_line = msgspec.json.Decoder(_OpLine).decode
-_read_result_line = msgspec.json.Decoder(_ResultLine).decode
+_decode_op_json = msgspec.json.Decoder(_OpJson).decode
+_decode_result_json = msgspec.json.Decoder(_ResultJson).decode
 
 
-def value_json(value: bytes | None) -> object:
-    """A value as JSON."""
+def value_to_json(value: bytes | None) -> object:
+    """Convert a value to a string, a base64 object or None."""
     if value is None:
         return None
     try:
@@ -69,89 +69,91 @@ def value_json(value: bytes | None) -> object:
         return {"base64": b64encode(value).decode()}
 
 
-def op_json(op: KvOp) -> Json:
-    """The inverse of `read_op`."""
+def op_to_json(op: KvOp) -> Json:
+    """Convert an operation to a JSON object that `decode_op` accepts."""
     match op:
         case Get(key):
             return {"kind": "get", "key": key}
         case Put(key, value):
-            return {"kind": "put", "key": key, "value": value_json(value)}
+            return {"kind": "put", "key": key, "value": value_to_json(value)}
         case Delete(key):
             return {"kind": "delete", "key": key}
         case CompareAndSet(key, expected, value):
-            return {"kind": "cas", "key": key, "expected": value_json(expected), "value": value_json(value)}
+            return {"kind": "cas", "key": key, "expected": value_to_json(expected), "value": value_to_json(value)}
         case List(prefix, after, limit):
             return {"kind": "list", "prefix": prefix, "after": after, "limit": limit}
 
 
-def result_json(result: KvResult) -> Json:
-    """The inverse of `read_result`."""
+def result_to_json(result: KvResult) -> Json:
+    """Convert a result to a JSON object that `decode_result` accepts."""
     match result:
-        case Done():
+        case Stored():
             return {"done": True}
         case Value(value):
-            return {"value": value_json(value)}
-        case Deleted(was_there):
-            return {"was_there": was_there}
-        case Different(was_there):
-            return {"done": False, "was_there": was_there}
+            return {"value": value_to_json(value)}
+        case Deleted(existed):
+            return {"existed": existed}
+        case CompareFailed(existed):
+            return {"done": False, "existed": existed}
         case Page(pairs, more):
-            return {"pairs": [[key, value_json(value)] for key, value in pairs], "more": more}
-        case Denied(error):
+            return {"pairs": [[key, value_to_json(value)] for key, value in pairs], "more": more}
+        case InvalidArgument(error):
             return {"error": error}
 
 
-def read_op(raw: bytes) -> KvOp:
-    """Decode an operation.
+def decode_op(raw: bytes) -> KvOp:
+    """Decode an operation from JSON.
 
     Raises:
-        msgspec.DecodeError: it is none.
+        msgspec.DecodeError: `raw` is not a valid operation.
     """
-    line = _read_op_line(raw)
-    match line.kind:
+    fields = _decode_op_json(raw)
+    match fields.kind:
         case "get":
-            return Get(line.key)
+            return Get(fields.key)
         case "put":
-            return Put(line.key, _needed(line.value))
+            return Put(fields.key, _decode_required_value(fields.value))
         case "delete":
-            return Delete(line.key)
+            return Delete(fields.key)
         case "cas":
-            return CompareAndSet(line.key, _bytes(line.expected), _needed(line.value))
+            return CompareAndSet(fields.key, _decode_value(fields.expected), _decode_required_value(fields.value))
         case "list":
-            return msgspec.convert((4, line.prefix, line.after, line.limit), List)
-    raise msgspec.ValidationError(f"unknown kind of operation {line.kind!r}; there are get, put, delete, cas, list")
+            return msgspec.convert((4, fields.prefix, fields.after, fields.limit), List)
+    raise msgspec.ValidationError(
+        f"unknown operation kind {fields.kind!r}; expected one of get, put, delete, cas, list"
+    )
 
 
-def read_result(raw: bytes) -> KvResult:
-    """Decode an answer.
+def decode_result(raw: bytes) -> KvResult:
+    """Decode a result from JSON.
 
     Raises:
-        msgspec.DecodeError: it is none.
+        msgspec.DecodeError: `raw` is not a valid result.
     """
-    line = _read_result_line(raw)
-    if line.error is not None:
-        return Denied(line.error)
-    if line.pairs is not None:
-        return Page(tuple((key, _needed(value)) for key, value in line.pairs), line.more)
-    if not isinstance(line.value, msgspec.UnsetType):
-        return Value(_bytes(line.value))
-    if line.was_there is not None:
-        return Deleted(line.was_there) if line.done is None else Different(line.was_there)
-    if line.done:
-        return Done()
-    raise msgspec.ValidationError("a result needs one of error, value, done, was_there, pairs")
+    fields = _decode_result_json(raw)
+    if fields.error is not None:
+        return InvalidArgument(fields.error)
+    if fields.pairs is not None:
+        return Page(tuple((key, _decode_required_value(value)) for key, value in fields.pairs), fields.more)
+    if not isinstance(fields.value, msgspec.UnsetType):
+        return Value(_decode_value(fields.value))
+    if fields.existed is not None:
+        return Deleted(fields.existed) if fields.done is None else CompareFailed(fields.existed)
+    if fields.done:
+        return Stored()
+    raise msgspec.ValidationError("a result must have one of the fields error, value, done, existed, pairs")
 
 
-def show(value: bytes) -> str:
-    """A value for people, in one line: text where it is text, else escapes like those of Python."""
+def format_bytes(value: bytes) -> str:
+    """Format a value as one line, with Python-style escapes for binary data and control characters."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
         return repr(value)[2:-1]
-    return visible(text)
+    return escape_control_chars(text)
 
 
-def _bytes(value: Any) -> bytes | None:
+def _decode_value(value: Any) -> bytes | None:
     if value is None:
         return None
     if isinstance(value, str):
@@ -159,11 +161,11 @@ def _bytes(value: Any) -> bytes | None:
     try:
         return b64decode(value.base64, validate=True)
     except ValueError as error:
-        raise msgspec.ValidationError(f"a value is not base64: {error}") from None
+        raise msgspec.ValidationError(f"invalid base64 value: {error}") from None
 
 
-def _needed(value: Any) -> bytes:
-    found = _bytes(value)
-    if found is None:
-        raise msgspec.ValidationError("an operation or a pair needs a value")
-    return found
+def _decode_required_value(value: Any) -> bytes:
+    decoded = _decode_value(value)
+    if decoded is None:
+        raise msgspec.ValidationError("a required value is missing")
+    return decoded

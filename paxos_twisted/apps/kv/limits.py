@@ -1,23 +1,31 @@
-"""Limits of the key-value store."""
+"""Size limits of the key-value store."""
 
 from typing import Final
 
-from paxos_twisted.common.limits import CLIENT_FRAME_BYTES_MAX, COMMAND_BYTES_MAX, LIMITS, ROW_BYTES, STATE_EXCESS_MIB
+from paxos_twisted.common.limits import (
+    CLIENT_FRAME_BYTES_MAX,
+    COMMAND_BYTES_MAX,
+    LIMITS,
+    ROW_OVERHEAD_BYTES,
+    STATE_QUOTA_OVERSHOOT_MIB,
+)
 
 KV_KEY_BYTES_MAX: Final = 512
-"""A key, as UTF-8. Keys are looked at often, and stand in every page, log line and explanation."""
+"""Maximum size of a key in UTF-8. Keys are compared often and appear in listings, logs and reports."""
 
 KV_VALUE_BYTES_MAX: Final = 64 * 1024
-"""A value. Larger things belong into files, with their names in the store."""
+"""Maximum size of a value. Larger objects should be stored elsewhere and referenced by name."""
 
 KV_PAGE_KEYS_MAX: Final = 1000
-"""Keys in one page of a list; the rest is asked for with further requests."""
+"""Maximum number of keys in one page of a listing."""
 
 KV_PAGE_BYTES_MAX: Final = 128 * 1024
-"""Keys and values in one page (a single pair is let through whatever its size): what it looks like as JSON, up to six
-times as long, still fits a line of a history."""
+"""Size limit for the keys and values in one page. The first pair is included regardless of its size.
+
+JSON escaping can make a page six times larger, and the result must still fit in one line of a history.
+"""
 
 assert 2 * KV_VALUE_BYTES_MAX + KV_KEY_BYTES_MAX < COMMAND_BYTES_MAX
 assert KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX <= KV_PAGE_BYTES_MAX
-assert LIMITS.shards * (KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX + ROW_BYTES) <= STATE_EXCESS_MIB * 2**20
+assert LIMITS.shards * (KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX + ROW_OVERHEAD_BYTES) <= STATE_QUOTA_OVERSHOOT_MIB * 2**20
 assert 6 * KV_PAGE_BYTES_MAX < CLIENT_FRAME_BYTES_MAX

@@ -1,8 +1,8 @@
-"""The key-value store: names that hold bytes. Read, write, delete, compare and set, list by prefix.
+"""The key-value state machine, with get, put, delete, compare-and-set and prefix listing.
 
-Keys are text, ordered by their code points (as their UTF-8 bytes are). What a client may not do is answered like
-everything else; see limits.py for the sizes. Every operation but `List` touches one key only, so an
-engine that knows what interferes has much to do in parallel.
+Keys are strings ordered by code point, which matches the order of their UTF-8 bytes. An operation that exceeds the size
+limits gets an error result. Every operation except `List` touches a single key, so few commands interfere in a
+leaderless engine.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -12,45 +12,45 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_PAGE_BYTES_MAX, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX
-from paxos_twisted.apps.row_validation import WrongRow
+from paxos_twisted.apps.row_validation import InvalidRow
 from paxos_twisted.statemachine.application import Application, Footprint
 from paxos_twisted.statemachine.table import Table
 
 
 class Get(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Read a key."""
+    """A query for a key's value."""
 
     key: str
 
 
 class Put(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Let a key hold a value, whatever it holds now."""
+    """An operation that sets a key unconditionally."""
 
     key: str
     value: bytes
 
 
 class Delete(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Let a key not exist."""
+    """An operation that deletes a key if it exists."""
 
     key: str
 
 
 class CompareAndSet(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Let a key hold a value if it holds the expected one, byte by byte."""
+    """An operation that sets a key if its current value equals `expected`."""
 
     key: str
     expected: bytes | None
-    """None: if the key does not exist."""
+    """The required current value, or None to require that the key does not exist."""
     value: bytes
 
 
 class List(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Read the keys that begin with a prefix, in order, with their values: one page of them."""
+    """A query for one page of the keys that start with `prefix`, with their values."""
 
     prefix: str = ""
     after: str = ""
-    """Only keys behind this one: the last key of the page before."""
+    """The exclusive start key, normally the last key of the previous page."""
     limit: Annotated[int, Meta(ge=1, le=KV_PAGE_KEYS_MAX)] = KV_PAGE_KEYS_MAX
 
 
@@ -58,84 +58,90 @@ class List(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False, forbid
 KvOp = Get | Put | Delete | CompareAndSet | List
 
 
-class Done(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
-    """The key holds the value now."""
+class Stored(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
+    """The result of a successful `Put` or `CompareAndSet`."""
 
 
 class Value(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """What the key holds."""
+    """The result of a `Get`."""
 
     value: bytes | None
-    """None: the key does not exist."""
+    """The key's value, or None if the key does not exist."""
 
 
 class Deleted(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
-    """The key does not exist now."""
+    """The result of a `Delete`."""
 
-    was_there: bool
+    existed: bool
 
 
-class Different(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """Not set: the key does not hold what was expected. What it holds is not said: outcomes of writes are kept for
-    repetitions, and must be short."""
+class CompareFailed(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
+    """The result of a `CompareAndSet` whose comparison failed.
 
-    was_there: bool
+    It omits the current value, because write results are cached for deduplication and must stay small.
+    """
+
+    existed: bool
 
 
 class Page(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """Keys and what they hold, in the order of the keys."""
+    """One page of key-value pairs, sorted by key. Each page is read atomically, but separately from other pages."""
 
     pairs: tuple[tuple[str, bytes], ...]
     more: bool
-    """There are further ones; ask again with the last key as `after`. Each page is true for one moment of its own."""
+    """Whether more keys follow. To fetch them, repeat the query with the last key as `after`."""
 
 
-class Denied(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
-    """Nothing was done: the store does not do that."""
+class InvalidArgument(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
+    """The result of an operation that was rejected because an argument is empty or too long."""
 
     error: str
-    """What is empty or too long, in a word: key, value, prefix, after (see `paxos_twisted.apps.kv.error_messages`)."""
+    """The name of the invalid argument: "key", "value", "prefix" or "after"."""
 
 
-KvResult = Done | Value | Deleted | Different | Page | Denied
+KvResult = Stored | Value | Deleted | CompareFailed | Page | InvalidArgument
 
-_NAMES = {Get: "get", Put: "put", Delete: "delete", CompareAndSet: "cas", List: "list"}
+_OP_NAMES = {Get: "get", Put: "put", Delete: "delete", CompareAndSet: "cas", List: "list"}
 
-_PRICES = {Get: 6, Put: 1, Delete: 1, CompareAndSet: 1}
+_COSTS = {Get: 6, Put: 1, Delete: 1, CompareAndSet: 1}
 
-_DONE = Done()
-_WAS_THERE, _WAS_NOT_THERE = Deleted(True), Deleted(False)
+_STORED = Stored()
+_DELETED, _NOT_FOUND = Deleted(True), Deleted(False)
 
 
 class KeyValueStore(Application):
-    """Keys and values."""
+    """The state machine for an ordered map from strings to bytes."""
 
     name = "kv"
     op_type = KvOp
     result_type = KvResult
-    op_names = tuple(_NAMES.values())
+    op_names = tuple(_OP_NAMES.values())
     read_types = (Get, List)
 
     def __init__(self) -> None:
         self.entries: Table[str, bytes] = Table("entries", tuple[str, bytes])
-        self.bytes = 0
-        """The length of all keys and values. No part of the state: it follows from it."""
+        self.total_bytes = 0
+        """The size of all keys and values. It is derived from the state and not replicated."""
 
     def tables(self) -> Iterable[Table[str, bytes]]:
-        """The entries are the whole state."""
         return (self.entries,)
 
-    def derive(self) -> None:
-        """The length of all keys and values."""
-        self.bytes = sum(_length(key) + len(value) for part in self.entries.parts for key, value in part.items())
+    def rebuild_indexes(self) -> None:
+        self.total_bytes = sum(
+            _utf8_length(key) + len(value) for shard in self.entries.shards for key, value in shard.items()
+        )
 
-    def wrong_rows(self) -> Iterator[WrongRow]:
+    def find_invalid_rows(self) -> Iterator[InvalidRow]:
         """Yield the entries that violate the size limits."""
         for key, value in self.entries.items():
-            if not _is_key(key) or len(value) > KV_VALUE_BYTES_MAX:
-                yield self.entries, key, f"a key has 1 to {KV_KEY_BYTES_MAX} bytes, a value up to {KV_VALUE_BYTES_MAX}"
+            if not _is_valid_key(key) or len(value) > KV_VALUE_BYTES_MAX:
+                yield (
+                    self.entries,
+                    key,
+                    f"keys must have 1 to {KV_KEY_BYTES_MAX} bytes, and values at most {KV_VALUE_BYTES_MAX}",
+                )
 
-    def needs(self, op: KvOp) -> Sequence[str]:
+    def required_permissions(self, op: KvOp) -> Sequence[str]:
         """Return the permissions that `op` requires."""
         match op:
             case Get(key):
@@ -147,83 +153,79 @@ class KeyValueStore(Application):
             case _:
                 return (f"write {op.key}",)
 
-    def price(self, op: KvOp) -> int:
-        """Reads may answer with as much as a value or a page holds."""
-        return 5 + op.limit // 8 if type(op) is List else _PRICES[type(op)]
+    def cost(self, op: KvOp) -> int:
+        """Charge more for reads, whose replies can be as large as a value or a page."""
+        return 5 + op.limit // 8 if type(op) is List else _COSTS[type(op)]
 
-    def grows(self, op: KvOp) -> bool:
-        """What brings a value."""
+    def may_grow_state(self, op: KvOp) -> bool:
         return type(op) is Put or type(op) is CompareAndSet
 
-    def adds(self, op: KvOp) -> bool:
-        """A key, or a longer value than it has."""
+    def would_grow_state(self, op: KvOp) -> bool:
+        """Return whether `op` would create a key or lengthen its value."""
         if type(op) is not Put and type(op) is not CompareAndSet:
             return False
-        held = self.entries.get(op.key)
-        return held is None or len(op.value) > len(held)
+        current = self.entries.get(op.key)
+        return current is None or len(op.value) > len(current)
 
     def size(self) -> int:
-        """With the keys and values."""
-        return super().size() + self.bytes
+        return super().size() + self.total_bytes
 
     def op_name(self, op: KvOp) -> str:
-        """The word for it."""
-        return _NAMES[type(op)]
+        return _OP_NAMES[type(op)]
 
     def outcome(self, result: KvResult) -> str:
-        """A get of nothing is "ok": that is the answer. A comparison that failed is "rejected"."""
-        return "rejected" if isinstance(result, Different | Denied) else "ok"
+        """Count failed comparisons and invalid arguments as rejections. Getting a missing key is "ok"."""
+        return "rejected" if isinstance(result, CompareFailed | InvalidArgument) else "ok"
 
     def footprint(self, op: KvOp) -> Footprint:
-        """The key. A list reads everything: which keys there will be is not known before."""
+        """Return the key that `op` touches. A listing reads everything, because its keys are not known in advance."""
         if isinstance(op, List):
             return Footprint((), writes=False, everything=True)
         return Footprint((op.key,), writes=not isinstance(op, Get))
 
     def apply(self, op: KvOp, client: int) -> KvResult:
-        """Execute one operation. What is denied changes nothing."""
         if isinstance(op, List):
             return self._list(op)
         key = op.key
-        if not _is_key(key):
-            return Denied("key")
+        if not _is_valid_key(key):
+            return InvalidArgument("key")
         match op:
             case Get():
                 return Value(self.entries.get(key))
             case Put(value=value):
                 return self._set(key, value)
             case CompareAndSet(expected=expected, value=value):
-                held = self.entries.get(key)
-                return self._set(key, value) if held == expected else Different(held is not None)
+                current = self.entries.get(key)
+                return self._set(key, value) if current == expected else CompareFailed(current is not None)
             case Delete():
                 return self._delete(key)
 
     def _set(self, key: str, value: bytes) -> KvResult:
         if len(value) > KV_VALUE_BYTES_MAX:
-            return Denied("value")
-        part = self.entries.writable(key)
-        held = part.get(key)
-        if held is None:
-            self.bytes += _length(key) + len(value)
+            return InvalidArgument("value")
+        shard = self.entries.writable(key)
+        current = shard.get(key)
+        if current is None:
+            self.total_bytes += _utf8_length(key) + len(value)
         else:
-            self.bytes += len(value) - len(held)
-        part[key] = value
-        return _DONE
+            self.total_bytes += len(value) - len(current)
+        shard[key] = value
+        return _STORED
 
     def _delete(self, key: str) -> Deleted:
         if self.entries.get(key) is None:
-            return _WAS_NOT_THERE
-        self.bytes -= _length(key) + len(self.entries.pop(key))
-        return _WAS_THERE
+            return _NOT_FOUND
+        self.total_bytes -= _utf8_length(key) + len(self.entries.pop(key))
+        return _DELETED
 
     def _list(self, op: List) -> KvResult:
         for name, text in (("prefix", op.prefix), ("after", op.after)):
-            if text and not _is_key(text):
-                return Denied(name)
+            if text and not _is_valid_key(text):
+                return InvalidArgument(name)
         prefix, after = op.prefix, op.after
         pairs: list[tuple[str, bytes]] = []
         size = 0
-        for key, value in self.entries.walk(max(prefix, after)):
+        for key, value in self.entries.scan(max(prefix, after)):
             if not key.startswith(prefix):
                 break
             if key == after:
@@ -235,10 +237,10 @@ class KeyValueStore(Application):
         return Page(tuple(pairs), False)
 
 
-def _length(key: str) -> int:
+def _utf8_length(key: str) -> int:
     return len(key) if key.isascii() else len(key.encode())
 
 
-def _is_key(key: str) -> bool:
-    """Whether `key` can be one."""
+def _is_valid_key(key: str) -> bool:
+    """Check a key's length, without encoding it if it fits even at four bytes per character."""
     return 0 < len(key) * 4 <= KV_KEY_BYTES_MAX or 0 < len(key.encode()) <= KV_KEY_BYTES_MAX

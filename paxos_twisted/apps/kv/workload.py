@@ -1,4 +1,4 @@
-"""Random key-value operations for the bench, the same for the same seed: which kinds, which keys, which values."""
+"""The reproducible benchmark workload for the key-value store."""
 
 from bisect import bisect_right
 from collections.abc import Mapping
@@ -15,78 +15,76 @@ ZIPF: Final = "zipf"
 DISTRIBUTIONS: Final = (UNIFORM, ZIPF)
 
 LIST_LIMIT: Final = 10
-"""Keys that a list of the bench asks for."""
+"""The page size of generated listings."""
 
 BENCH_KEYS_MAX: Final = 1_000_000
-"""Keys that a bench may draw from: their weights are kept in memory (about 36 MB)."""
+"""Maximum size of the key space. At this size, the Zipf weights use about 36 MB."""
 
 HOT_KEY: Final = "hot"
-"""The key that all clients share when the plan gives a rate of conflicts."""
+"""The key that all clients share when a conflict rate is set."""
 
 
 class KvWorkload:
-    """An endless sequence of operations.
+    """An infinite source of key-value operations.
 
-    With `conflicts` a given share of the operations is on one key that all clients use, and the others are on keys of
-    the client's own: the measure of the EPaxos paper. Otherwise all clients draw from the same keys. Each value tells
-    who wrote it and is written once (unless the plan wants values shorter than that), so that histories are worth
-    checking.
+    With the `conflicts` option, that percentage of operations uses one shared key and the rest use per-client keys, as
+    in the EPaxos paper. Otherwise all clients use the same key space. Unless truncated by `value_size`, each value is
+    unique and identifies its writer, which makes linearizability checks more sensitive.
     """
 
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
-        """`options` are those of `paxos_twisted.apps.kv.cli`, as `KvSide.workload_of` returns them."""
+        """Create the workload for client `process`, with `options` from `KvCli.pop_workload_options`."""
         self._rng = Random(f"kv/{seed}/{process}")
         self._process = process
         self._kinds, self._shares = zip(*options["mix"].items(), strict=True)
         self._value_size: int = options["value_size"]
-        self._keys: int = options["keys"]
-        self._conflicts: float | None = options.get("conflicts")
+        self._key_count: int = options["keys"]
+        self._conflict_percent: float | None = options.get("conflicts")
         is_zipf = options.get("distribution") == ZIPF
-        self._ranks = zipf_ranks(self._keys, options["skew"]) if is_zipf else None
-        self._written = 0
-        self._last: tuple[str, bytes] | None = None
+        self._cumulative_weights = compute_zipf_weights(self._key_count, options["skew"]) if is_zipf else None
+        self._write_count = 0
+        self._last_write: tuple[str, bytes] | None = None
 
     def next(self) -> KvOp:
-        """Draw one operation."""
         (kind,) = self._rng.choices(self._kinds, self._shares)
         match kind:
             case "get":
-                return Get(self._key())
+                return Get(self._choose_key())
             case "put":
-                key = self._key()
-                self._last = key, self._value()
-                return Put(*self._last)
+                key = self._choose_key()
+                self._last_write = key, self._next_value()
+                return Put(*self._last_write)
             case "delete":
-                return Delete(self._key())
+                return Delete(self._choose_key())
             case "list":
-                key = self._key()
+                key = self._choose_key()
                 return List(key[:-1] or key, limit=LIST_LIMIT)
-        # Half of the comparisons expect what this client wrote last: they succeed if nobody was faster.
-        if self._last is not None and self._rng.random() < 0.5:
-            key, expected = self._last
-            self._last = key, self._value()
-            return CompareAndSet(key, expected, self._last[1])
-        return CompareAndSet(self._key(), None, self._value())
+        # Half of the comparisons expect this client's last write, so they succeed unless the key has changed since.
+        if self._last_write is not None and self._rng.random() < 0.5:
+            key, expected = self._last_write
+            self._last_write = key, self._next_value()
+            return CompareAndSet(key, expected, self._last_write[1])
+        return CompareAndSet(self._choose_key(), None, self._next_value())
 
-    def _key(self) -> str:
+    def _choose_key(self) -> str:
         rng = self._rng
-        if self._conflicts is not None:
-            if rng.random() * 100 < self._conflicts:
+        if self._conflict_percent is not None:
+            if rng.random() * 100 < self._conflict_percent:
                 return HOT_KEY
-            return f"c{self._process}/{rng.randrange(self._keys)}"
-        if self._ranks is None:
-            return f"k{rng.randrange(self._keys)}"
-        return f"k{bisect_right(self._ranks, rng.randrange(self._ranks[-1]))}"
+            return f"c{self._process}/{rng.randrange(self._key_count)}"
+        if self._cumulative_weights is None:
+            return f"k{rng.randrange(self._key_count)}"
+        return f"k{bisect_right(self._cumulative_weights, rng.randrange(self._cumulative_weights[-1]))}"
 
-    def _value(self) -> bytes:
-        self._written += 1
-        return f"{self._process}.{self._written} ".ljust(self._value_size, ".")[: self._value_size].encode()
+    def _next_value(self) -> bytes:
+        self._write_count += 1
+        return f"{self._process}.{self._write_count} ".ljust(self._value_size, ".")[: self._value_size].encode()
 
 
 @lru_cache(maxsize=4)
-def zipf_ranks(keys: int, skew: float) -> tuple[int, ...]:
-    """Cumulated weights of keys 0 … keys-1, where key i is drawn in proportion to 1 / (i + 1) ** skew.
+def compute_zipf_weights(keys: int, skew: float) -> tuple[int, ...]:
+    """Return cumulative weights that select key `i` in proportion to `1 / (i + 1) ** skew`.
 
-    Integers, so that the same seed draws the same keys on machines that round differently.
+    The weights are integers, so that a seed selects the same keys on hosts with different floating-point rounding.
     """
     return tuple(accumulate(max(1, round(2**32 / rank**skew)) for rank in range(1, keys + 1)))

@@ -1,8 +1,8 @@
-"""Where the time went that a client waited because of a failover. `docs/fault-injection.md` lists the phases.
+"""Breakdown of client-visible outages into failover phases. See `docs/fault-injection.md`.
 
-    model.py      what is known of one wait: the client's steps, the nodes' events, the fault, all on one clock
-    breakdown.py  the wait, cut into phases without gap or overlap
-    loaders.py    the facts, read from histories, from what `paxosctl events` prints, and from nodes' logs
+- `model` defines the inputs: client steps, node events and the fault, all on one clock.
+- `breakdown` splits an outage into contiguous phases.
+- `loaders` extracts outages from client histories and merges node events.
 
-Standard library only: the crash tests use it on a controller where no node is installed.
+The package uses only the standard library, so it also runs on an Ansible controller.
 """

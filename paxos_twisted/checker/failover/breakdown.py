@@ -1,21 +1,20 @@
-"""The wait of a client, cut into the phases of the failover that caused it.
+"""Attribution of a client outage to the phases of the failover that caused it.
 
-At each moment one thing keeps the client from its answer. Until the new leader is ready that is the cluster: somebody
-must notice (detect), be chosen (elect), ask a majority what was voted (phase 1) and decide it again (fill). From then
-on it is the client, until its request is where it belongs: it waits for a timer of its own (client timeout), or
-connects and asks around (reconnect). The rest is an ordinary commit, the first one (first commit).
+Each instant is attributed to the step on the critical path. Until the new leader is ready, that step is in the cluster:
+failure detection, election, phase 1, and deciding the recovered slots (gap filling). After that it is in the client,
+which waits for one of its timers or reconnects and follows redirects. The remainder is the first commit.
 
-So the phases follow each other without gap or overlap, and their sum is the wait. What the client does while the
-cluster has no leader costs nothing and is not counted: it would have had to wait anyway.
+The phases are contiguous and sum to the length of the outage. Client activity while the cluster has no leader is not on
+the critical path and is not counted.
 """
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from paxos_twisted.checker.failover.model import NOBODY, Event, Facts, Step, Wait
+from paxos_twisted.checker.failover.model import NO_LEADER, ClientOutage, Event, OutageContext, Step
 
-BEFORE = "before"
+BEFORE_FAULT = "before"
 DOWN = "down"
 DETECT = "detect"
 ELECT = "elect"
@@ -26,10 +25,10 @@ RECONNECT = "reconnect"
 FIRST_COMMIT = "first_commit"
 
 PHASES = (DETECT, ELECT, PHASE1, FILL, CLIENT_TIMEOUT, RECONNECT, FIRST_COMMIT)
-"""In their order. Two more may stand around them: what came before the fault, and time in which too few nodes ran."""
+"""The failover phases in order. `BEFORE_FAULT` and `DOWN` segments can precede them."""
 
-NAMES = {
-    BEFORE: "before the fault",
+PHASE_LABELS = {
+    BEFORE_FAULT: "before the fault",
     DOWN: "nodes were down",
     DETECT: "detection",
     ELECT: "election",
@@ -40,365 +39,397 @@ NAMES = {
     FIRST_COMMIT: "first commit",
 }
 
-SUM_SPARE_MS = 5.0
-SUM_SPARE_SHARE = 0.02
-"""The phases make up the wait within whichever of these is more."""
+TOLERANCE_MS = 5.0
+TOLERANCE_FRACTION = 0.02
+"""Relative tolerance for unattributed time. The larger of the absolute and relative tolerances applies."""
 
-TURN_NS = 2_000_000
-"""A shorter wait for one's turn to campaign is the ordinary course of events, not a timer."""
+BACKOFF_THRESHOLD_NS = 2_000_000
+"""Delay before a campaign above which the time is attributed to the election backoff timer."""
 
-DETECTOR = "failure detector's delay"
+DETECTOR_TIMER = "failure detector timeout"
 
-MS = 1_000_000
+NS_PER_MS = 1_000_000
 
 
-class NoFailover(Exception):
-    """There is nothing to split: leadership did not move during this wait. The text says what is known."""
+class NoFailoverError(Exception):
+    """No failover occurred during the outage, or there is no record of one."""
 
 
 @dataclass(frozen=True)
-class Part:
-    """A piece of the wait."""
+class Segment:
+    """A contiguous interval of an outage, attributed to one phase."""
 
     phase: str
     start_ms: float
-    """From the beginning of the wait."""
+    """Offset from the start of the outage."""
     stop_ms: float
     text: str
     timer: str = ""
-    """The timer that had to run out; empty when nobody just waited."""
+    """Name of the timer that was being waited for, or "" if there was none."""
 
     @property
-    def ms(self) -> float:
-        """Its length."""
+    def duration_ms(self) -> float:
+        """The length of the segment."""
         return self.stop_ms - self.start_ms
 
 
 @dataclass(frozen=True)
-class Anatomy:
-    """The wait and its parts."""
+class FailoverBreakdown:
+    """A client outage, split into segments by failover phase."""
 
     client: str
     gap_ms: float
     fault_ms: float | None
-    """When the fault came, from the beginning of the wait."""
+    """Time of the fault relative to the start of the outage, or None if unknown."""
     old_leader: int | None
     new_leader: int
     rnd: int | None
     attempts: int
-    """Campaigns, of all nodes."""
-    parts: list[Part]
+    """Number of campaigns across all nodes."""
+    segments: list[Segment]
     uncertainty_ms: float
-    """Boundaries between parts of different machines may be off by this much."""
+    """Maximum error of segment boundaries that were measured on different hosts."""
     notes: list[str] = field(default_factory=list)
 
     @property
     def phases_ms(self) -> dict[str, float]:
-        """The length of each of PHASES; 0 for what did not occur."""
-        return {phase: self._sum(phase) for phase in PHASES}
+        """The total duration of each of `PHASES`, or 0 for a phase that did not occur."""
+        return {phase: self._sum_phase(phase) for phase in PHASES}
 
     @property
     def timers_ms(self) -> dict[str, float]:
-        """How long each timer was waited for."""
-        found: dict[str, float] = {}
-        for part in self.parts:
-            if part.timer:
-                found[part.timer] = found.get(part.timer, 0.0) + part.ms
-        return found
+        """The time spent waiting for each timer."""
+        totals: dict[str, float] = {}
+        for segment in self.segments:
+            if segment.timer:
+                totals[segment.timer] = totals.get(segment.timer, 0.0) + segment.duration_ms
+        return totals
 
     @property
     def timer_share(self) -> float:
-        """What part of the wait is timeouts."""
+        """The fraction of the outage spent waiting for timers."""
         return sum(self.timers_ms.values()) / self.gap_ms if self.gap_ms else 0.0
 
     @property
     def remainder_ms(self) -> float:
-        """What the phases do not explain."""
-        return self.gap_ms - sum(self.phases_ms.values()) - self._sum(DOWN)
+        """The time attributed to neither a failover phase nor node downtime."""
+        return self.gap_ms - sum(self.phases_ms.values()) - self._sum_phase(DOWN)
 
     @property
     def is_explained(self) -> bool:
-        """Whether the phases make up the wait."""
-        return abs(self.remainder_ms) <= max(SUM_SPARE_MS, SUM_SPARE_SHARE * self.gap_ms)
+        """Whether the unattributed time is within tolerance."""
+        return abs(self.remainder_ms) <= max(TOLERANCE_MS, TOLERANCE_FRACTION * self.gap_ms)
 
-    def _sum(self, phase: str) -> float:
-        return sum(part.ms for part in self.parts if part.phase == phase)
+    def _sum_phase(self, phase: str) -> float:
+        return sum(segment.duration_ms for segment in self.segments if segment.phase == phase)
 
 
 @dataclass(frozen=True)
 class _Election:
-    """The change of leader that ended the wait."""
+    """Timestamps of the election that ended an outage."""
 
     winner: int
     rnd: int | None
-    lost_ns: int
-    lost_at: int
-    """The node that gave the old leader up first."""
-    noticed_ns: int
-    """When the winner gave it up."""
+    detected_ns: int
+    detected_by: int
+    """The first node to detect the loss of the old leader."""
+    winner_detected_ns: int
+    """Time at which the winner detected the loss of the old leader."""
     campaign_ns: int
     phase1_ns: int
     promised_ns: int
     filled_ns: int
     attempts: int
     started_ns: int | None
-    """When the winner was started, if that was after the fault."""
+    """Time at which the winner's process started, or None if it was running before the fault."""
 
 
-def split(facts: Facts) -> Anatomy:
-    """Cut a wait into its parts.
+def split_outage(context: OutageContext) -> FailoverBreakdown:
+    """Split a client outage into failover phases.
 
     Raises:
-        NoFailover: leadership did not move.
+        NoFailoverError: The outage ended before the fault, or no leader change was recorded during it.
     """
-    wait = facts.wait
-    fault_ns = _fault_ns(facts)
-    if fault_ns is not None and fault_ns >= wait.end_ns:
-        raise NoFailover("the wait was over before the fault came")
-    begun_ns = wait.start_ns if fault_ns is None else max(fault_ns, wait.start_ns)
-    if facts.events and not any(event.event == "leader" for event in facts.events):
-        return _without_leader(facts, fault_ns)
-    old = _old_leader(facts, begun_ns)
-    election = _election(facts, begun_ns, old)
-    cuts = _Cuts(wait.start_ns, wait.end_ns)
+    outage = context.outage
+    fault_ns = _estimate_fault_time(context)
+    if fault_ns is not None and fault_ns >= outage.end_ns:
+        raise NoFailoverError("the outage ended before the fault")
+    start_ns = outage.start_ns if fault_ns is None else max(fault_ns, outage.start_ns)
+    if context.events and not any(event.event == "leader" for event in context.events):
+        return _split_leaderless(context, fault_ns)
+    old_leader = _find_old_leader(context, start_ns)
+    election = _find_election(context, start_ns, old_leader)
+    builder = _SegmentBuilder(outage.start_ns, outage.end_ns)
     if fault_ns is not None:
-        cuts.until(fault_ns, BEFORE, "an ordinary request is under way")
+        builder.extend_to(fault_ns, BEFORE_FAULT, "a normal request is in flight")
     if election.started_ns is not None:
-        cuts.until(election.started_ns, DOWN, f"node {election.winner} is not running")
-    timer = _detection(facts, cuts, begun_ns, election, old)
-    cuts.until(election.noticed_ns, ELECT, f"node {election.winner}, which will win, has not noticed yet", timer)
-    waits_for_turn = election.campaign_ns - max(election.noticed_ns, election.lost_ns) > TURN_NS
-    cuts.until(
+        builder.extend_to(election.started_ns, DOWN, f"node {election.winner} is not running")
+    timer = _add_detection(context, builder, start_ns, election, old_leader)
+    builder.extend_to(
+        election.winner_detected_ns,
+        ELECT,
+        f"node {election.winner}, the next leader, has not detected the failure yet",
+        timer,
+    )
+    backs_off = election.campaign_ns - max(election.winner_detected_ns, election.detected_ns) > BACKOFF_THRESHOLD_NS
+    builder.extend_to(
         election.campaign_ns,
         ELECT,
-        f"node {election.winner} waits for its turn to ask for votes",
-        "turn to campaign" if waits_for_turn else "",
+        f"node {election.winner} backs off before campaigning",
+        "election backoff" if backs_off else "",
     )
-    cuts.until(election.phase1_ns, ELECT, f"node {election.winner} asks who would follow it")
-    cuts.until(election.promised_ns, PHASE1, f"a majority promises round {election.rnd}")
-    cuts.until(election.filled_ns, FILL, "what phase 1 found is decided again")
-    for stop_ns, phase, text, timer in client_phases(wait, facts.addresses):
-        cuts.until(min(stop_ns, wait.sent_ns), phase, text, timer)
-    cuts.until(wait.sent_ns, RECONNECT, "the client turns to the new leader")
-    cuts.until(wait.end_ns, FIRST_COMMIT, f"node {election.winner} decides the request and answers")
-    return Anatomy(
-        client=wait.client,
-        gap_ms=wait.length_ns / MS,
-        fault_ms=None if fault_ns is None else (fault_ns - wait.start_ns) / MS,
-        old_leader=old,
+    builder.extend_to(election.phase1_ns, ELECT, f"node {election.winner} runs a pre-vote")
+    builder.extend_to(election.promised_ns, PHASE1, f"a quorum promises round {election.rnd}")
+    builder.extend_to(election.filled_ns, FILL, "the slots recovered in phase 1 are decided")
+    for stop_ns, phase, text, timer in iter_client_phases(outage, context.addresses):
+        builder.extend_to(min(stop_ns, outage.sent_ns), phase, text, timer)
+    builder.extend_to(outage.sent_ns, RECONNECT, "the client switches to the new leader")
+    builder.extend_to(outage.end_ns, FIRST_COMMIT, f"node {election.winner} commits the request and replies")
+    return FailoverBreakdown(
+        client=outage.client,
+        gap_ms=outage.duration_ns / NS_PER_MS,
+        fault_ms=None if fault_ns is None else (fault_ns - outage.start_ns) / NS_PER_MS,
+        old_leader=old_leader,
         new_leader=election.winner,
         rnd=election.rnd,
         attempts=election.attempts,
-        parts=cuts.parts,
-        uncertainty_ms=facts.uncertainty_ns / MS,
-        notes=_notes(facts, fault_ns),
+        segments=builder.segments,
+        uncertainty_ms=context.uncertainty_ns / NS_PER_MS,
+        notes=_build_notes(context, fault_ns),
     )
 
 
-def _without_leader(facts: Facts, fault_ns: int | None) -> Anatomy:
-    """Nobody leads, so nobody is elected: the client finds another replica, and that one recovers what the lost one
-    had left open before it can answer."""
-    wait = facts.wait
-    cuts = _Cuts(wait.start_ns, wait.end_ns)
+def _split_leaderless(context: OutageContext, fault_ns: int | None) -> FailoverBreakdown:
+    """Split an outage in a leaderless cluster.
+
+    There is no election. The client switches to another replica, which must recover the failed replica's conflicting
+    instances before it can reply.
+    """
+    outage = context.outage
+    builder = _SegmentBuilder(outage.start_ns, outage.end_ns)
     if fault_ns is not None:
-        cuts.until(fault_ns, BEFORE, "an ordinary request is under way")
-    address = next((step.address for step in reversed(wait.steps) if step.what in ("welcome", "use")), "")
-    serves = facts.addresses.get(address, NOBODY)
-    for event in facts.events:  # was it started during the wait? Then no other could serve either
-        if event.event == "started" and event.node == serves and wait.start_ns < event.time_ns < wait.sent_ns:
-            cuts.until(event.time_ns, DOWN, f"node {serves} is not running")
-    for stop_ns, phase, text, timer in client_phases(wait, facts.addresses):
-        cuts.until(min(stop_ns, wait.sent_ns), phase, text, timer)
-    if not wait.steps:  # it is at another replica, whose commands conflict with those that the lost one had begun
-        text = "what the request depends on is decided, or recovered from a lost replica, and then it is executed"
-        cuts.until(wait.end_ns, FILL, text)
-    cuts.until(wait.sent_ns, RECONNECT, "the client turns to another replica")
-    text = f"{_name(facts.addresses, address)} recovers what the request conflicts with, decides it and answers"
-    cuts.until(wait.end_ns, FIRST_COMMIT, text)
-    return Anatomy(
-        client=wait.client,
-        gap_ms=wait.length_ns / MS,
-        fault_ms=None if fault_ns is None else (fault_ns - wait.start_ns) / MS,
+        builder.extend_to(fault_ns, BEFORE_FAULT, "a normal request is in flight")
+    address = next((step.address for step in reversed(outage.steps) if step.action in ("welcome", "use")), "")
+    serving_node = context.addresses.get(address, NO_LEADER)
+    # If the serving replica started during the outage, no other replica was available before that.
+    for event in context.events:
+        if event.event == "started" and event.node == serving_node and outage.start_ns < event.time_ns < outage.sent_ns:
+            builder.extend_to(event.time_ns, DOWN, f"node {serving_node} is not running")
+    for stop_ns, phase, text, timer in iter_client_phases(outage, context.addresses):
+        builder.extend_to(min(stop_ns, outage.sent_ns), phase, text, timer)
+    # The client stayed on a healthy replica, but its command interfered with those of the failed one.
+    if not outage.steps:
+        text = "the request's dependencies are committed or recovered, and the request is executed"
+        builder.extend_to(outage.end_ns, FILL, text)
+    builder.extend_to(outage.sent_ns, RECONNECT, "the client switches to another replica")
+    text = f"{_format_node(context.addresses, address)} recovers conflicting commands, commits the request and replies"
+    builder.extend_to(outage.end_ns, FIRST_COMMIT, text)
+    return FailoverBreakdown(
+        client=outage.client,
+        gap_ms=outage.duration_ns / NS_PER_MS,
+        fault_ms=None if fault_ns is None else (fault_ns - outage.start_ns) / NS_PER_MS,
         old_leader=None,
-        new_leader=serves,
+        new_leader=serving_node,
         rnd=None,
         attempts=0,
-        parts=cuts.parts,
-        uncertainty_ms=facts.uncertainty_ns / MS,
-        notes=_notes(facts, fault_ns),
+        segments=builder.segments,
+        uncertainty_ms=context.uncertainty_ns / NS_PER_MS,
+        notes=_build_notes(context, fault_ns),
     )
 
 
-class _Cuts:
-    """Parts, one behind the other. What would lie before the last cut, or outside of the wait, is left out."""
+class _SegmentBuilder:
+    """A builder of contiguous segments, clipped to the bounds of the outage."""
 
     def __init__(self, start_ns: int, end_ns: int) -> None:
-        self.parts: list[Part] = []
-        self._start_ns = self._reached_ns = start_ns
+        self.segments: list[Segment] = []
+        self._start_ns = self._cursor_ns = start_ns
         self._end_ns = end_ns
 
-    def until(self, stop_ns: int, phase: str, text: str, timer: str = "") -> None:
-        """The part that ends at `stop_ns`."""
+    def extend_to(self, stop_ns: int, phase: str, text: str, timer: str = "") -> None:
+        """Add a segment that ends at `stop_ns`, unless that time is already covered."""
         stop_ns = min(stop_ns, self._end_ns)
-        if stop_ns <= self._reached_ns:
+        if stop_ns <= self._cursor_ns:
             return
-        start_ms, stop_ms = (self._reached_ns - self._start_ns) / MS, (stop_ns - self._start_ns) / MS
-        last = self.parts[-1] if self.parts else None
+        start_ms, stop_ms = (self._cursor_ns - self._start_ns) / NS_PER_MS, (stop_ns - self._start_ns) / NS_PER_MS
+        last = self.segments[-1] if self.segments else None
         if last is not None and (last.phase, last.text, last.timer) == (phase, text, timer):
-            self.parts[-1] = Part(phase, last.start_ms, stop_ms, text, timer)
+            self.segments[-1] = Segment(phase, last.start_ms, stop_ms, text, timer)
         else:
-            self.parts.append(Part(phase, start_ms, stop_ms, text, timer))
-        self._reached_ns = stop_ns
+            self.segments.append(Segment(phase, start_ms, stop_ms, text, timer))
+        self._cursor_ns = stop_ns
 
 
-def _fault_ns(facts: Facts) -> int | None:
-    """When the fault struck, as exactly as can be told: not before it was ordered, not after somebody felt it or it was
-    reported done; and within that, when answers stopped."""
-    fault = facts.fault
+def _estimate_fault_time(context: OutageContext) -> int | None:
+    """Estimate when the fault took effect, or return None if there was no fault.
+
+    The estimate is the time at which replies stopped. It is no earlier than the start of the injection, and no later
+    than the end of the injection or the first connection loss that it caused.
+    """
+    fault = context.fault
     if fault is None:
         return None
-    felt = [
+    link_losses = [
         event.time_ns
-        for event in facts.events
-        if event.event == "link_lost" and event.peer in fault.nodes and fault.begun_ns <= event.time_ns <= fault.done_ns
+        for event in context.events
+        if event.event == "link_lost" and event.peer in fault.nodes and fault.start_ns <= event.time_ns <= fault.done_ns
     ]
-    return min([max(facts.wait.start_ns, fault.begun_ns), fault.done_ns, *felt])
+    return min([max(context.outage.start_ns, fault.start_ns), fault.done_ns, *link_losses])
 
 
-def _old_leader(facts: Facts, begun_ns: int) -> int | None:
-    """Who led when the wait began, by the last word of any node."""
-    told = [event for event in facts.events if event.event == "leader" and event.time_ns <= begun_ns]
-    leaders = [event.peer for event in told if event.peer not in (None, NOBODY)]
+def _find_old_leader(context: OutageContext, start_ns: int) -> int | None:
+    """Return the leader most recently reported by any node at or before `start_ns`."""
+    leader_events = [event for event in context.events if event.event == "leader" and event.time_ns <= start_ns]
+    leaders = [event.peer for event in leader_events if event.peer not in (None, NO_LEADER)]
     return leaders[-1] if leaders else None
 
 
-def _election(facts: Facts, begun_ns: int, old: int | None) -> _Election:
-    end_ns = facts.wait.end_ns + facts.uncertainty_ns
-    from_ns = begun_ns - facts.uncertainty_ns
-    events = [event for event in facts.events if from_ns <= event.time_ns <= end_ns]
-    won = [event for event in events if event.event == "leader" and event.peer == event.node]
-    if not won:
-        if not facts.events:
-            raise NoFailover("the nodes have told nothing: no events were collected")
-        raise NoFailover("leadership did not move")
-    winner, rnd = won[-1].node, won[-1].rnd
+def _find_election(context: OutageContext, start_ns: int, old_leader: int | None) -> _Election:
+    end_ns = context.outage.end_ns + context.uncertainty_ns
+    from_ns = start_ns - context.uncertainty_ns
+    events = [event for event in context.events if from_ns <= event.time_ns <= end_ns]
+    wins = [event for event in events if event.event == "leader" and event.peer == event.node]
+    if not wins:
+        if not context.events:
+            raise NoFailoverError("no events were collected from the nodes")
+        raise NoFailoverError("the leader did not change")
+    winner, rnd = wins[-1].node, wins[-1].rnd
 
-    def last(names: tuple[str, ...], until_ns: int, default_ns: int) -> int:
-        times = [each.time_ns for each in events if each.node == winner and each.event in names]
+    def find_latest(names: tuple[str, ...], until_ns: int, default_ns: int) -> int:
+        times = [event.time_ns for event in events if event.node == winner and event.event in names]
         return max((time_ns for time_ns in times if time_ns <= until_ns), default=default_ns)
 
-    promised_ns = last(("promised", "view"), won[-1].time_ns, won[-1].time_ns)
-    phase1_ns = last(("phase1", "view_asked"), promised_ns, promised_ns)
+    promised_ns = find_latest(("promised", "view"), wins[-1].time_ns, wins[-1].time_ns)
+    phase1_ns = find_latest(("phase1", "view_asked"), promised_ns, promised_ns)
     filled = [e.time_ns for e in events if e.node == winner and e.event == "filled" and e.time_ns >= promised_ns]
-    started_ns = last(("started",), phase1_ns, 0) or None
-    given_up = [
+    started_ns = find_latest(("started",), phase1_ns, 0) or None
+    detections = [
         event
         for event in events
-        if event.time_ns <= phase1_ns and event.node != old and event.time_ns >= (started_ns or 0) and _is_lost(event)
+        if event.time_ns <= phase1_ns
+        and event.node != old_leader
+        and event.time_ns >= (started_ns or 0)
+        and _is_leader_loss(event)
     ]
-    lost = given_up[0] if given_up else Event(phase1_ns, winner, "campaign")
+    first_detection = detections[0] if detections else Event(phase1_ns, winner, "campaign")
     return _Election(
         winner=winner,
         rnd=rnd,
-        lost_ns=lost.time_ns,
-        lost_at=lost.node,
-        noticed_ns=next((event.time_ns for event in given_up if event.node == winner), lost.time_ns),
-        campaign_ns=last(("campaign",), phase1_ns, phase1_ns),
+        detected_ns=first_detection.time_ns,
+        detected_by=first_detection.node,
+        winner_detected_ns=next(
+            (event.time_ns for event in detections if event.node == winner), first_detection.time_ns
+        ),
+        campaign_ns=find_latest(("campaign",), phase1_ns, phase1_ns),
         phase1_ns=phase1_ns,
         promised_ns=promised_ns,
-        filled_ns=filled[0] if filled else facts.wait.end_ns,
+        filled_ns=filled[0] if filled else context.outage.end_ns,
         attempts=sum(event.event == "campaign" for event in events if event.time_ns <= phase1_ns),
         started_ns=started_ns,
     )
 
 
-def _is_lost(event: Event) -> bool:
-    """Whether a node gives the leader up: it says so, or runs for leader."""
-    return event.event == "campaign" or (event.event == "leader" and event.peer == NOBODY)
+def _is_leader_loss(event: Event) -> bool:
+    """Return whether the event shows that a node has lost its leader or started a campaign."""
+    return event.event == "campaign" or (event.event == "leader" and event.peer == NO_LEADER)
 
 
-def _detection(facts: Facts, cuts: _Cuts, begun_ns: int, election: _Election, old: int | None) -> str:
-    """The parts until a node gives the old leader up. Returns the timer that had to run out for it, if any."""
-    who = f"node {old}" if old is not None else "the leader"
-    hints = [
+def _add_detection(
+    context: OutageContext, builder: _SegmentBuilder, start_ns: int, election: _Election, old_leader: int | None
+) -> str:
+    """Add the failure detection segments, and return the name of the timer involved, or "" if there was none."""
+    leader_name = f"node {old_leader}" if old_leader is not None else "the leader"
+    link_events = [
         event
-        for event in facts.events
-        if event.node == election.lost_at
-        and event.peer == old
+        for event in context.events
+        if event.node == election.detected_by
+        and event.peer == old_leader
         and event.event in ("link_lost", "link_refused")
-        and begun_ns - facts.uncertainty_ns <= event.time_ns <= election.lost_ns
+        and start_ns - context.uncertainty_ns <= event.time_ns <= election.detected_ns
     ]
-    if any(event.event == "link_refused" for event in hints):
-        cuts.until(hints[0].time_ns, DETECT, f"the connections to {who} break")
-        cuts.until(election.lost_ns, DETECT, f"node {election.lost_at} dials {who} again and is refused: it is dead")
+    if any(event.event == "link_refused" for event in link_events):
+        builder.extend_to(link_events[0].time_ns, DETECT, f"the connections to {leader_name} break")
+        builder.extend_to(
+            election.detected_ns,
+            DETECT,
+            f"node {election.detected_by} redials {leader_name}, and the connection is refused",
+        )
         return ""
     causes = [
         event.cause
-        for event in facts.events
-        if event.event == "leader" and event.time_ns == election.lost_ns and event.node == election.lost_at
+        for event in context.events
+        if event.event == "leader" and event.time_ns == election.detected_ns and event.node == election.detected_by
     ]
     if causes and causes[0] == "handover":
-        cuts.until(election.lost_ns, DETECT, f"{who} gives up leadership by itself, and says so")
+        builder.extend_to(election.detected_ns, DETECT, f"{leader_name} steps down")
     elif election.started_ns is not None:
-        cuts.until(election.lost_ns, DETECT, f"node {election.lost_at} has started and looks for the others")
+        builder.extend_to(election.detected_ns, DETECT, f"node {election.detected_by} starts and connects to its peers")
     else:
-        text = f"node {election.lost_at} hears nothing of {who}"
-        cuts.until(election.lost_ns, DETECT, text, DETECTOR)
-        return DETECTOR
+        text = f"node {election.detected_by} receives no heartbeats from {leader_name}"
+        builder.extend_to(election.detected_ns, DETECT, text, DETECTOR_TIMER)
+        return DETECTOR_TIMER
     return ""
 
 
-def client_phases(wait: Wait, addresses: Mapping[str, int]) -> Iterator[tuple[int, str, str, str]]:
-    """What the client does, one thing after the other: (until when, phase, text, timer). `addresses` name nodes."""
-    if not wait.steps:
+def iter_client_phases(outage: ClientOutage, addresses: Mapping[str, int]) -> Iterator[tuple[int, str, str, str]]:
+    """Yield `(end_ns, phase, description, timer)` for each client activity during the outage.
+
+    Args:
+        outage: The outage, including the client's steps.
+        addresses: Node IDs by address, for use in descriptions.
+    """
+    if not outage.steps:
         return
-    first = wait.steps[0]
-    yield (first.time_ns, *_while_asking(addresses, Step(wait.start_ns, "use"), first))
-    for step, following in pairwise(wait.steps):
-        yield (following.time_ns, *_while(addresses, step, following))
+    first = outage.steps[0]
+    yield (first.time_ns, *_classify_request(addresses, Step(outage.start_ns, "use"), first))
+    for step, next_step in pairwise(outage.steps):
+        yield (next_step.time_ns, *_classify_interval(addresses, step, next_step))
 
 
-def _while(addresses: Mapping[str, int], step: Step, following: Step) -> tuple[str, str, str]:
-    """What lies between two steps: phase, text, timer."""
-    if step.what == "pause":
-        return CLIENT_TIMEOUT, "the client pauses: no node that it asked serves it", "client's pause"
-    if step.what == "dial":
-        where = _name(addresses, step.address)
-        if following.cause == "timeout_dial":
-            return CLIENT_TIMEOUT, f"the client dials {where} in vain", "client's dial timeout"
-        if following.what == "left":
-            return RECONNECT, f"the client dials {where} and is refused", ""
-        return RECONNECT, f"the client connects to {where}", ""
-    if step.what in ("welcome", "use"):
-        return _while_asking(addresses, step, following)
-    return RECONNECT, "the client turns to another node", ""
+def _classify_interval(addresses: Mapping[str, int], step: Step, next_step: Step) -> tuple[str, str, str]:
+    """Return `(phase, description, timer)` for the interval between two client steps."""
+    if step.action == "pause":
+        return CLIENT_TIMEOUT, "the client backs off because no node is available", "client backoff"
+    if step.action == "dial":
+        node_name = _format_node(addresses, step.address)
+        if next_step.cause == "timeout_dial":
+            return CLIENT_TIMEOUT, f"the client times out connecting to {node_name}", "client dial timeout"
+        if next_step.action == "left":
+            return RECONNECT, f"the client fails to connect to {node_name}", ""
+        return RECONNECT, f"the client connects to {node_name}", ""
+    if step.action in ("welcome", "use"):
+        return _classify_request(addresses, step, next_step)
+    return RECONNECT, "the client switches to another node", ""
 
 
-_ASKED = {
-    "timeout_read": (CLIENT_TIMEOUT, "the client waits for {where}, which is silent", "client's read timeout"),
-    "timeout_write": (CLIENT_TIMEOUT, "the client waits for {where}, which takes no bytes", "client's write timeout"),
-    "redirect": (RECONNECT, "the client asks {where} and is redirected", ""),
-    "no_leader": (RECONNECT, "the client asks {where}, which cannot serve it now", ""),
+_PHASE_BY_CAUSE = {
+    "timeout_read": (CLIENT_TIMEOUT, "the client waits for {node}, which is unresponsive", "client read timeout"),
+    "timeout_write": (CLIENT_TIMEOUT, "the client waits for {node}, which is not reading", "client write timeout"),
+    "redirect": (RECONNECT, "the client is redirected by {node}", ""),
+    "no_leader": (RECONNECT, "the client tries {node}, which is unavailable", ""),
 }
 
 
-def _while_asking(addresses: Mapping[str, int], step: Step, following: Step) -> tuple[str, str, str]:
-    where = _name(addresses, step.address or following.address)
-    phase, text, timer = _ASKED.get(following.cause, (RECONNECT, "the client waits for {where}", ""))
-    return phase, text.format(where=where), timer
+def _classify_request(addresses: Mapping[str, int], step: Step, next_step: Step) -> tuple[str, str, str]:
+    node_name = _format_node(addresses, step.address or next_step.address)
+    phase, text, timer = _PHASE_BY_CAUSE.get(next_step.cause, (RECONNECT, "the client waits for {node}", ""))
+    return phase, text.format(node=node_name), timer
 
 
-def _name(addresses: Mapping[str, int], address: str) -> str:
+def _format_node(addresses: Mapping[str, int], address: str) -> str:
     node = addresses.get(address)
     return f"node {node}" if node is not None else address or "the old leader"
 
 
-def _notes(facts: Facts, fault_ns: int | None) -> list[str]:
-    found = []
-    if facts.fault is not None and fault_ns is not None:
-        width_ms = (facts.fault.done_ns - facts.fault.begun_ns) / MS
-        if width_ms > SUM_SPARE_MS:
-            found.append(f"the command that broke the cluster took {width_ms:.0f} ms; it struck when answers stopped")
-    if facts.uncertainty_ns > SUM_SPARE_MS * MS:
-        found.append(f"clocks of nodes are known to {facts.uncertainty_ns / MS:.1f} ms only")
-    return found
+def _build_notes(context: OutageContext, fault_ns: int | None) -> list[str]:
+    notes = []
+    if context.fault is not None and fault_ns is not None:
+        injection_ms = (context.fault.done_ns - context.fault.start_ns) / NS_PER_MS
+        if injection_ms > TOLERANCE_MS:
+            notes.append(
+                f"injecting the fault took {injection_ms:.0f} ms; it is assumed to have taken effect when replies "
+                "stopped"
+            )
+    if context.uncertainty_ns > TOLERANCE_MS * NS_PER_MS:
+        notes.append(f"node clocks have an uncertainty of {context.uncertainty_ns / NS_PER_MS:.1f} ms")
+    return notes

@@ -1,43 +1,43 @@
-"""What is known of one wait. All times are nanoseconds of one clock: that of the client's history."""
+"""Inputs to the failover breakdown. All times are in nanoseconds on the clock of the client's history."""
 
 from dataclasses import dataclass, field
 
-NOBODY = -1
-"""As a leader: none is known."""
+NO_LEADER = -1
+"""Sentinel leader ID for a node that knows of no leader."""
 
 
 @dataclass(frozen=True)
 class Step:
-    """What a client did on its way to a node that answers, see `docs/linearizability.md`."""
+    """A step in a client's search for an available node. See `docs/linearizability.md`."""
 
     time_ns: int
-    what: str
+    action: str
     address: str = ""
     cause: str = ""
 
 
 @dataclass(frozen=True)
-class Wait:
-    """A time in which a client got no answer although it was waiting for one."""
+class ClientOutage:
+    """An interval during which a client was waiting for a reply and received none."""
 
     client: str
     start_ns: int
-    """Its last answer; or its request, when none was under way before."""
+    """Time of the previous reply, or of the request if the client was idle before it."""
     end_ns: int
-    """The next answer."""
+    """Time of the reply that ended the outage."""
     sent_ns: int
-    """When the copy of the request left that was answered then."""
+    """Time at which the successful attempt was sent."""
     steps: tuple[Step, ...] = ()
 
     @property
-    def length_ns(self) -> int:
-        """How long it took."""
+    def duration_ns(self) -> int:
+        """The length of the outage."""
         return self.end_ns - self.start_ns
 
 
 @dataclass(frozen=True)
 class Event:
-    """Something that happened at a node, in the words of /events."""
+    """A node event, as reported by the `/events` endpoint."""
 
     time_ns: int
     node: int
@@ -49,23 +49,23 @@ class Event:
 
 @dataclass(frozen=True)
 class Fault:
-    """What broke the cluster. It struck somewhere between two moments: a command needs a while for what it does."""
+    """An injected fault, which took effect at some point between `start_ns` and `done_ns`."""
 
-    begun_ns: int
+    start_ns: int
     done_ns: int
     nodes: frozenset[int] = frozenset()
-    """Which nodes were struck."""
+    """IDs of the affected nodes."""
 
 
 @dataclass(frozen=True)
-class Facts:
-    """Everything that is known of one wait."""
+class OutageContext:
+    """A client outage and the data needed to explain it."""
 
-    wait: Wait
+    outage: ClientOutage
     events: tuple[Event, ...]
-    """Of all nodes, in the order of time."""
+    """Events from all nodes, in time order."""
     fault: Fault | None = None
     uncertainty_ns: int = 0
-    """By how much the clocks of nodes may differ from the client's, after correction."""
+    """Maximum error of node clocks relative to the client's clock, after offset correction."""
     addresses: dict[str, int] = field(default_factory=dict)
-    """Whose address is whose, for texts."""
+    """Node IDs by address, for use in descriptions."""

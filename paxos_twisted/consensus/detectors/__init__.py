@@ -1,1 +1,1 @@
-"""Who is alive, and whom to follow. Shared by all engines."""
+"""Failure and leader detectors shared by the engines."""

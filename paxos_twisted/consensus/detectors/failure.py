@@ -1,11 +1,11 @@
-"""The eventually perfect failure detector with increasing timeout. [Cachin, Guerraoui, Rodrigues, algorithm 2.7]
+"""Eventually perfect failure detector with an increasing timeout.
 
-Everybody asks everybody "are you there?" and answers whoever asks. A node is suspected when no answer came for `delay`.
-An answer proves that the link works in both directions, so a node that can only send, or only hear, is suspected.
-A false suspicion is taken back and the delay grows by `delta`.
+Every node sends heartbeat requests to its peers and suspects a peer that has not replied for `delay_ms`. A reply proves
+that the link works in both directions, so one-way partitions are also detected. Each false suspicion increases the
+timeout by `delta_ms`. [Cachin, Guerraoui, Rodrigues, algorithm 2.7]
 
-The caller's clock may only count time during which this node itself was running: a frozen node must not blame others
-for its own absence (`paxos_twisted.consensus.base_replica` sees to that).
+The caller's clock must exclude time during which this node was paused. Otherwise, the node would suspect healthy peers
+when it resumes. `BaseReplica.advance_time` provides such a clock.
 """
 
 from collections.abc import Iterable
@@ -14,66 +14,71 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.events import Restored, Suspected
 
 DELAY_GROWTH_MAX = 2
-"""The delay never exceeds this many times its first value: a sick network must not end detection altogether, and a
-silent leader is replaced within three times the configured delay, whatever happened before."""
+"""Maximum timeout, as a multiple of the initial one.
+
+The cap keeps an unreliable network from disabling detection. An unresponsive leader is always replaced within three
+times the configured timeout.
+"""
 
 
 class FailureDetector:
-    """Suspects and restores the other nodes.
+    """Heartbeat-based detector that suspects and restores peers.
 
     Args:
-        node: this node; it never suspects itself.
-        members: all nodes.
-        delay_ms: suspect after this long without an answer.
-        delta_ms: growth of the delay after a false suspicion.
+        node: This node's ID, which is never suspected.
+        members: The IDs of all members.
+        delay_ms: The initial time without a reply after which a peer is suspected.
+        delta_ms: The timeout increment after a false suspicion.
     """
 
     def __init__(self, node: NodeId, members: Iterable[NodeId], delay_ms: int, delta_ms: int) -> None:
         self.node = node
-        self.others = tuple(sorted(member for member in members if member != node))
+        self.peers = tuple(sorted(member for member in members if member != node))
         self.delay_ms = delay_ms
         self.delta_ms = delta_ms
         self._delay_max_ms = DELAY_GROWTH_MAX * delay_ms
-        self._heard_ms: dict[NodeId, int] = dict.fromkeys(self.others, 0)
+        self._last_reply_ms: dict[NodeId, int] = dict.fromkeys(self.peers, 0)
         self.suspected: set[NodeId] = set()
-        self._dead: set[NodeId] = set()
+        self._crashed: set[NodeId] = set()
 
     def start(self, now_ms: int) -> None:
-        """Count from now on."""
-        self._heard_ms = dict.fromkeys(self.others, now_ms)
+        """Start every peer's timeout at `now_ms`."""
+        self._last_reply_ms = dict.fromkeys(self.peers, now_ms)
 
     def on_reply(self, node: NodeId, now_ms: int) -> Restored | None:
-        """`node` has answered a heartbeat request."""
-        self._heard_ms[node] = now_ms
+        """Record a heartbeat reply, and return an event if it clears a suspicion."""
+        self._last_reply_ms[node] = now_ms
         if node not in self.suspected:
             return None
         self.suspected.discard(node)
-        if node in self._dead:
-            self._dead.discard(node)  # it had really crashed: the delay was not too short
+        if node in self._crashed:
+            self._crashed.discard(node)  # The suspicion was correct, so keep the timeout.
         else:
             self.delay_ms = min(self.delay_ms + self.delta_ms, self._delay_max_ms)
         return Restored(node, self.delay_ms)
 
     def on_refused(self, node: NodeId) -> Suspected | None:
-        """The connection to `node` was lost and nobody listens there any more: the process is dead."""
-        self._dead.add(node)
+        """Suspect a peer that refuses connections, and return an event unless it was already suspected."""
+        self._crashed.add(node)
         if node in self.suspected:
             return None
         self.suspected.add(node)
         return Suspected(node, "link")
 
     def check(self, now_ms: int) -> list[Suspected]:
-        """Suspect whoever was not heard of for the delay. Call it regularly."""
-        late = [
-            node for node in self.others if node not in self.suspected and self.silence_ms(node, now_ms) > self.delay_ms
+        """Suspect the peers that have timed out and return the new suspicions. Call this periodically."""
+        timed_out = [
+            node
+            for node in self.peers
+            if node not in self.suspected and self.ms_since_reply(node, now_ms) > self.delay_ms
         ]
-        self.suspected.update(late)
-        return [Suspected(node, "timeout", self.silence_ms(node, now_ms)) for node in late]
+        self.suspected.update(timed_out)
+        return [Suspected(node, "timeout", self.ms_since_reply(node, now_ms)) for node in timed_out]
 
-    def silence_ms(self, node: NodeId, now_ms: int) -> int:
-        """Time since the last answer of `node`; 0 for this node itself."""
-        return 0 if node == self.node else now_ms - self._heard_ms[node]
+    def ms_since_reply(self, node: NodeId, now_ms: int) -> int:
+        """Return the time since the last reply from `node`, or 0 for the local node."""
+        return 0 if node == self.node else now_ms - self._last_reply_ms[node]
 
     def connected(self) -> frozenset[NodeId]:
-        """The nodes that are not suspected, this one included."""
-        return frozenset(node for node in self.others if node not in self.suspected) | {self.node}
+        """Return the unsuspected nodes, including this one."""
+        return frozenset(node for node in self.peers if node not in self.suspected) | {self.node}

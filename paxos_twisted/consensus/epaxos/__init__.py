@@ -1,7 +1,7 @@
-"""EPaxos: the leaderless engine. Every replica proposes; what does not interfere commits in one round trip.
+"""EPaxos, the leaderless engine. Any replica can propose, and non-interfering commands commit in one round trip.
 
-Commit and recovery follow EPaxos* (Ryabinin, Gotsman, Sutra 2025), the variant whose recovery is proved.
-`docs/engines.md` shows how; `docs/protocol-rules.md` lists the differences from the original.
+Commit and recovery follow EPaxos* (Ryabinin, Gotsman and Sutra, 2025), whose recovery is proven correct. Comments cite
+it as [EP*] and the original paper as [EP]. `docs/protocol-rules.md` lists the differences.
 """
 
 from paxos_twisted.consensus.epaxos.execution import execution_order

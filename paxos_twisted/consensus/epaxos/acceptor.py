@@ -1,14 +1,14 @@
-"""The acceptor: joins ballots, pre-accepts, accepts, validates. [EP Fig. 2; EP* Fig. 3; rules 62-69]
+"""The EPaxos acceptor, which handles PreAccept, Accept, Prepare, Validate and Commit.
 
-Whoever sends what a handler returns must first make the instances in `changed` durable.
+The caller must persist the instances in `dirty` before it sends a handler's reply. [EP Fig. 2; EP* Fig. 3; rules 62-69]
 """
 
 import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
-from paxos_twisted.consensus.epaxos.instance import Grid, Instance, covers
-from paxos_twisted.consensus.epaxos.interference import NOTHING, Access, Footprints, joined
+from paxos_twisted.consensus.epaxos.instance import Instance, InstanceSpace, covers
+from paxos_twisted.consensus.epaxos.interference import EMPTY_ACCESS, AccessSet, FootprintDecoder, merge_accesses
 from paxos_twisted.consensus.epaxos.messages import (
     ACCEPTED,
     COMMITTED,
@@ -31,189 +31,198 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.protocol.command import NOOP
 
 Decided = Commit
-"""Who knows the decision answers every other question with it. [rule 64]"""
+"""The reply to any request about an instance that is already committed [rule 64]."""
 
 
 class Acceptor:
-    """One replica's votes.
+    """One replica's promises and votes.
 
     Args:
-        node: this node, as the sender of what it answers.
-        grid, index: shared with the other parts of the replica.
-        footprints: what commands touch.
+        node: This node's ID, used as the sender of replies.
+        instances: The instance space, shared with the replica's other components.
+        index: The conflict index, which is also shared.
+        footprints: A function that decodes the access sets of commands.
     """
 
-    def __init__(self, node: NodeId, grid: Grid, index: ConflictIndex, footprints: Footprints) -> None:
+    def __init__(
+        self, node: NodeId, instances: InstanceSpace, index: ConflictIndex, footprints: FootprintDecoder
+    ) -> None:
         self.node = node
-        self.grid = grid
+        self.instances = instances
         self.index = index
         self.footprints = footprints
-        self.changed: dict[Instance, None] = {}
-        """Instances whose votes are new since the owner last emptied this: a set that keeps its order."""
+        self.dirty: dict[Instance, None] = {}
+        """Ordered set of the instances with unwritten changes. The journal writes and clears it."""
         self.now_ms = 0
-        self.open_bytes = 0
-        """Of commands that are known here, and not executed. The owner takes off what is."""
+        self.unexecuted_bytes = 0
+        """Total size of the known, unexecuted commands. `ExecutionTracker` decrements it."""
 
-    def access_of(self, body: bytes, count: int) -> Access | None:
-        """What a batch touches; None when it does not decode, and must not be voted for."""
+    def decode_access(self, body: bytes, count: int) -> AccessSet | None:
+        """Return a batch's access set, or None if the batch is malformed and must not be voted for."""
         if body == NOOP:
-            return NOTHING
+            return EMPTY_ACCESS
         if count > len(body):
             return None
         try:
-            return joined(self.footprints(body, count))
+            return merge_accesses(self.footprints(body, count))
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return None
 
-    def know_commands(self, instance: Instance, body: bytes | None, count: int) -> bool:
-        """Take over the commands of an instance, if they were not known. Returns whether its value is known then."""
+    def store_commands(self, instance: Instance, body: bytes | None, count: int) -> bool:
+        """Store an instance's commands if they are new, and return whether its value is now known."""
         if body is None:
             return bool(instance.body)
         if body == NOOP or instance.body:
             return True
-        access = self.access_of(body, count)
+        access = self.decode_access(body, count)
         if access is None:
             return False
         instance.body, instance.count, instance.access = body, count, access
-        self.open_bytes += len(body)
+        self.unexecuted_bytes += len(body)
         return True
 
     # Phase 1
 
-    def start(self, replica: int, slot: int, body: bytes, count: int, access: Access) -> Instance:
-        """The owner's own copy of its PreAccept: handled in the same step as it is sent. [rules 62, 67]"""
-        instance = self.grid.at(replica, slot, self.now_ms)
+    def start(self, replica: int, slot: int, body: bytes, count: int, access: AccessSet) -> Instance:
+        """Pre-accept a new local instance, in the same step that queues its PreAccept [rules 62, 67]."""
+        instance = self.instances.get_or_create(replica, slot, self.now_ms)
         assert instance.status == NONE
         assert instance.bal == 0
         instance.body, instance.count, instance.access = body, count, access
-        self.open_bytes += len(body)
-        instance.deps, instance.seq = self.index.first_attributes(replica, slot, access)
+        self.unexecuted_bytes += len(body)
+        instance.deps, instance.seq = self.index.initial_attributes(replica, slot, access)
         instance.init_deps, instance.init_seq = instance.deps, instance.seq
         instance.status = PREACCEPTED
-        self._note(instance)
+        self._record_vote(instance)
         return instance
 
-    def handle_pre_accept(self, m: PreAccept) -> PreAcceptReply | Preempted | Decided | None:
-        """Keep the instance, with what is known here besides. The first answer is final."""
-        instance = self.grid.at(m.replica, m.slot, self.now_ms)
+    def handle_pre_accept(self, message: PreAccept) -> PreAcceptReply | Preempted | Decided | None:
+        """Pre-accept an instance, adding locally known dependencies. A duplicate gets the same reply."""
+        instance = self.instances.get_or_create(message.replica, message.slot, self.now_ms)
         if instance.status >= COMMITTED:
-            return self.decision(instance)
+            return self.make_commit(instance)
         if instance.bal > 0:
-            return Preempted(self.node, m.replica, m.slot, 0, instance.bal)
+            return Preempted(self.node, message.replica, message.slot, 0, instance.bal)
         if instance.status == NONE:
-            if not self.know_commands(instance, m.body, m.count):
+            if not self.store_commands(instance, message.body, message.count):
                 return None
-            deps, seq = self.index.attributes(m.replica, instance.access, m.deps, m.seq, self.grid.executed)
-            instance.init_deps, instance.init_seq = m.deps, m.seq
+            deps, seq = self.index.merge_attributes(
+                message.replica, instance.access, message.deps, message.seq, self.instances.executed
+            )
+            instance.init_deps, instance.init_seq = message.deps, message.seq
             instance.deps, instance.seq = deps, seq
             instance.status = PREACCEPTED
-            self._note(instance)
+            self._record_vote(instance)
         elif instance.status != PREACCEPTED:
             return None
         assert instance.vbal == 0
-        return PreAcceptReply(self.node, m.replica, m.slot, instance.deps, instance.seq)
+        return PreAcceptReply(self.node, message.replica, message.slot, instance.deps, instance.seq)
 
     # Phase 2
 
-    def handle_accept(self, m: Accept) -> AcceptReply | Preempted | Decided | None:
-        """Vote, unless a higher ballot was joined."""
-        instance = self.grid.at(m.replica, m.slot, self.now_ms)
+    def handle_accept(self, message: Accept) -> AcceptReply | Preempted | Decided | None:
+        """Vote for the value unless a higher ballot has been joined."""
+        instance = self.instances.get_or_create(message.replica, message.slot, self.now_ms)
         if instance.status >= COMMITTED:
-            return self.decision(instance)
-        if m.ballot < instance.bal:
-            return Preempted(self.node, m.replica, m.slot, m.ballot, instance.bal)
-        if instance.is_deciding or not self.know_commands(instance, m.body, m.count):
+            return self.make_commit(instance)
+        if message.ballot < instance.bal:
+            return Preempted(self.node, message.replica, message.slot, message.ballot, instance.bal)
+        if instance.is_commit_pending or not self.store_commands(instance, message.body, message.count):
             return None
-        reply = AcceptReply(self.node, m.replica, m.slot, m.ballot)
-        if instance.status == ACCEPTED and instance.vbal == m.ballot:
-            assert instance.deps == m.deps, f"two values in {instance!r}, ballot {m.ballot}"
+        reply = AcceptReply(self.node, message.replica, message.slot, message.ballot)
+        if instance.status == ACCEPTED and instance.vbal == message.ballot:
+            assert instance.deps == message.deps, f"two values in {instance!r}, ballot {message.ballot}"
             return reply
-        instance.bal = instance.vbal = m.ballot
+        instance.bal = instance.vbal = message.ballot
         instance.status = ACCEPTED
-        instance.is_noop = m.body == NOOP
-        instance.deps, instance.seq = m.deps, m.seq
-        self._note(instance)
+        instance.is_noop = message.body == NOOP
+        instance.deps, instance.seq = message.deps, message.seq
+        self._record_vote(instance)
         return reply
 
     # Recovery
 
-    def handle_prepare(self, m: Prepare) -> PrepareReply | Preempted | Decided | None:
-        """Join a higher ballot, and tell everything."""
-        instance = self.grid.at(m.replica, m.slot, self.now_ms)
+    def handle_prepare(self, message: Prepare) -> PrepareReply | Preempted | Decided | None:
+        """Join the ballot, unless it is stale, and report the instance's state."""
+        instance = self.instances.get_or_create(message.replica, message.slot, self.now_ms)
         if instance.status >= COMMITTED:
-            return self.decision(instance)
-        if instance.is_deciding:
+            return self.make_commit(instance)
+        if instance.is_commit_pending:
             return None
-        if m.ballot < instance.bal:
-            return Preempted(self.node, m.replica, m.slot, m.ballot, instance.bal)
-        if m.ballot > instance.bal:
-            instance.bal = m.ballot
-            self.changed[instance] = None
+        if message.ballot < instance.bal:
+            return Preempted(self.node, message.replica, message.slot, message.ballot, instance.bal)
+        if message.ballot > instance.bal:
+            instance.bal = message.ballot
+            self.dirty[instance] = None
         body, count = instance.value
-        nothing = (-1,) * self.grid.n
+        no_deps = (-1,) * self.instances.n
         return PrepareReply(
             self.node,
-            m.replica,
-            m.slot,
-            m.ballot,
+            message.replica,
+            message.slot,
+            message.ballot,
             instance.status,
             instance.vbal,
-            instance.deps or nothing,
+            instance.deps or no_deps,
             instance.seq,
             body if instance.status else b"",
             count if instance.status else 0,
-            instance.init_deps or nothing,
+            instance.init_deps or no_deps,
             instance.init_seq,
         )
 
-    def handle_validate(self, m: Validate) -> ValidateReply | Preempted | Decided | None:
-        """Keep the value as what the owner began with, and report what speaks against it."""
-        instance = self.grid.at(m.replica, m.slot, self.now_ms)
+    def handle_validate(self, message: Validate) -> ValidateReply | Preempted | Decided | None:
+        """Record the value as the instance's initial attributes and report the conflicts that could invalidate it."""
+        instance = self.instances.get_or_create(message.replica, message.slot, self.now_ms)
         if instance.status >= COMMITTED:
-            return self.decision(instance)
-        if m.ballot != instance.bal:
-            if m.ballot > instance.bal:
-                return None  # we have not joined it: our answer would be worth nothing
-            return Preempted(self.node, m.replica, m.slot, m.ballot, instance.bal)
-        if instance.is_deciding or not self.know_commands(instance, m.body, m.count):
+            return self.make_commit(instance)
+        if message.ballot != instance.bal:
+            if message.ballot > instance.bal:
+                return None  # A reply is only valid for a ballot that this replica has joined.
+            return Preempted(self.node, message.replica, message.slot, message.ballot, instance.bal)
+        if instance.is_commit_pending or not self.store_commands(instance, message.body, message.count):
             return None
-        if (instance.init_deps, instance.init_seq) != (m.deps, m.seq):
-            instance.init_deps, instance.init_seq = m.deps, m.seq
-            self._note(instance)
-        conflicts = self.conflicts(instance, m.deps)
+        if (instance.init_deps, instance.init_seq) != (message.deps, message.seq):
+            instance.init_deps, instance.init_seq = message.deps, message.seq
+            self._record_vote(instance)
+        conflicts = self.find_conflicts(instance, message.deps)
         if conflicts is None:
             return None
-        return ValidateReply(self.node, m.replica, m.slot, m.ballot, conflicts)
+        return ValidateReply(self.node, message.replica, message.slot, message.ballot, conflicts)
 
-    def conflicts(self, instance: Instance, deps: Deps) -> tuple[Conflict, ...] | None:
-        """Every other interfering instance outside `deps` that is committed without this one in its dependencies, or
-        not committed and begun without it. None: it cannot be told."""
-        if any(have < blind for have, blind in zip(deps, self.index.blind, strict=True)):
+    def find_conflicts(self, instance: Instance, deps: Deps) -> tuple[Conflict, ...] | None:
+        """Find the instances that could invalidate a fast-path commit of `instance` with `deps`.
+
+        Returns:
+            Every interfering instance outside `deps` whose committed dependencies (or initial ones, if it is
+            uncommitted) omit `instance`. None if the index has evicted the entries needed to determine this.
+        """
+        if any(dep < evicted for dep, evicted in zip(deps, self.index.evicted, strict=True)):
             return None
-        found: list[Conflict] = []
+        conflicts: list[Conflict] = []
         access = instance.access
-        newest, executed = self.index.newest(access), self.index.newest_executed(access)
-        for replica, column in enumerate(self.grid.columns):
-            last = deps[replica]
-            if last < self.index.floor[replica]:
-                # Nothing is known any more of single instances down there; see `conflicts`: this one is not executed
-                # here, so it has not taken the fast path, and may be given up.
-                found.append(Conflict(replica, self.index.floor[replica], True))
+        newest, executed = self.index.latest_conflicts(access), self.index.latest_executed_conflicts(access)
+        for replica, log in enumerate(self.instances.logs):
+            last_dep = deps[replica]
+            if last_dep < self.index.floor[replica]:
+                # The index has no entries below the floor. This instance is not executed locally, so it cannot have
+                # taken the fast path and may become a no-op. See the `conflicts` module for the argument.
+                conflicts.append(Conflict(replica, self.index.floor[replica], True))
                 continue
             if replica == instance.replica:
-                continue  # the owner knows all its earlier instances, and its later ones depend on this one
-            if executed[replica] > last:
-                # What is executed here does not depend on `instance`, which is not.
-                found.append(Conflict(replica, executed[replica], True))
-            for slot in range(max(last, column.executed) + 1, newest[replica] + 1):
-                other = column.cells.get(slot)
+                continue  # A command leader always orders its own interfering instances.
+            if executed[replica] > last_dep:
+                # An executed instance cannot depend on `instance`, which is unexecuted.
+                conflicts.append(Conflict(replica, executed[replica], True))
+            for slot in range(max(last_dep, log.executed) + 1, newest[replica] + 1):
+                other = log.entries.get(slot)
                 if other is None or other.status == EXECUTED or not other.access.interferes(access):
                     continue
-                if self._speaks_against(other, instance):
-                    found.append(Conflict(replica, slot, other.status == COMMITTED))
-        return tuple(found)
+                if self._invalidates(other, instance):
+                    conflicts.append(Conflict(replica, slot, other.status == COMMITTED))
+        return tuple(conflicts)
 
-    def _speaks_against(self, other: Instance, instance: Instance) -> bool:
+    def _invalidates(self, other: Instance, instance: Instance) -> bool:
         if other.status == COMMITTED:
             return not other.is_noop and not covers(other.deps, instance.replica, instance.slot)
         if other.init_deps is not None:
@@ -222,54 +231,60 @@ class Acceptor:
             other.status == ACCEPTED and not other.is_noop and not covers(other.deps, instance.replica, instance.slot)
         )
 
-    # Decisions
+    # Commits
 
-    def handle_commit(self, m: Commit) -> Instance | None:
-        """Take over a decision, in whatever ballot it was made. Returns the instance if that is news, and its commands
-        are known. [rule 65]
+    def handle_commit(self, message: Commit) -> Instance | None:
+        """Learn a commit, regardless of its ballot [rule 65].
+
+        Returns:
+            The instance if it is newly committed, or None if it was already committed or its commands are unknown.
 
         Raises:
-            Contradiction: another value was committed before.
+            ConflictingCommitError: A different value was committed earlier.
         """
-        instance = self.grid.at(m.replica, m.slot, self.now_ms)
-        is_noop = m.body == NOOP
+        instance = self.instances.get_or_create(message.replica, message.slot, self.now_ms)
+        is_noop = message.body == NOOP
         if instance.status >= COMMITTED:
-            if instance.deps and (instance.deps, instance.seq, instance.is_noop) != (m.deps, m.seq, is_noop):
-                raise Contradiction(f"{instance!r} is committed a second time, otherwise: {m!r}")
+            if instance.deps and (instance.deps, instance.seq, instance.is_noop) != (
+                message.deps,
+                message.seq,
+                is_noop,
+            ):
+                raise ConflictingCommitError(f"conflicting commit for {instance!r}: {message!r}")
             return None
-        if not self.know_commands(instance, m.body, m.count):
+        if not self.store_commands(instance, message.body, message.count):
             return None
-        self.commit(instance, m.deps, m.seq, is_noop)
+        self.commit(instance, message.deps, message.seq, is_noop)
         return instance
 
     def commit(self, instance: Instance, deps: Deps, seq: int, is_noop: bool) -> None:
-        """The instance is decided."""
+        """Mark an instance as committed with the given attributes."""
         assert instance.status < COMMITTED
         instance.deps, instance.seq, instance.is_noop = deps, seq, is_noop
         instance.status = COMMITTED
         instance.commit_ms = self.now_ms
-        instance.is_deciding = False
+        instance.is_commit_pending = False
         for replica, slot in enumerate(deps):
-            column = self.grid.columns[replica]
-            column.top = max(column.top, slot)
-        self._index(instance)
-        self.changed.pop(instance, None)
+            log = self.instances.logs[replica]
+            log.highest = max(log.highest, slot)
+        self._add_to_index(instance)
+        self.dirty.pop(instance, None)
 
-    def decision(self, instance: Instance) -> Commit:
-        """What to say of a decided instance."""
+    def make_commit(self, instance: Instance) -> Commit:
+        """Build the Commit message for a committed instance."""
         body, count = instance.value
         return Commit(self.node, instance.replica, instance.slot, instance.deps, instance.seq, body, count)
 
-    def _note(self, instance: Instance) -> None:
-        self.changed[instance] = None
+    def _record_vote(self, instance: Instance) -> None:
+        self.dirty[instance] = None
         for replica, slot in enumerate(instance.deps):
-            column = self.grid.columns[replica]
-            column.top = max(column.top, slot)
-        self._index(instance)
+            log = self.instances.logs[replica]
+            log.highest = max(log.highest, slot)
+        self._add_to_index(instance)
 
-    def _index(self, instance: Instance) -> None:
+    def _add_to_index(self, instance: Instance) -> None:
         self.index.add(instance.replica, instance.slot, max(instance.seq, instance.init_seq), instance.access)
 
 
-class Contradiction(AssertionError):
-    """Two values were committed for one instance: some replica is wrong, and nobody may go on. Invariant EA."""
+class ConflictingCommitError(AssertionError):
+    """Two different values were committed for one instance. Agreement is violated, so the node must stop."""

@@ -1,30 +1,31 @@
-"""How a replica that lags gets the decisions that it has missed: it asks one other at a time, and for more as soon as
-the answer has come. [rule 76]
+"""Catch-up for a lagging EPaxos replica, which fetches missed commits from one peer at a time.
 
-    missed ──> Ask, to one who has executed them ──> Commits ──> the answer is complete, and on disk here ──> Ask …
-                    └──> silence: another one is asked, after a while that grows
+The next request is sent as soon as the previous reply is durable. [rule 76] ::
 
-An answer is cut at `Limits.catch_up_bytes`. Nothing marks its end: whoever asked counts as the one who answers does.
+    missed ──> FetchCommits ──> Commits ──> reply complete and durable ──> FetchCommits ...
+                    └──> timeout: back off and try another peer
+
+A reply is limited to `Limits.catch_up_bytes`. It has no end marker, so both sides count its size in the same way.
 """
 
-from paxos_twisted.common.limits import EPAXOS_ASK_RANGES_MAX
+from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId, Slot
 from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import InstanceId
 from paxos_twisted.consensus.epaxos.messages import Commit
 
-PATIENCE_GROWTH_MAX = 8
-"""The wait for an answer grows up to this many times the patience."""
+BACKOFF_FACTOR_MAX = 8
+"""Maximum retry backoff, as a multiple of the base timeout."""
 
 STRIDE = 16
-"""So many slots of one column are asked for, then as many of the next: what has come can run, and does not pile up."""
+"""Slots requested from each instance log in turn. Interleaving lets commits execute as they arrive."""
 
-Ranges = list[tuple[int, Slot, Slot]]
-"""(replica, start, stop), as in `Ask`."""
+InstanceRanges = list[tuple[int, Slot, Slot]]
+"""Tuples of `(replica, start, stop)`, as in `FetchCommits`."""
 
 
-class Answer:
-    """How long an answer is by now."""
+class ReplyBudget:
+    """Running size of a catch-up reply, measured against its limit."""
 
     __slots__ = ("bytes_max", "size")
 
@@ -33,94 +34,109 @@ class Answer:
         self.size = 0
 
     def add(self, commit: Commit) -> None:
-        """One more decision."""
+        """Count a commit's body and a fixed overhead."""
         self.size += len(commit.body or b"") + 64
 
     @property
     def is_full(self) -> bool:
-        """Nothing more is put into it."""
+        """Whether the reply has exceeded its size limit."""
         return self.size > self.bytes_max
 
 
-class CatchUp:
-    """The question that is under way.
+class CommitFetcher:
+    """Tracker for the single in-flight catch-up request.
 
     Args:
-        gossip: knows who has executed what.
-        patience_ms: silence of this length means that no answer comes.
-        bytes_max: of one answer.
+        gossip: The peers' execution progress.
+        timeout_ms: The base time without a reply after which a request is retried.
+        bytes_max: The size limit of one reply.
     """
 
-    def __init__(self, gossip: Gossip, patience_ms: int, bytes_max: int) -> None:
-        self.is_going = False
-        """An answer has come, and may not have been all: what others have executed is missed here, not on its way."""
+    def __init__(self, gossip: Gossip, timeout_ms: int, bytes_max: int) -> None:
+        self.is_active = False
+        """Whether catch-up is in progress, so that instances executed by peers are fetched without a grace period."""
         self._gossip = gossip
-        self._patience_ms = self._wait_ms = patience_ms
-        self._wait_max_ms = PATIENCE_GROWTH_MAX * patience_ms
-        self._node: NodeId = NO_NODE
-        self._wanted: set[InstanceId] = set()  # asked of that node, and not answered
-        self._answer = Answer(bytes_max)
-        self._asked_ms = self._heard_ms = 0
+        self._timeout_ms = self._backoff_ms = timeout_ms
+        self._backoff_max_ms = BACKOFF_FACTOR_MAX * timeout_ms
+        self._source: NodeId = NO_NODE
+        self._outstanding: set[InstanceId] = set()
+        self._reply_budget = ReplyBudget(bytes_max)
+        self._requested_ms = self._last_activity_ms = 0
 
-    def next_question(
+    def next_request(
         self, missed: list[InstanceId], now_ms: int, connected: frozenset[NodeId]
-    ) -> tuple[NodeId, Ranges] | None:
-        """Whom to ask now, and for what. None: nothing is missed, or the answer to the last question is still coming.
+    ) -> tuple[NodeId, InstanceRanges] | None:
+        """Select a peer and the instances to request from it.
 
         Args:
-            missed: instances that some connected replica has executed.
+            missed: Locally uncommitted instances that a connected peer has executed.
+            now_ms: The engine time.
+            connected: The unsuspected peers.
+
+        Returns:
+            The peer and ranges, or None if nothing is missing or a reply is still expected.
         """
         if not missed:
-            self.is_going = False
-            self._wanted.clear()
+            self.is_active = False
+            self._outstanding.clear()
             return None
-        others = connected
-        if self._wanted:
-            if self._node in connected and now_ms - self._heard_ms < self._wait_ms:
+        candidates = connected
+        if self._outstanding:
+            if self._source in connected and now_ms - self._last_activity_ms < self._backoff_ms:
                 return None
-            self._wait_ms = min(2 * self._wait_ms, self._wait_max_ms)
-            others = connected - {self._node}
-        executed = self._gossip.grid.executed
-        missed = sorted(missed, key=lambda one: ((one[1] - executed[one[0]]) // STRIDE, one))
-        node = self._gossip.who_has(*missed[0], others) or self._gossip.who_has(*missed[0], connected)
+            self._backoff_ms = min(2 * self._backoff_ms, self._backoff_max_ms)
+            candidates = connected - {self._source}
+        executed = self._gossip.instances.executed
+        missed = sorted(
+            missed, key=lambda instance_id: ((instance_id[1] - executed[instance_id[0]]) // STRIDE, instance_id)
+        )
+        node = self._gossip.select_source(*missed[0], candidates) or self._gossip.select_source(*missed[0], connected)
         assert node is not None
-        has = self._gossip.executed[node]
-        ranges: Ranges = []
-        asked = [one for one in missed if one[1] <= has[one[0]] and self._gossip.can_tell(node, *one)] or missed[:1]
-        self._wanted = {one for one in asked if add_to(ranges, one)}
-        self._node, self._answer = node, Answer(self._answer.bytes_max)
-        self._asked_ms = self._heard_ms = now_ms
+        peer_executed = self._gossip.executed[node]
+        ranges: InstanceRanges = []
+        fetchable = [
+            instance_id
+            for instance_id in missed
+            if instance_id[1] <= peer_executed[instance_id[0]] and self._gossip.can_serve(node, *instance_id)
+        ] or missed[:1]
+        self._outstanding = {instance_id for instance_id in fetchable if add_to_ranges(ranges, instance_id)}
+        self._source, self._reply_budget = node, ReplyBudget(self._reply_budget.bytes_max)
+        self._requested_ms = self._last_activity_ms = now_ms
         return node, ranges
 
-    def on_forgotten(self, node: NodeId) -> None:
-        """`node` cannot tell all that it was asked for: ask somebody else for what is missed."""
-        if node == self._node:
-            self._wanted.clear()
+    def on_compacted(self, node: NodeId) -> None:
+        """Cancel the request to `node`, which has compacted some of the instances."""
+        if node == self._source:
+            self._outstanding.clear()
 
     def is_awaited(self, commit: Commit) -> bool:
-        """Whether this belongs to the answer."""
-        return commit.sender == self._node and (commit.replica, commit.slot) in self._wanted and commit.body is not None
+        """Return whether `commit` is part of the expected reply."""
+        return (
+            commit.sender == self._source
+            and (commit.replica, commit.slot) in self._outstanding
+            and commit.body is not None
+        )
 
-    def on_answer(self, commit: Commit, now_ms: int) -> bool:
-        """An awaited decision was taken over. Returns whether the answer is complete."""
-        self._wanted.discard((commit.replica, commit.slot))
-        self._answer.add(commit)
-        self._heard_ms = now_ms
-        if self._wanted and not self._answer.is_full:
+    def on_reply(self, commit: Commit, now_ms: int) -> bool:
+        """Record an awaited commit and return whether the reply is complete."""
+        self._outstanding.discard((commit.replica, commit.slot))
+        self._reply_budget.add(commit)
+        self._last_activity_ms = now_ms
+        if self._outstanding and not self._reply_budget.is_full:
             return False
-        # Over a slow line an answer takes longer than the patience: asking again would only send it twice.
-        self._wait_ms = min(max(2 * (now_ms - self._asked_ms), self._patience_ms), self._wait_max_ms)
-        self._wanted.clear()
-        self.is_going = True
+        # Adapt the timeout to slow links, where an early retry would only duplicate the reply.
+        self._backoff_ms = min(max(2 * (now_ms - self._requested_ms), self._timeout_ms), self._backoff_max_ms)
+        self._outstanding.clear()
+        self.is_active = True
         return True
 
 
-def add_to(ranges: Ranges, instance: InstanceId) -> bool:
-    """Ask for this instance, too. Returns False when there are too many ranges."""
+def add_to_ranges(ranges: InstanceRanges, instance: InstanceId) -> bool:
+    """Append an instance to `ranges`. Return False if that would exceed the limit on ranges."""
     replica, slot = instance
     if ranges and ranges[-1][0] == replica and ranges[-1][2] == slot:
         ranges[-1] = (replica, ranges[-1][1], slot + 1)
-    elif len(ranges) < EPAXOS_ASK_RANGES_MAX:
+    elif len(ranges) < EPAXOS_FETCH_RANGES_MAX:
         ranges.append((replica, slot, slot + 1))
     else:
         return False

@@ -1,236 +1,243 @@
-"""The command leader: this replica's own instances, from the commands to the decision."""
+"""The command leader role, which drives this replica's instances from proposal to commit."""
 
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.engine import Batch, Returned
+from paxos_twisted.consensus.engine import Batch, ReturnedBatch
 from paxos_twisted.consensus.epaxos.instance import Instance
-from paxos_twisted.consensus.epaxos.interference import Access, Footprints
+from paxos_twisted.consensus.epaxos.interference import AccessSet, FootprintDecoder
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, Accept, AcceptReply, PreAccept, PreAcceptReply
-from paxos_twisted.consensus.epaxos.proposal import Proposal, Step
-from paxos_twisted.consensus.epaxos.proposal_queue import Intake
-from paxos_twisted.consensus.epaxos.quorum_selector import Choice
-from paxos_twisted.protocol.command import BARRIER_HEAD
+from paxos_twisted.consensus.epaxos.proposal import Proposal, ProposalStep
+from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
+from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
+from paxos_twisted.protocol.command import BARRIER_PREFIX
 
 if TYPE_CHECKING:
     from paxos_twisted.consensus.epaxos.replica import EPaxos
 
 
-class Owner:
-    """The part of one replica that drives its own instances."""
+class CommandLeader:
+    """The component that proposes and commits a replica's own instances."""
 
-    def __init__(self, replica: "EPaxos", footprints: Footprints, unread: int) -> None:
+    def __init__(self, replica: "EPaxos", footprints: FootprintDecoder, lost_records: int) -> None:
         self.replica = replica
-        self.me = replica.me
-        self.voice = replica.voice
+        self.replica_index = replica.replica_index
+        self.outbox = replica.epaxos_outbox
         self.acceptor = replica.acceptor
-        self.intake = Intake(footprints, replica.limits)
-        self.choice = Choice(
+        self.queue = ProposalQueue(footprints, replica.limits)
+        self.quorum_selector = QuorumSelector(
             replica.members,
-            replica.me,
+            replica.replica_index,
             replica.failure_detector,
             replica.links_up,
             is_thrifty=replica.settings.thrifty,
         )
         self.proposals: dict[Slot, Proposal] = {}
-        """Instances that are driven, by slot."""
-        # Never used before, also across restarts. Each record that is lost may have begun one more. [rule 59]
-        self.next: Slot = replica.grid.columns[replica.me].top + 1 + unread
-        self.begun: dict[Slot, tuple[int, bytes, Access]] = {}
-        """Instances of this incarnation that are not executed."""
-        self._begun_commands = 0
+        """Active proposals by slot."""
+        # Slots are never reused, even across restarts. Each lost record may have used one. [rule 59]
+        self.next_slot: Slot = replica.instances.logs[replica.replica_index].highest + 1 + lost_records
+        self.in_flight: dict[Slot, tuple[int, bytes, AccessSet]] = {}
+        """The `(count, body, access)` of each unexecuted instance started in this incarnation."""
+        self._in_flight_commands = 0
 
     @property
-    def waiting(self) -> int:
-        """Commands queued, or begun and not executed."""
-        return self.intake.waiting + self._begun_commands
+    def pending_count(self) -> int:
+        """The number of commands that are queued or in flight."""
+        return self.queue.queued_count + self._in_flight_commands
 
-    def begin_above(self, slot: Slot) -> None:
-        """Others have heard of our instances up to `slot`."""
-        self.next = max(self.next, slot + 1)
+    def advance_past(self, slot: Slot) -> None:
+        """Ensure that new instances use slots after `slot`, which a peer has already seen."""
+        self.next_slot = max(self.next_slot, slot + 1)
 
-    def pump(self) -> None:
-        """Begin what there is room for."""
-        if not self.intake.waiting or not self.replica.is_serving:
+    def propose_queued(self) -> None:
+        """Start instances for as many queued commands as the limits allow."""
+        if not self.queue.queued_count or not self.replica.is_serving:
             return
-        while (taken := self.intake.take()) is not None:
-            self._begin(*taken)
+        while (entry := self.queue.take()) is not None:
+            self._start_instance(*entry)
 
-    def _begin(self, batch: Batch, access: Access) -> None:
-        # Others may have heard of slots that we do not remember: begun before a crash, and not durable. [rule 59]
+    def _start_instance(self, batch: Batch, access: AccessSet) -> None:
+        # Peers may know of slots that this replica started before a crash and has no record of. [rule 59]
         replica = self.replica
-        slot = max(self.next, replica.grid.columns[self.me].top + 1)
-        self.next = slot + 1
-        instance = self.acceptor.start(self.me, slot, batch.body, batch.count, access)
-        self.intake.begun(batch, access)
-        self.begun[slot] = (batch.count, batch.body, access)
-        self._begun_commands += batch.count
-        asked = self.choice.for_pre_accept(replica.now_ms)
-        proposal = Proposal(instance, asked, replica.n, replica.now_ms, replica.settings.answer_ms)
+        slot = max(self.next_slot, replica.instances.logs[self.replica_index].highest + 1)
+        self.next_slot = slot + 1
+        instance = self.acceptor.start(self.replica_index, slot, batch.body, batch.count, access)
+        self.queue.on_started(batch, access)
+        self.in_flight[slot] = (batch.count, batch.body, access)
+        self._in_flight_commands += batch.count
+        recipients = self.quorum_selector.select_fast_quorum(replica.now_ms)
+        proposal = Proposal(instance, recipients, replica.n, replica.now_ms, replica.settings.retransmit_timeout_ms)
         self.proposals[slot] = proposal
-        replica.journal.write_changed()
-        self.voice.send_after(asked, self._pre_accept(instance))
-        self.voice.when_durable(self._on_own_vote, proposal)
+        replica.journal.write_dirty()
+        self.outbox.send_after(recipients, self._make_pre_accept(instance))
+        self.outbox.when_durable(self._on_local_vote, proposal)
 
-    def _pre_accept(self, instance: Instance) -> PreAccept:
+    def _make_pre_accept(self, instance: Instance) -> PreAccept:
         deps = instance.init_deps
         assert deps is not None
         return PreAccept(
-            self.replica.node, self.me, instance.slot, deps, instance.init_seq, instance.body, instance.count
+            self.replica.node, self.replica_index, instance.slot, deps, instance.init_seq, instance.body, instance.count
         )
 
-    # Answers
+    # Replies
 
-    def _on_own_vote(self, proposal: Proposal) -> None:
-        proposal.on_own_durable(self.replica.now_ms)
+    def _on_local_vote(self, proposal: Proposal) -> None:
+        proposal.on_local_vote_durable(self.replica.now_ms)
         self._advance(proposal)
 
     def on_pre_accept_reply(self, reply: PreAcceptReply) -> None:
-        """Somebody keeps an instance."""
-        proposal = self.proposals.get(reply.slot) if reply.replica == self.me else None
+        """Count a peer's pre-accept vote."""
+        proposal = self.proposals.get(reply.slot) if reply.replica == self.replica_index else None
         if proposal is not None:
             proposal.on_pre_accept_reply(reply.sender, reply.deps, reply.seq)
             self._advance(proposal)
 
     def on_accept_reply(self, reply: AcceptReply) -> None:
-        """Somebody has voted in ballot 0, which is the owner's."""
-        proposal = self.proposals.get(reply.slot) if reply.replica == self.me else None
+        """Count a peer's accept vote in ballot 0."""
+        proposal = self.proposals.get(reply.slot) if reply.replica == self.replica_index else None
         if proposal is not None:
             proposal.on_accept_reply(reply.sender)
             self._advance(proposal)
 
     def _advance(self, proposal: Proposal) -> None:
-        """Go on with an own instance as far as the answers allow."""
+        """Advance a proposal as far as its replies allow."""
         instance = proposal.instance
-        if self.proposals.get(instance.slot) is not proposal or instance.is_deciding:
+        if self.proposals.get(instance.slot) is not proposal or instance.is_commit_pending:
             return
         if instance.bal != 0:
-            del self.proposals[instance.slot]  # somebody recovers it: ballot 0 is over
+            del self.proposals[instance.slot]  # A recovery has preempted ballot 0.
             return
         match proposal.next_step(self.replica.now_ms):
-            case Step.COMMIT_FAST:
-                # The decision must be on our disk before anybody hears of it. 1. We commit, execute and answer. 2. We
-                # crash. 3. We come back, and somebody who recovers the instance hears from us, its owner, that it is
-                # not committed. 4. It becomes a no-op. [rule 69 c]
-                instance.is_deciding = True
+            case ProposalStep.COMMIT_FAST:
+                # A fast-path commit must be durable before it is announced. Otherwise, this replica could acknowledge
+                # the commands, crash, and then report the instance as uncommitted to a recovery, which would replace it
+                # with a no-op. [rule 69 c]
+                instance.is_commit_pending = True
                 self.replica.journal.write(instance, COMMITTED)
-                self.voice.when_durable(self._commit_fast, proposal)
-            case Step.ACCEPT:
-                self._go_slow(proposal)
-            case Step.COMMIT_SLOW:
+                self.outbox.when_durable(self._commit_fast, proposal)
+            case ProposalStep.ACCEPT:
+                self._start_slow_path(proposal)
+            case ProposalStep.COMMIT_SLOW:
                 self.replica.counters["slow"] += 1
                 self._commit(proposal, is_written=False)
-            case Step.WAIT:
+            case ProposalStep.WAIT:
                 pass
 
     def _commit_fast(self, proposal: Proposal) -> None:
         if proposal.instance.status >= COMMITTED:
-            return  # somebody has recovered it meanwhile, with the same outcome
+            return  # A recovery has already committed the same value.
         self.replica.counters["fast"] += 1
         self._commit(proposal, is_written=True)
 
     def _commit(self, proposal: Proposal, *, is_written: bool) -> None:
         instance = proposal.instance
         self.acceptor.commit(instance, instance.deps, instance.seq, False)
-        self._tell(proposal)
+        self._broadcast_commit(proposal)
         self.replica.on_decided(instance, is_written=is_written)
 
-    def _tell(self, proposal: Proposal) -> None:
-        """Tell everybody; those who have pre-accepted the instance know its commands."""
-        whole, others = self.acceptor.decision(proposal.instance), self.replica.others
-        short = msgspec.structs.replace(whole, body=None)
-        knowing = tuple(node for node in others if proposal.has_answered(node))
-        self.voice.send(tuple(node for node in others if node not in knowing), whole)
-        self.voice.send(knowing, short)
+    def _broadcast_commit(self, proposal: Proposal) -> None:
+        """Send the Commit to all peers, omitting the commands for those that pre-accepted them."""
+        with_body, peers = self.acceptor.make_commit(proposal.instance), self.replica.peers
+        without_body = msgspec.structs.replace(with_body, body=None)
+        pre_acceptors = tuple(node for node in peers if proposal.has_pre_accepted(node))
+        self.outbox.send(tuple(node for node in peers if node not in pre_acceptors), with_body)
+        self.outbox.send(pre_acceptors, without_body)
 
-    def _go_slow(self, proposal: Proposal) -> None:
-        """The fast path is out of reach: let a majority accept the union of what was answered. [rule 64]"""
+    def _start_slow_path(self, proposal: Proposal) -> None:
+        """Send an Accept with the union of the reported dependencies [rule 64]."""
         replica, instance = self.replica, proposal.instance
-        deps, seq = proposal.union()
-        asked = self.choice.for_accept(replica.now_ms)
-        proposal.accept(asked, replica.now_ms, replica.settings.answer_ms)
-        own = self.acceptor.handle_accept(
-            Accept(replica.node, self.me, instance.slot, 0, deps, seq, None, instance.count)
+        deps, seq = proposal.merge_attributes()
+        recipients = self.quorum_selector.select_slow_quorum(replica.now_ms)
+        proposal.start_accept_phase(recipients, replica.now_ms, replica.settings.retransmit_timeout_ms)
+        local_reply = self.acceptor.handle_accept(
+            Accept(replica.node, self.replica_index, instance.slot, 0, deps, seq, None, instance.count)
         )
-        assert isinstance(own, AcceptReply)
-        replica.journal.write_changed()
-        self._send_accepts(proposal, asked)
-        self.voice.when_durable(self._on_own_vote, proposal)
+        assert isinstance(local_reply, AcceptReply)
+        replica.journal.write_dirty()
+        self._send_accepts(proposal, recipients)
+        self.outbox.when_durable(self._on_local_vote, proposal)
 
     def _send_accepts(self, proposal: Proposal, receivers: tuple[NodeId, ...]) -> None:
         instance, node = proposal.instance, self.replica.node
-        short = Accept(node, self.me, instance.slot, 0, instance.deps, instance.seq, None, instance.count)
-        knowing = tuple(node for node in receivers if proposal.has_answered(node))
-        self.voice.send(knowing, short)
-        self.voice.send(
-            tuple(node for node in receivers if node not in knowing),
-            msgspec.structs.replace(short, body=instance.body),
+        without_body = Accept(
+            node, self.replica_index, instance.slot, 0, instance.deps, instance.seq, None, instance.count
+        )
+        pre_acceptors = tuple(node for node in receivers if proposal.has_pre_accepted(node))
+        self.outbox.send(pre_acceptors, without_body)
+        self.outbox.send(
+            tuple(node for node in receivers if node not in pre_acceptors),
+            msgspec.structs.replace(without_body, body=instance.body),
         )
 
-    # Silence
+    # Timeouts
 
-    def press_on(self) -> None:
-        """Repeat what was not answered in time, and to all: a chosen replica may be down. [rule 68]"""
+    def check_timeouts(self) -> None:
+        """Retransmit timed-out requests to all peers, because a selected peer may be down [rule 68]."""
         now_ms = self.replica.now_ms
-        for proposal in [one for one in self.proposals.values() if one.is_own_durable and now_ms >= one.deadline_ms]:
-            for node in proposal.silent():
-                self.choice.on_silent(node, now_ms)
+        for proposal in [
+            pending
+            for pending in self.proposals.values()
+            if pending.is_local_vote_durable and now_ms >= pending.deadline_ms
+        ]:
+            for node in proposal.awaited_peers():
+                self.quorum_selector.on_timeout(node, now_ms)
             self._advance(proposal)
             if self.proposals.get(proposal.instance.slot) is proposal and now_ms >= proposal.deadline_ms:
-                self._ask_all(proposal)
+                self._retransmit_to_all(proposal)
 
-    def on_lost(self, node: NodeId) -> None:
-        """The connection is gone: what was sent to `node`, or its answer, is likely to be lost."""
+    def on_link_lost(self, node: NodeId) -> None:
+        """Retransmit the requests that were waiting for `node`, whose connection was lost."""
         for proposal in list(self.proposals.values()):
-            if node in proposal.silent():
-                self._ask_all(proposal)
-                self._advance(proposal)  # or all who are left have answered
+            if node in proposal.awaited_peers():
+                self._retransmit_to_all(proposal)
+                self._advance(proposal)  # The remaining peers may all have replied already.
 
-    def _ask_all(self, proposal: Proposal) -> None:
-        """Somebody who was asked does not answer: ask everybody who has not."""
+    def _retransmit_to_all(self, proposal: Proposal) -> None:
+        """Send the current request to every peer that has not replied to it."""
         replica = self.replica
-        if proposal.instance.is_deciding:
+        if proposal.instance.is_commit_pending:
             return
-        if not proposal.is_widened and len(proposal.asked) < len(replica.others):
+        if not proposal.is_broadcast and len(proposal.recipients) < len(replica.peers):
             replica.counters["thrifty_fallbacks"] += 1
-        proposal.widen(self.choice.prompt(replica.now_ms), replica.now_ms, replica.settings.delay_ms)
-        others = tuple(node for node in replica.others if not proposal.is_answered_by(node))
+        proposal.fall_back_to_broadcast(
+            self.quorum_selector.responsive_peers(replica.now_ms), replica.now_ms, replica.settings.delay_ms
+        )
+        peers = tuple(node for node in replica.peers if not proposal.has_replied(node))
         if proposal.is_accepting:
-            self._send_accepts(proposal, others)
+            self._send_accepts(proposal, peers)
         else:
-            self.voice.send_after(others, self._pre_accept(proposal.instance))
+            self.outbox.send_after(peers, self._make_pre_accept(proposal.instance))
 
-    # The end
+    # Completion
 
-    def propose_again(self, instance: Instance) -> None:
-        """Our instance has become a no-op: its commands go into a new one, with the same client and seq. [rule 71]"""
-        was_begun = self.free(instance.slot)
-        if instance.body and instance.body[:2] != BARRIER_HEAD and was_begun:
-            self.replica.counters["proposed_again"] += 1
-            self.intake.add_first(Batch(instance.body, instance.count))
-            self.pump()
+    def repropose(self, instance: Instance) -> None:
+        """Requeue the commands of a local instance that was recovered as a no-op [rule 71]."""
+        was_in_flight = self.release(instance.slot)
+        if instance.body and instance.body[:2] != BARRIER_PREFIX and was_in_flight:
+            self.replica.counters["reproposals"] += 1
+            self.queue.add_first(Batch(instance.body, instance.count))
+            self.propose_queued()
 
-    def free(self, slot: Slot) -> bool:
-        """The own instance is executed, or a no-op: there is room for others. Returns whether it was begun in this
-        incarnation."""
-        begun = self.begun.pop(slot, None)
-        if begun is None:
+    def release(self, slot: Slot) -> bool:
+        """Release the capacity of an executed or no-op instance, and return whether it was in flight."""
+        entry = self.in_flight.pop(slot, None)
+        if entry is None:
             return False
-        count, body, access = begun
-        self._begun_commands -= count
-        self.intake.on_executed(body, access)
+        count, body, access = entry
+        self._in_flight_commands -= count
+        self.queue.on_executed(body, access)
         return True
 
-    def hand_back(self, reason: str) -> None:
-        """Clients go elsewhere: tell them what became of their commands. Those that were begun go on."""
-        returned = self.voice.out.returned
-        returned.extend(Returned(batch, False, reason) for batch in self.intake.return_all())
-        returned.extend(Returned(Batch(body, count), True, reason) for count, body, _ in self.begun.values())
+    def return_pending(self, reason: str) -> None:
+        """Return all pending commands so that clients can retry elsewhere. In-flight instances continue."""
+        returned = self.outbox.output.returned
+        returned.extend(ReturnedBatch(batch, False, reason) for batch in self.queue.drain())
+        returned.extend(ReturnedBatch(Batch(body, count), True, reason) for count, body, _ in self.in_flight.values())
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
-        assert self.next > max(self.proposals, default=-1)
+        """Assert that the slot counter, proposals and command count are consistent."""
+        assert self.next_slot > max(self.proposals, default=-1)
         assert all(proposal.instance.status < COMMITTED for proposal in self.proposals.values())
-        assert self._begun_commands == sum(count for count, _, _ in self.begun.values())
+        assert self._in_flight_commands == sum(count for count, _, _ in self.in_flight.values())

@@ -1,57 +1,59 @@
-"""The conflict index: which known instances a new one depends on, in a time that does not grow with the log.
+"""The conflict index, which computes an instance's dependencies in time independent of the log length.
 
-Per key and column it keeps the newest slot that reads and the newest that writes. As dependencies are vectors ("all of
-that column up to here"), no older one is ever needed. Beside them stand the newest *executed* ones: a recovery asks
-whether anything that interferes was executed without the instance in question, also when the log no longer holds it.
+For each key and replica, the index stores the latest slots that read and write the key. Older slots are not needed,
+because a dependency on a slot includes all earlier slots of that replica. The index also stores the latest *executed*
+slots, because recovery must detect interfering instances that were executed and then compacted.
 
-What may be forgotten, and when? Four vectors, each the least of all replicas' values of the one above it, as heard:
+Garbage collection uses four vectors. Each is bounded by the minimum of the previous one across all replicas::
 
-    executed   what a replica has executed                                          (in the log)
-    settled    executed at all: what this replica begins depends on it at least     -> a new instance never has less
-    promised   settled at all, and below what every open instance here was begun with: this replica votes for nothing
-               less unchanged any more; durable before it is told
-    floor      promised by all: keys whose newest instances lie below are dropped
+    executed   Executed by this replica, and durable.
+    settled    Executed by all replicas. New local instances depend on at least this.
+    promised   Settled by all, and no higher than the initial deps of any locally known unsettled instance.
+               This replica no longer pre-accepts lower deps unchanged. It is durable before it is announced.
+    floor      Promised by all. Keys whose latest instances are at or below it are dropped.
 
-1. Say an instance was begun with dependencies below our floor, and took the fast path.
-2. Each replica of its fast quorum voted for it unchanged: before its promise, which covers more.
-3. At the promise it was executed at all (else the promise would have been lower), so here too.
-4. So whoever asks about an instance with less than our floor that is not executed here may be told: it did not take the
-   fast path, and something that interferes may have been executed without it.
+Dropping keys below the floor is safe:
 
-Which seqs count? A seq orders the instances of one component. What is executed anywhere had a complete component
-without the new instance, so the two can never share one. A voter therefore leaves out what it has executed itself; an
-owner only what all have executed, which is never more. So they agree, whoever has heard which heartbeat, and the fast
-path is taken.
+1. Suppose that an instance with initial dependencies below the local floor took the fast path.
+2. Every member of its fast quorum pre-accepted it unchanged, and so did that before making its promise.
+3. At the time of the promise, all replicas had executed the instance. Otherwise, the promise would be lower.
+4. Therefore, if such an instance is not executed locally, it did not take the fast path. Validation may report
+   that an interfering instance was executed without it.
+
+`seq` only orders instances within a strongly connected component. An instance that any replica has executed cannot
+share a component with a new one. An acceptor therefore ignores the `seq` of instances that it has executed, while a
+command leader ignores only the settled ones, which are a subset. Differences in execution progress thus never force the
+slow path.
 """
 
-# ruff: noqa: PLR1730 - the comparisons run once a command: max() would make each several times as slow
+# ruff: noqa: PLR1730 - These comparisons run for every command, and max() is several times slower.
 
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.consensus.epaxos.interference import Access, Key
+from paxos_twisted.consensus.epaxos.interference import AccessSet, Key
 from paxos_twisted.consensus.epaxos.messages import Deps
 
 
 class ConflictIndex:
-    """The newest instances per key and column.
+    """Index of the latest instances by key and replica.
 
     Args:
-        n: number of columns.
+        n: The number of replicas.
     """
 
     __slots__ = (
         "_all_reads",
         "_all_writes",
-        "_is_forgetting",
+        "_any_access",
+        "_any_writes",
+        "_is_evicting",
         "_keys",
         "_n",
-        "_some_writes",
-        "_sweep",
-        "_top",
-        "blind",
+        "_sweep_cursor",
+        "evicted",
         "floor",
         "promised",
         "settled",
@@ -59,273 +61,279 @@ class ConflictIndex:
 
     def __init__(self, n: int) -> None:
         self._n = n
-        # Four groups of n slots: newest readers, newest writers, newest executed readers, newest executed writers.
-        # Behind them the highest seq of readers and of writers.
+        # Each entry has four groups of n slots (latest readers, writers, executed readers and executed writers),
+        # followed by the highest seq of the readers and of the writers.
         self._keys: dict[Key, list[int]] = {}
-        # n slots, n executed slots, highest seq; of instances that …
-        self._all_reads = _vector(n)  # … read every key
-        self._all_writes = _vector(n)  # … interfere with everything
-        self._some_writes = _vector(n)  # … write any key
-        self._top = _vector(n)  # … do anything
-        self._sweep: Iterator[Key] = iter(())
-        self._is_forgetting = False  # since `drop_all`, until all keys were looked at
+        # Each summary vector has n latest slots, n latest executed slots and the highest seq.
+        self._all_reads = _make_vector(n)  # Instances that read every key.
+        self._all_writes = _make_vector(n)  # Instances that interfere with everything.
+        self._any_writes = _make_vector(n)  # Instances that write any application key.
+        self._any_access = _make_vector(n)  # All instances except no-ops.
+        self._sweep_cursor: Iterator[Key] = iter(())
+        self._is_evicting = False  # True from `start_eviction` until the sweep completes.
         self.settled: list[int] = [NO_SLOT] * n
-        """What this replica begins depends at least on this, and the seq of these instances no longer counts for it."""
+        """Minimum dependencies of new local instances, which ignore the `seq` of instances up to here."""
         self.promised: list[int] = [NO_SLOT] * n
-        """This replica votes for nothing with less unchanged."""
+        """Minimum dependencies that this replica pre-accepts unchanged."""
         self.floor: list[int] = [NO_SLOT] * n
-        """Keys whose instances all lie at or below it are dropped. None of these vectors ever goes down."""
-        self.blind: list[int] = [NO_SLOT] * n
-        """Up to here keys were dropped because there were too many: about these instances nothing can be told."""
+        """The bound at or below which keys are dropped. Like the other vectors, it never decreases."""
+        self.evicted: list[int] = [NO_SLOT] * n
+        """The bound up to which keys were evicted to limit memory. Conflicts below it cannot be determined."""
 
     def __len__(self) -> int:
-        """Number of keys."""
+        """Return the number of indexed keys."""
         return len(self._keys)
 
-    def add(self, replica: int, slot: Slot, seq: int, access: Access) -> None:
-        """An instance is known, or its seq has grown. Adding it again is harmless; nothing is taken back."""
+    def add(self, replica: int, slot: Slot, seq: int, access: AccessSet) -> None:
+        """Index an instance or raise its `seq`. This is idempotent, and entries never decrease."""
         n = self._n
-        for vector in self._vectors_of(access):
+        for vector in self._vectors_to_update(access):
             if slot > vector[replica]:
                 vector[replica] = slot
             if seq > vector[-1]:
                 vector[-1] = seq
         keys = self._keys
-        for place, last, touched in ((replica, 4 * n, access.reads), (n + replica, 4 * n + 1, access.writes)):
-            for key in touched:
+        for slot_index, seq_index, accessed_keys in (
+            (replica, 4 * n, access.reads),
+            (n + replica, 4 * n + 1, access.writes),
+        ):
+            for key in accessed_keys:
                 entry = keys.get(key)
                 if entry is None:
                     entry = keys[key] = [NO_SLOT] * (4 * n) + [0, 0]
-                if slot > entry[place]:
-                    entry[place] = slot
-                if seq > entry[last]:
-                    entry[last] = seq
+                if slot > entry[slot_index]:
+                    entry[slot_index] = slot
+                if seq > entry[seq_index]:
+                    entry[seq_index] = seq
 
-    def on_executed(self, replica: int, slot: Slot, access: Access) -> None:
-        """An instance that was added is executed here."""
+    def on_executed(self, replica: int, slot: Slot, access: AccessSet) -> None:
+        """Record the local execution of an indexed instance."""
         n, keys = self._n, self._keys
-        for vector in self._vectors_of(access):
+        for vector in self._vectors_to_update(access):
             if slot > vector[n + replica]:
                 vector[n + replica] = slot
-        for place, touched in ((2 * n + replica, access.reads), (3 * n + replica, access.writes)):
-            for key in touched:
+        for slot_index, accessed_keys in ((2 * n + replica, access.reads), (3 * n + replica, access.writes)):
+            for key in accessed_keys:
                 entry = keys.get(key)
-                if entry is not None and slot > entry[place]:
-                    entry[place] = slot
+                if entry is not None and slot > entry[slot_index]:
+                    entry[slot_index] = slot
 
-    def attributes(self, replica: int, access: Access, deps: Deps, seq: int, executed: Deps) -> tuple[Deps, int]:
-        """Return the `deps` and `seq` that an owner sent, raised by what interferes with its instance here.
+    def merge_attributes(
+        self, replica: int, access: AccessSet, deps: Deps, seq: int, executed: Deps
+    ) -> tuple[Deps, int]:
+        """Return the proposed `deps` and `seq`, raised to cover locally known interfering instances.
 
-        The seq of what this replica has `executed` does not count.
-
-        The own column is left to the owner, who knows all its earlier instances: what it sends covers those, and its
-        later instances cover this one.
+        The `seq` of instances in `executed` is ignored. The dependency on the command leader's own log is left
+        unchanged, because the command leader already orders its own instances.
         """
-        if access.is_nothing:
+        if access.is_empty:
             return deps, seq
-        found = list(deps)
-        _merge(found, self.promised)
-        highest = self._interfering(access, found, executed)
-        found[replica] = deps[replica]
-        return tuple(found), max(seq, highest + 1)
+        latest_slots = list(deps)
+        _merge(latest_slots, self.promised)
+        max_seq = self._collect_conflicts(access, latest_slots, executed)
+        latest_slots[replica] = deps[replica]
+        return tuple(latest_slots), max(seq, max_seq + 1)
 
-    def first_attributes(self, replica: int, slot: Slot, access: Access) -> tuple[Deps, int]:
-        """Return the deps and seq that the owner gives its new instance (replica, slot)."""
-        found = list(self.settled)
-        highest = 0 if access.is_nothing else self._interfering(access, found, self.settled)
-        found[replica] = min(found[replica], slot - 1)
-        return tuple(found), highest + 1
+    def initial_attributes(self, replica: int, slot: Slot, access: AccessSet) -> tuple[Deps, int]:
+        """Return the `deps` and `seq` that a command leader proposes for a new instance."""
+        latest_slots = list(self.settled)
+        max_seq = 0 if access.is_empty else self._collect_conflicts(access, latest_slots, self.settled)
+        latest_slots[replica] = min(latest_slots[replica], slot - 1)
+        return tuple(latest_slots), max_seq + 1
 
-    def newest(self, access: Access) -> list[int]:
-        """Per column the newest slot that is known to interfere."""
-        found = [NO_SLOT] * self._n
-        self._interfering(access, found, self.settled)
-        return found
+    def latest_conflicts(self, access: AccessSet) -> list[int]:
+        """Return each replica's latest slot that interferes with `access`."""
+        latest_slots = [NO_SLOT] * self._n
+        self._collect_conflicts(access, latest_slots, self.settled)
+        return latest_slots
 
-    def newest_executed(self, access: Access) -> list[int]:
-        """Per column the newest slot that interferes and is executed here."""
+    def latest_executed_conflicts(self, access: AccessSet) -> list[int]:
+        """Return each replica's latest locally executed slot that interferes with `access`."""
         n, keys = self._n, self._keys
-        found = [NO_SLOT] * n
-        for vector in self._vectors_against(access):
-            _merge(found, vector[n : 2 * n])
+        latest_slots = [NO_SLOT] * n
+        for vector in self._conflicting_vectors(access):
+            _merge(latest_slots, vector[n : 2 * n])
         for key in access.keys:
             entry = keys.get(key)
             if entry is not None:
-                _merge(found, entry[3 * n : 4 * n])
+                _merge(latest_slots, entry[3 * n : 4 * n])
                 if key in access.writes:
-                    _merge(found, entry[2 * n : 3 * n])
-        return found
+                    _merge(latest_slots, entry[2 * n : 3 * n])
+        return latest_slots
 
-    def _interfering(self, access: Access, found: list[int], done: Sequence[int]) -> int:
-        """Raise `found` by what interferes with `access`; return the highest seq, unless all of that is `done`."""
+    def _collect_conflicts(self, access: AccessSet, latest_slots: list[int], executed: Sequence[int]) -> int:
+        """Raise `latest_slots` to cover conflicts, and return the highest `seq` of entries beyond `executed`."""
         n, keys = self._n, self._keys
-        highest = 0
-        for vector in self._vectors_against(access):
-            _merge(found, vector)
-            if vector[-1] > highest and _is_open(vector, done):
-                highest = vector[-1]
-        columns = range(n)
+        max_seq = 0
+        for vector in self._conflicting_vectors(access):
+            _merge(latest_slots, vector)
+            if vector[-1] > max_seq and _has_unexecuted(vector, executed):
+                max_seq = vector[-1]
+        replicas = range(n)
         for key in access.reads:
             entry = keys.get(key)
             if entry is not None:
-                for column in columns:
-                    slot = entry[n + column]
-                    if slot > found[column]:
-                        found[column] = slot
-                if entry[-1] > highest and _is_open(entry[n:], done):
-                    highest = entry[-1]
-        last: list[int] | None = None
+                for replica in replicas:
+                    slot = entry[n + replica]
+                    if slot > latest_slots[replica]:
+                        latest_slots[replica] = slot
+                if entry[-1] > max_seq and _has_unexecuted(entry[n:], executed):
+                    max_seq = entry[-1]
+        previous_entry: list[int] | None = None
         for key in access.writes:
             entry = keys.get(key)
-            if entry is not None and entry != last:  # thousands are alike where long series met before
-                last = entry
-                for column in columns:
-                    slot = entry[n + column]
-                    if slot > found[column]:
-                        found[column] = slot
-                    slot = entry[column]
-                    if slot > found[column]:
-                        found[column] = slot
-                if entry[-1] > highest and _is_open(entry[n:], done):
-                    highest = entry[-1]
-                if entry[-2] > highest and _is_open(entry, done):
-                    highest = entry[-2]
-        return highest
+            if entry is not None and entry != previous_entry:  # Large batches leave thousands of identical entries.
+                previous_entry = entry
+                for replica in replicas:
+                    slot = entry[n + replica]
+                    if slot > latest_slots[replica]:
+                        latest_slots[replica] = slot
+                    slot = entry[replica]
+                    if slot > latest_slots[replica]:
+                        latest_slots[replica] = slot
+                if entry[-1] > max_seq and _has_unexecuted(entry[n:], executed):
+                    max_seq = entry[-1]
+                if entry[-2] > max_seq and _has_unexecuted(entry, executed):
+                    max_seq = entry[-2]
+        return max_seq
 
-    def _vectors_of(self, access: Access) -> list[list[int]]:
-        """Where an instance counts besides at its keys."""
-        if access.is_nothing:
+    def _vectors_to_update(self, access: AccessSet) -> list[list[int]]:
+        """Return the summary vectors that an instance with this access set belongs to."""
+        if access.is_empty:
             return []
-        vectors = [self._top]
+        vectors = [self._any_access]
         if access.writes_all:
             vectors.append(self._all_writes)
         if access.reads_all:
             vectors.append(self._all_reads)
-        if access.writes_some:
-            vectors.append(self._some_writes)
+        if access.writes_any:
+            vectors.append(self._any_writes)
         return vectors
 
-    def _vectors_against(self, access: Access) -> list[list[int]]:
-        """What else interferes with it, besides the instances at its keys."""
-        if access.is_nothing:
+    def _conflicting_vectors(self, access: AccessSet) -> list[list[int]]:
+        """Return the summary vectors whose instances interfere with `access`."""
+        if access.is_empty:
             return []
         if access.writes_all:
-            return [self._top]
+            return [self._any_access]
         vectors = [self._all_writes]
         if access.reads_all:
-            vectors.append(self._some_writes)
-        if access.writes_some:
+            vectors.append(self._any_writes)
+        if access.writes_any:
             vectors.append(self._all_reads)
         return vectors
 
-    # What may be forgotten
+    # Garbage collection
 
     def settle(self, settled: Iterable[int]) -> None:
-        """All replicas have executed this."""
+        """Advance `settled` to a vector that all replicas have executed."""
         _merge(self.settled, settled)
 
     def promise(self, promised: Iterable[int]) -> None:
-        """Vote for nothing with less from now on. It must be durable before anybody is told."""
+        """Advance `promised`. The caller must persist the promise before announcing it."""
         _merge(self.promised, promised)
         self.settle(self.promised)
 
-    def lower(self, floor: Iterable[int]) -> None:
-        """All replicas have promised this: `sweep` may drop what lies at or below."""
+    def advance_floor(self, floor: Iterable[int]) -> None:
+        """Advance `floor` to a vector that all replicas have promised."""
         _merge(self.floor, floor)
         self.promise(self.floor)
 
-    def drop_all(self, executed: Sequence[int]) -> None:
-        """There are too many keys: `sweep` will forget those with nothing beyond what is executed, and we know it."""
-        if not self._is_forgetting:
-            self._is_forgetting = True
-            self._sweep = iter(list(self._keys))
-            _merge(self.blind, executed)
+    def start_eviction(self, executed: Sequence[int]) -> None:
+        """Let `sweep` evict all keys whose instances are executed, to bound the size of the index."""
+        if not self._is_evicting:
+            self._is_evicting = True
+            self._sweep_cursor = iter(list(self._keys))
+            _merge(self.evicted, executed)
             self.promise(executed)
 
     def sweep(self, keys_max: int) -> None:
-        """Look at up to `keys_max` further keys, and drop those that lie below the floor, or where we are blind."""
-        looked_at: list[Key] = []
-        for key in self._sweep:
-            looked_at.append(key)
-            if len(looked_at) == keys_max:
+        """Scan the next `keys_max` keys and drop those at or below `floor` or `evicted`."""
+        scanned: list[Key] = []
+        for key in self._sweep_cursor:
+            scanned.append(key)
+            if len(scanned) == keys_max:
                 break
         else:
-            self._sweep = iter(list(self._keys))
-            self._is_forgetting = False
-        self._drop(looked_at, [max(pair) for pair in zip(self.floor, self.blind, strict=True)])
+            self._sweep_cursor = iter(list(self._keys))
+            self._is_evicting = False
+        self._drop(scanned, [max(pair) for pair in zip(self.floor, self.evicted, strict=True)])
 
-    def _drop(self, keys: Iterable[Key], below: Sequence[int]) -> None:
+    def _drop(self, keys: Iterable[Key], threshold: Sequence[int]) -> None:
         n = self._n
         for key in keys:
             entry = self._keys.get(key)
             if entry is not None and all(
-                entry[column] <= below[column] and entry[n + column] <= below[column] for column in range(n)
+                entry[replica] <= threshold[replica] and entry[n + replica] <= threshold[replica]
+                for replica in range(n)
             ):
                 del self._keys[key]
 
     # Snapshots
 
-    def saved(self) -> "SavedIndex":
-        """Everything, for a snapshot, to be encoded at once: the entries are those that are in use. A bank's may be
-        hundreds of thousands, and others wait meanwhile: they stay as they are. Texts are put in order, as sets give
-        them in another one in each process, and runs of the simulator must repeat."""
+    def snapshot(self) -> "IndexSnapshot":
+        """Return the index contents, which the caller must encode immediately.
+
+        Entries are not copied, because there can be hundreds of thousands of them. String keys are sorted, because set
+        order varies between processes and simulator runs must be reproducible.
+        """
         keys = self._keys
         if str in set(map(type, keys)):
             keys = dict(sorted(keys.items(), key=lambda entry: (type(entry[0]).__name__, entry[0])))
-        vectors = (self._all_reads, self._all_writes, self._some_writes, self._top)
-        return SavedIndex(
+        vectors = (self._all_reads, self._all_writes, self._any_writes, self._any_access)
+        return IndexSnapshot(
             keys,
             tuple(map(tuple, vectors)),
             tuple(self.promised),
             tuple(self.floor),
-            tuple(self.blind),
+            tuple(self.evicted),
         )
 
-    def merge(self, saved: "SavedIndex") -> None:
-        """Take over what a snapshot knew."""
-        for vector, old in zip(
-            (self._all_reads, self._all_writes, self._some_writes, self._top), saved.vectors, strict=True
+    def merge(self, snapshot: "IndexSnapshot") -> None:
+        """Merge the contents of a snapshot into the index."""
+        for vector, other in zip(
+            (self._all_reads, self._all_writes, self._any_writes, self._any_access), snapshot.vectors, strict=True
         ):
-            _merge_all(vector, old)
-        for key, slots in saved.keys.items():
+            _merge_all(vector, other)
+        for key, slots in snapshot.keys.items():
             entry = self._keys.get(key)
             if entry is None:
                 self._keys[key] = list(slots)
             else:
                 _merge_all(entry, slots)
-        _merge(self.blind, saved.blind)
-        _merge(self.floor, saved.floor)
-        self.promise(saved.promised)
-        self.promise(self.blind)
+        _merge(self.evicted, snapshot.evicted)
+        _merge(self.floor, snapshot.floor)
+        self.promise(snapshot.promised)
+        self.promise(self.evicted)
 
 
-class SavedIndex(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A conflict index, in a snapshot."""
+class IndexSnapshot(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The serialized form of a `ConflictIndex`."""
 
     keys: dict[Key, list[int]]
     vectors: tuple[tuple[int, ...], ...]
     promised: tuple[int, ...]
     floor: tuple[int, ...]
-    blind: tuple[int, ...]
+    evicted: tuple[int, ...]
 
 
-def _vector(n: int) -> list[int]:
+def _make_vector(n: int) -> list[int]:
     return [NO_SLOT] * (2 * n) + [0]
 
 
-def _is_open(slots: Sequence[int], done: Sequence[int]) -> bool:
-    """Whether any of these instances is beyond what is done."""
-    return any(slots[column] > last for column, last in enumerate(done))
+def _has_unexecuted(slots: Sequence[int], executed: Sequence[int]) -> bool:
+    """Return whether any of `slots` is beyond the `executed` vector."""
+    return any(slots[replica] > last for replica, last in enumerate(executed))
 
 
-def _merge(found: list[int], vector: Iterable[int]) -> None:
-    """Raise the slots of `found`; `vector` may be longer."""
-    for column, slot in zip(range(len(found)), vector, strict=False):
-        if slot > found[column]:
-            found[column] = slot
+def _merge(target: list[int], vector: Iterable[int]) -> None:
+    """Raise `target` to its elementwise maximum with `vector`, which may be longer."""
+    for replica, slot in zip(range(len(target)), vector, strict=False):
+        if slot > target[replica]:
+            target[replica] = slot
 
 
-def _merge_all(entry: list[int], old: Sequence[int]) -> None:
-    for index, value in enumerate(old):
+def _merge_all(entry: list[int], other: Sequence[int]) -> None:
+    for index, value in enumerate(other):
         if value > entry[index]:
             entry[index] = value

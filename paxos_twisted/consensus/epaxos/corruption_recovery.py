@@ -1,48 +1,48 @@
-"""A replica that cannot read all that it had answered keeps silent until none of it matters any more.
-[rule 52]
+"""Recovery of an EPaxos replica that has lost votes to log corruption.
 
-To the others it is a replica that is down, and those are allowed for at any time: it answers nothing, begins nothing
-and recovers nothing. But it listens, asks for decisions and executes them. When may it speak again?
+The replica abstains until the lost votes no longer matter. [rule 52] It does not vote, propose or recover instances, so
+its peers treat it as crashed, which is always safe. It still fetches and executes commits. It can safely resume for the
+following reasons:
 
-1. Whoever asks something about an instance has that instance on disk before (a PreAccept leaves when the owner's record
-   is durable, a Prepare when the ballot is).
-2. So once every other replica has told, since this start, how far it has heard of instances, this one was never asked
-   about anything above the highest of that. (A replica that keeps silent itself does not tell.)
-3. When all replicas have executed everything up to there, no vote for any of it can matter.
-4. From then on whatever this replica is asked about depends on all of that, so no interference is forgotten either.
-5. What is left are instances of its own of which no other has heard. They have one vote and cannot be decided: whoever
-   recovers one finds a no-op.
+1. A replica persists an instance before it sends a PreAccept or Prepare for it.
+2. So once every peer has reported its highest known slots since this restart, no lost vote can be above them.
+   A peer that is itself abstaining does not report.
+3. Once all replicas have executed everything up to those slots, no vote on them can matter.
+4. All later instances depend on those slots, so no interference is missed.
+5. Any remaining local instances are unknown to the peers. They have only one vote, so they are recovered as no-ops.
 
-It needs all others, for a moment: anybody may be the one who had asked.
+All peers must be reachable at some point, because any of them may have requested a lost vote.
 """
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.epaxos.messages import Census, CensusReply, Deps
+from paxos_twisted.consensus.epaxos.messages import Deps, HighestInstanceQuery, HighestInstanceReply
 
 
-class Silence:
-    """Finds out what the others have heard of.
+class RecoveringState:
+    """Collector of the highest slots known to each peer.
 
     Args:
-        nonce: names this start; an answer to an earlier one may be older than what was answered since.
+        node: This node's ID.
+        peers: The IDs of the other members.
+        nonce: An ID for this restart. Replies from an earlier one may predate the lost votes.
     """
 
-    def __init__(self, node: NodeId, others: tuple[NodeId, ...], nonce: int) -> None:
-        self.census = Census(node, nonce)
-        """The question that all others must answer."""
-        self._others = others
+    def __init__(self, node: NodeId, peers: tuple[NodeId, ...], nonce: int) -> None:
+        self.query = HighestInstanceQuery(node, nonce)
+        """The query that every peer must reply to."""
+        self._peers = peers
         self._highest: dict[NodeId, Deps] = {}
 
-    def on_reply(self, reply: CensusReply) -> bool:
-        """Take an answer. Returns whether it is one to this start's question."""
-        if reply.nonce != self.census.nonce:
+    def on_reply(self, reply: HighestInstanceReply) -> bool:
+        """Record a reply if its nonce matches, and return whether it did."""
+        if reply.nonce != self.query.nonce:
             return False
         self._highest.setdefault(reply.sender, reply.highest)
         return True
 
     @property
-    def goal(self) -> Deps | None:
-        """What all must have executed; None: not all have answered."""
-        if len(self._highest) < len(self._others):
+    def target(self) -> Deps | None:
+        """The vector that all replicas must execute, or None until all peers have replied."""
+        if len(self._highest) < len(self._peers):
             return None
         return tuple(map(max, *self._highest.values()))

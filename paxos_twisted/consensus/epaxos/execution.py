@@ -1,133 +1,129 @@
-"""In which order committed instances run: strongly connected components of the dependency graph, dependencies first.
-[EP 4.3.2; rules 72, 73]
+"""Execution order: the strongly connected components of the dependency graph, dependencies first.
 
-Inside a component the order is (seq, replica, slot): seq alone has ties. Everything is iterative, because chains of
-dependencies grow longer than Python's stack; and incremental, because a log is never scanned: an instance that waits
-stands behind the one uncommitted instance that it was found to wait for, and is looked at again when that one commits.
+Within a component, instances are ordered by `(seq, replica, slot)`, because `seq` alone has ties. The search is
+iterative, because dependency chains can exceed Python's recursion limit. It is also incremental: a blocked instance is
+revisited only when the instance that blocks it commits. [EP 4.3.2; rules 72, 73]
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 from paxos_twisted.common.types import Slot
-from paxos_twisted.consensus.epaxos.instance import Grid, Instance, InstanceId
+from paxos_twisted.consensus.epaxos.instance import Instance, InstanceId, InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED
 
 
 class Executor:
-    """Runs what can be run.
+    """Incremental scheduler that orders committed instances for execution."""
 
-    Args:
-        grid: the instances.
-    """
-
-    def __init__(self, grid: Grid) -> None:
-        self.grid = grid
-        self.waiting: dict[InstanceId, list[Instance]] = {}
-        """Uncommitted instance -> committed ones that (indirectly) depend on it."""
-        self.since: dict[InstanceId, int] = {}
-        """Since when (engine time) somebody waits for an uncommitted instance."""
-        self.committed_waiting = 0
-        """Committed instances that are not executed."""
-        self.sizes: list[int] = []
-        """Sizes of the components that were run since somebody emptied this list."""
+    def __init__(self, instances: InstanceSpace) -> None:
+        self.instances = instances
+        self.waiters: dict[InstanceId, list[Instance]] = {}
+        """For each uncommitted instance, the committed instances that it blocks, directly or transitively."""
+        self.blocking_since_ms: dict[InstanceId, int] = {}
+        """The engine time at which each uncommitted instance began to block execution."""
+        self.backlog_size = 0
+        """The number of committed instances that are not yet executed."""
+        self.component_sizes: list[int] = []
+        """Sizes of the components executed since the caller last cleared this list."""
         self._ready: list[Instance] = []
 
     def on_committed(self, instance: Instance) -> None:
-        """An instance was committed: it, and whoever waited for it, may run."""
-        self.committed_waiting += 1
+        """Schedule a newly committed instance and the instances that it was blocking."""
+        self.backlog_size += 1
         self._ready.append(instance)
         self._wake(instance.id)
 
     def _wake(self, blocker: InstanceId) -> None:
-        self.since.pop(blocker, None)
-        for waiter in self.waiting.pop(blocker, ()):
+        self.blocking_since_ms.pop(blocker, None)
+        for waiter in self.waiters.pop(blocker, ()):
             waiter.blocked_on = None
             if waiter.status == COMMITTED:
                 self._ready.append(waiter)
 
-    def forget_all(self) -> None:
-        """A snapshot has replaced the state: whoever waits is looked at again."""
-        for blocker in list(self.waiting):
+    def reset(self) -> None:
+        """Reschedule all committed instances after a snapshot is installed."""
+        for blocker in list(self.waiters):
             self._wake(blocker)
-        self.since.clear()
-        self._ready = [instance for instance in self.grid if instance.status == COMMITTED]
-        self.committed_waiting = len(self._ready)
+        self.blocking_since_ms.clear()
+        self._ready = [instance for instance in self.instances if instance.status == COMMITTED]
+        self.backlog_size = len(self._ready)
 
     def run(self, now_ms: int) -> list[Instance]:
-        """Return what runs now, in order, marked as executed."""
-        done: list[Instance] = []
+        """Mark all executable instances as executed and return them in order."""
+        executed: list[Instance] = []
         ready, self._ready = self._ready, []
-        # Of several that are independent: the smallest (seq, replica, slot) first, the same on every replica as far as
-        # it sees them together. [rule 73]
-        ready.sort(key=_order)
+        # Sort so that replicas order independent instances alike whenever they see them together. [rule 73]
+        ready.sort(key=_execution_key)
         for root in ready:
             if root.status == COMMITTED and root.blocked_on is None:
-                self._explore(root, done, now_ms)
-        return done
+                self._explore(root, executed, now_ms)
+        return executed
 
-    def _explore(self, root: Instance, done: list[Instance], now_ms: int) -> None:
-        """Tarjan's algorithm from `root`. A component is run as soon as it is found: all it depends on has run. When an
-        uncommitted instance comes in sight, everything still on the stack depends on it."""
+    def _explore(self, root: Instance, executed: list[Instance], now_ms: int) -> None:
+        """Run Tarjan's algorithm from `root`, executing each component as soon as it is complete.
+
+        The search stops at an uncommitted instance, which blocks everything that is still on the stack.
+        """
         index: dict[InstanceId, int] = {root.id: 0}
-        low: dict[InstanceId, int] = {root.id: 0}
+        lowlink: dict[InstanceId, int] = {root.id: 0}
         stack: list[Instance] = [root]
         on_stack: set[InstanceId] = {root.id}
-        path: list[tuple[Instance, Iterator[InstanceId]]] = [(root, self._open_deps(root))]
+        path: list[tuple[Instance, Iterator[InstanceId]]] = [(root, self._unexecuted_deps(root))]
         while path:
             instance, deps = path[-1]
-            here = instance.id
-            for there in deps:
-                if there in index:
-                    if there in on_stack:
-                        low[here] = min(low[here], index[there])
+            instance_id = instance.id
+            for dep_id in deps:
+                if dep_id in index:
+                    if dep_id in on_stack:
+                        lowlink[instance_id] = min(lowlink[instance_id], index[dep_id])
                     continue
-                if self.grid.is_executed(*there):
+                if self.instances.is_executed(*dep_id):
                     continue
-                other = self.grid.get(*there)
-                if other is None or other.status < COMMITTED or other.blocked_on is not None:
-                    blocker = there if other is None or other.blocked_on is None else other.blocked_on
+                dependency = self.instances.get(*dep_id)
+                if dependency is None or dependency.status < COMMITTED or dependency.blocked_on is not None:
+                    blocker = dep_id if dependency is None or dependency.blocked_on is None else dependency.blocked_on
                     self._block(stack, blocker, now_ms)
                     return
-                index[there] = low[there] = len(index)
-                stack.append(other)
-                on_stack.add(there)
-                path.append((other, self._open_deps(other)))
+                index[dep_id] = lowlink[dep_id] = len(index)
+                stack.append(dependency)
+                on_stack.add(dep_id)
+                path.append((dependency, self._unexecuted_deps(dependency)))
                 break
             else:
                 path.pop()
                 if path:
-                    above = path[-1][0].id
-                    low[above] = min(low[above], low[here])
-                if low[here] == index[here]:
-                    self._run_component(_pop_component(stack, on_stack, instance), done)
+                    parent_id = path[-1][0].id
+                    lowlink[parent_id] = min(lowlink[parent_id], lowlink[instance_id])
+                if lowlink[instance_id] == index[instance_id]:
+                    self._run_component(_pop_component(stack, on_stack, instance), executed)
 
-    def _open_deps(self, instance: Instance) -> Iterator[InstanceId]:
-        """The unexecuted instances among its dependencies, lowest slots first: what blocks is found soonest there."""
+    def _unexecuted_deps(self, instance: Instance) -> Iterator[InstanceId]:
+        """Yield an instance's unexecuted dependencies, lowest slots first, since they are the likeliest blockers."""
         for replica, last in enumerate(instance.deps):
-            column = self.grid.columns[replica]
-            slot = column.executed + 1
+            log = self.instances.logs[replica]
+            slot = log.executed + 1
             while slot <= last:
-                if slot not in column.above and (slot != instance.slot or replica != instance.replica):
+                if slot not in log.executed_above and (slot != instance.slot or replica != instance.replica):
                     yield replica, slot
-                slot = max(slot, column.executed) + 1
+                slot = max(slot, log.executed) + 1
 
     def _block(self, stack: list[Instance], blocker: InstanceId, now_ms: int) -> None:
-        waiters = self.waiting.setdefault(blocker, [])
-        self.since.setdefault(blocker, now_ms)
+        waiters = self.waiters.setdefault(blocker, [])
+        self.blocking_since_ms.setdefault(blocker, now_ms)
         for instance in stack:
             instance.blocked_on = blocker
             waiters.append(instance)
 
-    def _run_component(self, component: list[Instance], done: list[Instance]) -> None:
+    def _run_component(self, component: list[Instance], executed: list[Instance]) -> None:
         if len(component) > 1:
-            component.sort(key=_order)
-        self.sizes.append(len(component))
-        self.committed_waiting -= len(component)
+            component.sort(key=_execution_key)
+        self.component_sizes.append(len(component))
+        self.backlog_size -= len(component)
         for instance in component:
             instance.status = EXECUTED
-            self.grid.columns[instance.replica].mark_executed(instance.slot)
-            done.append(instance)
+            self.instances.logs[instance.replica].mark_executed(instance.slot)
+            executed.append(instance)
 
 
 def _pop_component(stack: list[Instance], on_stack: set[InstanceId], root: Instance) -> list[Instance]:
@@ -140,113 +136,116 @@ def _pop_component(stack: list[Instance], on_stack: set[InstanceId], root: Insta
             return component
 
 
-def _order(instance: Instance) -> tuple[int, int, Slot]:
+def _execution_key(instance: Instance) -> tuple[int, int, Slot]:
     return instance.seq, instance.replica, instance.slot
 
 
-# The same as a function of plain values
+# Stateless version of the algorithm
 
 
 def execution_order(
     n: int, instances: Mapping[InstanceId, tuple[int, Any]], *, executed: Collection[InstanceId] = ()
 ) -> list[InstanceId]:
-    """Return the instances that can be run, in the order in which a replica runs them.
+    """Return the executable instances in the order in which a replica executes them.
+
+    An instance is executable when all of its transitive dependencies are committed. Dependencies come first. Ties, both
+    within a strongly connected component and between independent ones, are broken by `(seq, replica, slot)`.
 
     Args:
-        n: number of replicas; columns are 0 … n - 1, slots count from 0.
-        instances: committed instances: (replica, slot) -> (seq, deps). `deps` is either a vector of `n` numbers, where
-            deps[q] = i stands for all instances (q, 0) … (q, i) and -1 for none; or a set, list or other collection of
-            (replica, slot) pairs, which stand for themselves alone.
-        executed: instances that have run already; they are not returned, and nobody waits for them.
-
-    An instance runs when everything that it depends on, directly or not, is committed (or executed). What depends on an
-    instance that is not known stays out. Of a strongly connected component the lowest (seq, replica, slot) runs first;
-    of independent ones, those of the lowest (seq, replica, slot) first as far as dependencies allow.
+        n: The number of replicas. Replicas and slots are numbered from 0.
+        instances: The committed instances, as a mapping from `(replica, slot)` to `(seq, deps)`. `deps` is either a
+            collection of `(replica, slot)` pairs or a vector of `n` slots. In a vector, `deps[q] = i` means instances
+            `(q, 0)` through `(q, i)`, and -1 means none.
+        executed: Instances that are already executed. They satisfy dependencies and are not returned.
 
     Raises:
-        ValueError: a dependency names a replica that does not exist, or a vector has not `n` numbers.
+        ValueError: A dependency is out of range, or a vector's length is not `n`.
     """
-    past = set(executed)
-    edges = {here: _explicit(n, here, deps) - past for here, (_, deps) in instances.items() if here not in past}
-    runnable = _closed(edges)
+    executed_ids = set(executed)
+    edges = {
+        instance_id: _expand_deps(n, instance_id, deps) - executed_ids
+        for instance_id, (_, deps) in instances.items()
+        if instance_id not in executed_ids
+    }
+    runnable = _find_runnable(edges)
     order: list[InstanceId] = []
-    placed: set[InstanceId] = set()
+    emitted: set[InstanceId] = set()
 
-    def rank(here: InstanceId) -> tuple[int, int, Slot]:
-        return instances[here][0], *here
+    def sort_key(instance_id: InstanceId) -> tuple[int, int, Slot]:
+        return instances[instance_id][0], *instance_id
 
-    def place(component: list[InstanceId]) -> None:
-        component.sort(key=rank)
+    def emit_component(component: list[InstanceId]) -> None:
+        component.sort(key=sort_key)
         order.extend(component)
-        placed.update(component)
+        emitted.update(component)
 
-    for root in sorted(runnable, key=rank):
-        if root not in placed:
-            _tarjan(root, lambda here: sorted(edges[here] - placed, key=rank), place)
+    for root in sorted(runnable, key=sort_key):
+        if root not in emitted:
+            _tarjan(root, lambda instance_id: sorted(edges[instance_id] - emitted, key=sort_key), emit_component)
     return order
 
 
-def _explicit(n: int, here: InstanceId, deps: Any) -> set[InstanceId]:
-    """A dependency vector or collection as a set of instances, without the instance itself."""
-    given = list(deps)
-    if all(isinstance(dep, int) for dep in given) and (given or n == 0):
-        if len(given) != n:
-            raise ValueError(f"instance {here}: a vector of {len(given)} numbers; there are {n} replicas")
-        found = {(replica, slot) for replica, last in enumerate(given) for slot in range(last + 1)}
+def _expand_deps(n: int, instance_id: InstanceId, deps: Any) -> set[InstanceId]:
+    """Convert `deps` to a set of instance IDs that excludes the instance itself."""
+    items = list(deps)
+    if all(isinstance(dep, int) for dep in items) and (items or n == 0):
+        if len(items) != n:
+            raise ValueError(f"instance {instance_id}: dependency vector must have {n} entries, got {len(items)}")
+        dep_ids = {(replica, slot) for replica, last in enumerate(items) for slot in range(last + 1)}
     else:
-        found = {(int(replica), int(slot)) for replica, slot in given}
-    for replica, slot in found:
+        dep_ids = {(int(replica), int(slot)) for replica, slot in items}
+    for replica, slot in dep_ids:
         if not 0 <= replica < n or slot < 0:
-            raise ValueError(f"instance {here}: there is no instance {(replica, slot)} among {n} replicas")
-    return found - {here}
+            raise ValueError(f"instance {instance_id}: dependency {(replica, slot)} is out of range for {n} replicas")
+    return dep_ids - {instance_id}
 
 
-def _closed(edges: Mapping[InstanceId, set[InstanceId]]) -> set[InstanceId]:
-    """The instances all of whose direct and indirect dependencies are known."""
-    users: dict[InstanceId, list[InstanceId]] = {}
-    for here, deps in edges.items():
-        for there in deps:
-            users.setdefault(there, []).append(here)
-    stuck = [there for there in users if there not in edges]
-    open_ones: set[InstanceId] = set(stuck)
-    while stuck:
-        for user in users.get(stuck.pop(), ()):
-            if user not in open_ones:
-                open_ones.add(user)
-                stuck.append(user)
-    return {here for here in edges if here not in open_ones}
+def _find_runnable(edges: Mapping[InstanceId, set[InstanceId]]) -> set[InstanceId]:
+    """Return the instances whose transitive dependencies are all present."""
+    dependents: dict[InstanceId, list[InstanceId]] = {}
+    for instance_id, deps in edges.items():
+        for dep_id in deps:
+            dependents.setdefault(dep_id, []).append(instance_id)
+    worklist = [dep_id for dep_id in dependents if dep_id not in edges]
+    blocked: set[InstanceId] = set(worklist)
+    while worklist:
+        for dependent in dependents.get(worklist.pop(), ()):
+            if dependent not in blocked:
+                blocked.add(dependent)
+                worklist.append(dependent)
+    return {instance_id for instance_id in edges if instance_id not in blocked}
 
 
 def _tarjan(
     root: InstanceId,
-    deps_of: Callable[[InstanceId], list[InstanceId]],
-    place: Callable[[list[InstanceId]], None],
+    get_deps: Callable[[InstanceId], list[InstanceId]],
+    emit_component: Callable[[list[InstanceId]], None],
 ) -> None:
     index = {root: 0}
-    low = {root: 0}
+    lowlink = {root: 0}
     stack, on_stack = [root], {root}
-    path = [(root, iter(deps_of(root)))]
+    path = [(root, iter(get_deps(root)))]
     while path:
-        here, deps = path[-1]
-        for there in deps:
-            if there not in index:
-                index[there] = low[there] = len(index)
-                stack.append(there)
-                on_stack.add(there)
-                path.append((there, iter(deps_of(there))))
+        instance_id, deps = path[-1]
+        for dep_id in deps:
+            if dep_id not in index:
+                index[dep_id] = lowlink[dep_id] = len(index)
+                stack.append(dep_id)
+                on_stack.add(dep_id)
+                path.append((dep_id, iter(get_deps(dep_id))))
                 break
-            if there in on_stack:
-                low[here] = min(low[here], index[there])
+            if dep_id in on_stack:
+                lowlink[instance_id] = min(lowlink[instance_id], index[dep_id])
         else:
             path.pop()
             if path:
-                low[path[-1][0]] = min(low[path[-1][0]], low[here])
-            if low[here] == index[here]:
-                cut = stack.index(here)
-                component = stack[cut:]
-                del stack[cut:]
+                lowlink[path[-1][0]] = min(lowlink[path[-1][0]], lowlink[instance_id])
+            if lowlink[instance_id] == index[instance_id]:
+                root_index = stack.index(instance_id)
+                component = stack[root_index:]
+                del stack[root_index:]
                 on_stack.difference_update(component)
-                place(component)
+                emit_component(component)
 
 
 __all__ = ["Executor", "execution_order"]

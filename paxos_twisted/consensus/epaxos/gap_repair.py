@@ -1,122 +1,134 @@
-"""What a replica lacks: it asks for it, or recovers it; and what all others have forgotten, a snapshot must bring."""
+"""Repair of gaps in the instance space by fetching commits, recovering instances or requesting a snapshot."""
 
 from typing import TYPE_CHECKING
 
-from paxos_twisted.common.limits import EPAXOS_ASK_RANGES_MAX
+from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.epaxos.instance import InstanceId
-from paxos_twisted.consensus.epaxos.messages import Ask, Collected, Commit, PreAccept
-from paxos_twisted.consensus.epaxos.snapshot_state import executed_of
+from paxos_twisted.consensus.epaxos.messages import Commit, Compacted, FetchCommits, PreAccept
+from paxos_twisted.consensus.epaxos.snapshot_state import get_executed_set
 
 if TYPE_CHECKING:
     from paxos_twisted.consensus.epaxos.replica import EPaxos
 
-FROZEN_ASK_MS = 500
-"""A replica that needs a snapshot asks for it so often."""
+SNAPSHOT_REQUEST_INTERVAL_MS = 500
+"""Interval between requests from a replica that needs a snapshot."""
 
 
-class Missing:
-    """The part of one replica that catches up."""
+class GapRepair:
+    """The component that obtains the commits that a replica is missing."""
 
     def __init__(self, replica: "EPaxos") -> None:
         self.replica = replica
-        self.voice = replica.voice
+        self.outbox = replica.epaxos_outbox
         self.gossip = replica.gossip
-        self.watch = replica.watch
-        self.gone: dict[InstanceId, None] = {}
-        """Others have executed and forgotten these. While there are any, nothing is executed here: the snapshot must
-        cover all we have."""
-        self._look_ms = 0
-        self._frozen_ask_ms = 0
+        self.overdue = replica.overdue
+        self.awaiting_snapshot: dict[InstanceId, None] = {}
+        """Missing instances that the peers have compacted.
 
-    def look_soon(self) -> None:
-        """The next tick looks for what is overdue."""
-        self._look_ms = self.replica.now_ms
+        Execution pauses while there are any, because the snapshot must cover everything executed locally.
+        """
+        self._next_scan_ms = 0
+        self._next_snapshot_request_ms = 0
+
+    def schedule_scan(self) -> None:
+        """Scan for overdue instances on the next tick."""
+        self._next_scan_ms = self.replica.now_ms
 
     def on_tick(self) -> None:
-        """Look again, if it is time."""
-        if self.replica.now_ms >= self._look_ms or self.watch.is_urgent:
-            self._look_ms = self.replica.now_ms + self.replica.settings.catch_up_ms
-            self._look()
+        """Scan for overdue instances if a scan is due."""
+        if self.replica.now_ms >= self._next_scan_ms or self.overdue.is_urgent:
+            self._next_scan_ms = self.replica.now_ms + self.replica.settings.catch_up_ms
+            self._scan()
 
-    def _look(self) -> None:
-        """Ask for, or recover, what is overdue. Hold back own commands while something waits for too long."""
+    def _scan(self) -> None:
+        """Fetch or recover overdue instances, and throttle proposals while execution is stalled."""
         replica, now_ms = self.replica, self.replica.now_ms
         connected = replica.failure_detector.connected() - {replica.node}
-        todo = self.watch.look(now_ms, connected, self._is_driven)
-        question = self.watch.catch_up.next_question(todo.missed, now_ms, connected)
-        for node, ranges in (*todo.ask.items(), *([question] if question is not None else ())):
-            self.voice.send((node,), Ask(replica.node, tuple(ranges), executed_of(replica.grid).highest))
-        for instance in todo.recover if replica.silence is None else ():
-            replica.recoveries.begin(instance)
-        if self.gone and now_ms >= self._frozen_ask_ms:
-            self._frozen_ask_ms = now_ms + FROZEN_ASK_MS
-            self._ask_for_snapshot(connected)
-        oldest = min(replica.executor.since.values(), default=now_ms)
-        replica.owner.intake.set_strict(now_ms - oldest > replica.settings.hold_ms)
+        plan = self.overdue.scan(now_ms, connected, self._is_in_progress)
+        request = self.overdue.catch_up.next_request(plan.missed, now_ms, connected)
+        for node, ranges in (*plan.to_fetch.items(), *([request] if request is not None else ())):
+            self.outbox.send(
+                (node,), FetchCommits(replica.node, tuple(ranges), get_executed_set(replica.instances).highest)
+            )
+        for instance in plan.to_recover if replica.recovering is None else ():
+            replica.recoveries.start(instance)
+        if self.awaiting_snapshot and now_ms >= self._next_snapshot_request_ms:
+            self._next_snapshot_request_ms = now_ms + SNAPSHOT_REQUEST_INTERVAL_MS
+            self._request_snapshot(connected)
+        oldest_block_ms = min(replica.executor.blocking_since_ms.values(), default=now_ms)
+        replica.command_leader.queue.set_throttled(
+            now_ms - oldest_block_ms > replica.settings.execution_stall_timeout_ms
+        )
 
-    def _is_driven(self, instance: InstanceId) -> bool:
+    def _is_in_progress(self, instance: InstanceId) -> bool:
         replica = self.replica
-        if instance in replica.recoveries.open:
+        if instance in replica.recoveries.active:
             return True
-        if instance[0] != replica.me:
+        if instance[0] != replica.replica_index:
             return False
-        own = replica.grid.get(*instance)
-        return instance[1] in replica.owner.proposals or (own is not None and own.is_deciding)
+        local_instance = replica.instances.get(*instance)
+        return instance[1] in replica.command_leader.proposals or (
+            local_instance is not None and local_instance.is_commit_pending
+        )
 
-    def on_answer(self, commit: Commit) -> None:
-        """One of the decisions that were asked for."""
-        # Whoever answers has heard us, and works. Its heartbeats may be late: they stand behind megabytes.
-        self.replica.on_sign_of_life(commit.sender)
-        if self.watch.catch_up.on_answer(commit, self.replica.now_ms):
-            # The next question waits for the disk here: asking faster than it writes would fill the queue before it.
-            self.replica.journal.write_decisions()
-            self.voice.when_durable(self._ask_for_more, commit.sender)
+    def on_fetched_commit(self, commit: Commit) -> None:
+        """Handle a commit that is part of a catch-up reply."""
+        # Count the reply as a heartbeat, since real heartbeats may be queued behind megabytes of commits.
+        self.replica.on_peer_alive(commit.sender)
+        if self.overdue.catch_up.on_reply(commit, self.replica.now_ms):
+            # Wait for the local disk before fetching more, so that the write queue stays bounded.
+            self.replica.journal.write_commits()
+            self.outbox.when_durable(self._continue_catch_up, commit.sender)
 
-    def _ask_for_more(self, _: NodeId) -> None:
-        """An answer is complete. Not while a snapshot is needed: that will have most of the rest."""
-        if self.replica.disk is not DiskState.FULL and not self.gone:
-            self._look()
+    def _continue_catch_up(self, _: NodeId) -> None:
+        """Fetch more commits, unless the disk is full or a pending snapshot will supply most of them."""
+        if self.replica.disk is not DiskState.FULL and not self.awaiting_snapshot:
+            self._scan()
 
-    def has_enough(self, message: PreAccept | Commit) -> bool:
-        """Whether so much waits here that new commands are not taken in, as if the message had been lost. A replica
-        that lags first asks for what it lacks; and what others wait for here is always taken."""
+    def should_drop(self, message: PreAccept | Commit) -> bool:
+        """Return whether to drop a message with new commands because the execution backlog is too large.
+
+        Requested commits and instances that block execution are exempt, unless the replica is waiting for a snapshot.
+        """
         replica = self.replica
-        if replica.acceptor.open_bytes <= (replica.n + 1) * replica.limits.window_bytes or not message.body:
+        if replica.acceptor.unexecuted_bytes <= (replica.n + 1) * replica.limits.window_bytes or not message.body:
             return False
-        here = (message.replica, message.slot)
-        instance = replica.grid.get(*here)
+        instance_id = (message.replica, message.slot)
+        instance = replica.instances.get(*instance_id)
         if instance is not None and instance.body:
             return False
-        if self.gone:
+        if self.awaiting_snapshot:
             return True
-        is_awaited = isinstance(message, Commit) and self.watch.catch_up.is_awaited(message)
-        return not is_awaited and here not in replica.executor.since
+        is_awaited = isinstance(message, Commit) and self.overdue.catch_up.is_awaited(message)
+        return not is_awaited and instance_id not in replica.executor.blocking_since_ms
 
-    def on_collected(self, collected: Collected) -> None:
-        """Somebody has executed and forgotten this instance. Another one may still tell it; else only a snapshot can
-        bring it."""
-        replica, here = self.replica, (collected.replica, collected.slot)
-        self.gossip.on_forgotten(collected.sender, *here)
-        if replica.grid.is_committed(*here):
+    def on_compacted(self, message: Compacted) -> None:
+        """Handle a peer's report of a compacted instance by trying another peer or requesting a snapshot."""
+        replica, instance_id = self.replica, (message.replica, message.slot)
+        self.gossip.on_compacted(message.sender, *instance_id)
+        if replica.instances.is_committed(*instance_id):
             return
-        other = self.gossip.who_has(*here, replica.failure_detector.connected() - {replica.node})
-        if not self.gone and other is not None and self.gossip.can_tell(other, *here):
-            if collected.replica == replica.me:  # or we would go on asking those who have forgotten it for their votes
-                replica.owner.proposals.pop(collected.slot, None)
-            self.watch.catch_up.on_forgotten(collected.sender)
-            self.look_soon()
+        source = self.gossip.select_source(*instance_id, replica.failure_detector.connected() - {replica.node})
+        if not self.awaiting_snapshot and source is not None and self.gossip.can_serve(source, *instance_id):
+            if message.replica == replica.replica_index:  # Stop requesting votes from peers that have compacted it.
+                replica.command_leader.proposals.pop(message.slot, None)
+            self.overdue.catch_up.on_compacted(message.sender)
+            self.schedule_scan()
             return
-        if not self.gone:
-            self._look_ms = self._frozen_ask_ms = replica.now_ms  # ask for it at once
-        self.gone[here] = None
-        replica.fall_behind()
+        if not self.awaiting_snapshot:
+            self._next_scan_ms = self._next_snapshot_request_ms = replica.now_ms  # Request the snapshot immediately.
+        self.awaiting_snapshot[instance_id] = None
+        replica.mark_lagging()
 
-    def _ask_for_snapshot(self, connected: frozenset[NodeId]) -> None:
+    def _request_snapshot(self, connected: frozenset[NodeId]) -> None:
         replica = self.replica
-        wanted = tuple((column, slot, slot + 1) for column, slot in list(self.gone)[:EPAXOS_ASK_RANGES_MAX])
-        column, slot, _ = wanted[0]
-        node = self.gossip.who_has(column, slot, connected)
+        ranges = tuple(
+            (replica_index, slot, slot + 1)
+            for replica_index, slot in list(self.awaiting_snapshot)[:EPAXOS_FETCH_RANGES_MAX]
+        )
+        replica_index, slot, _ = ranges[0]
+        node = self.gossip.select_source(replica_index, slot, connected)
         receivers = (node,) if node is not None else tuple(sorted(connected))
-        self.voice.send(receivers, Ask(replica.node, wanted, executed_of(replica.grid).highest))
+        self.outbox.send(receivers, FetchCommits(replica.node, ranges, get_executed_set(replica.instances).highest))

@@ -1,130 +1,138 @@
-"""What the replicas tell each other in heartbeats, and what follows for the conflict index.
-[rule 76; `paxos_twisted.consensus.epaxos.conflicts` has the argument]"""
+"""Progress vectors exchanged in heartbeats, which drive garbage collection of the conflict index.
+
+See `paxos_twisted.consensus.epaxos.conflicts` for the safety argument. [rule 76]
+"""
 
 from collections.abc import Mapping, Sequence
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
-from paxos_twisted.consensus.epaxos.instance import Grid
+from paxos_twisted.consensus.epaxos.instance import InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import Deps, Heartbeat
 
 
 class Gossip:
-    """The newest vectors of all replicas.
+    """The latest progress vectors of all replicas.
 
     Args:
-        others: all other nodes.
-        grid, index: those of this replica.
+        peers: The IDs of the other members.
+        instances: This replica's instance space.
+        index: This replica's conflict index.
     """
 
-    def __init__(self, others: Sequence[NodeId], grid: Grid, index: ConflictIndex) -> None:
-        self.grid = grid
+    def __init__(self, peers: Sequence[NodeId], instances: InstanceSpace, index: ConflictIndex) -> None:
+        self.instances = instances
         self.index = index
-        nothing: Deps = (NO_SLOT,) * grid.n
-        self.executed: dict[NodeId, Deps] = dict.fromkeys(others, nothing)
-        """What each other replica has executed, durably; never goes down."""
-        self._forgotten: dict[NodeId, list[Slot]] = {node: [NO_SLOT] * grid.n for node in others}
-        self._settled: dict[NodeId, Deps] = dict.fromkeys(others, nothing)
-        self._promised: dict[NodeId, Deps] = dict.fromkeys(others, nothing)
-        self.own_executed: Deps = grid.executed
-        """What this replica may say that it has executed: the decisions that led to it are on its disk, so a restart
-        executes them again before it answers anybody."""
-        self.own_promised: Deps = tuple(index.promised)
-        """The promise that is durable."""
+        empty: Deps = (NO_SLOT,) * instances.n
+        self.executed: dict[NodeId, Deps] = dict.fromkeys(peers, empty)
+        """Each peer's durable executed vector. It never decreases."""
+        self._compacted: dict[NodeId, list[Slot]] = {node: [NO_SLOT] * instances.n for node in peers}
+        self._settled: dict[NodeId, Deps] = dict.fromkeys(peers, empty)
+        self._promised: dict[NodeId, Deps] = dict.fromkeys(peers, empty)
+        self.durable_executed: Deps = instances.executed
+        """The executed vector that this replica may announce. Its commits are durable, so a restart replays them."""
+        self.durable_promised: Deps = tuple(index.promised)
+        """The latest durable dependency promise."""
         self._pending_executed: tuple[int, Deps] | None = None
         self._pending_promised: tuple[int, Deps] | None = None
 
-    def hear(self, heartbeat: Heartbeat) -> None:
-        """Another replica has spoken."""
-        for known, heard in (
+    def on_heartbeat(self, heartbeat: Heartbeat) -> None:
+        """Merge the vectors from a peer's heartbeat."""
+        for peer_vectors, reported in (
             (self.executed, heartbeat.executed),
             (self._settled, heartbeat.settled),
             (self._promised, heartbeat.promised),
         ):
-            known[heartbeat.sender] = tuple(map(max, known[heartbeat.sender], heard))
-        for column, highest in zip(self.grid.columns, heartbeat.highest, strict=True):
-            column.top = max(column.top, highest)
+            peer_vectors[heartbeat.sender] = tuple(map(max, peer_vectors[heartbeat.sender], reported))
+        for log, highest in zip(self.instances.logs, heartbeat.highest, strict=True):
+            log.highest = max(log.highest, highest)
 
-    def note_durable(self, persisted: int, gate: int) -> None:
-        """What has reached the disk may be told. `gate`: the write that holds what there is now."""
-        if self._pending_promised is not None and self._pending_promised[0] <= persisted:
-            self.own_promised = self._pending_promised[1]
+    def update_durable(self, durable_write_no: int, write_no: int) -> None:
+        """Publish the vectors that have become durable, and stage the current one to wait for `write_no`."""
+        if self._pending_promised is not None and self._pending_promised[0] <= durable_write_no:
+            self.durable_promised = self._pending_promised[1]
             self._pending_promised = None
-        if self._pending_executed is not None and self._pending_executed[0] <= persisted:
-            self.own_executed = self._pending_executed[1]
+        if self._pending_executed is not None and self._pending_executed[0] <= durable_write_no:
+            self.durable_executed = self._pending_executed[1]
             self._pending_executed = None
-        if self._pending_executed is None and self.grid.executed != self.own_executed:
-            self._pending_executed = gate, self.grid.executed
+        if self._pending_executed is None and self.instances.executed != self.durable_executed:
+            self._pending_executed = write_no, self.instances.executed
 
     def next_promise(self) -> Deps | None:
-        """Settle what all have executed. Returns what this replica may promise beyond what it has; None: nothing."""
+        """Advance the settled vector and return a higher dependency promise, or None if none is possible."""
         index = self.index
-        index.settle(_least(self.executed, self.own_executed))
-        goal = _least(self._settled, tuple(index.settled))
+        index.settle(_elementwise_min(self.executed, self.durable_executed))
+        target = _elementwise_min(self._settled, tuple(index.settled))
         if self._pending_promised is not None or all(
-            wanted <= promised for wanted, promised in zip(goal, index.promised, strict=True)
+            target_slot <= promised for target_slot, promised in zip(target, index.promised, strict=True)
         ):
             return None
-        # Instances that may not be executed everywhere: whoever votes for them unchanged must not have promised more.
-        limit = list(goal)
-        for column, settled in zip(self.grid.columns, _least(self.executed, self.own_executed), strict=True):
-            for slot in range(settled + 1, column.top + 1):
-                instance = column.cells.get(slot)
+        # The promise must not exceed the initial deps of an instance that some replica may not have executed.
+        limit = list(target)
+        for log, settled in zip(
+            self.instances.logs, _elementwise_min(self.executed, self.durable_executed), strict=True
+        ):
+            for slot in range(settled + 1, log.highest + 1):
+                instance = log.entries.get(slot)
                 if instance is not None and instance.init_deps is not None:
                     limit = list(map(min, limit, instance.init_deps))
         promise = tuple(map(max, limit, index.promised))
         return None if promise == tuple(index.promised) else promise
 
-    def vow(self, promise: Deps, gate: int) -> None:
-        """The promise counts from now on, and may be told once write `gate` is durable."""
+    def record_promise(self, promise: Deps, write_no: int) -> None:
+        """Enforce a dependency promise immediately, and announce it once `write_no` is durable."""
         self.index.promise(promise)
-        self._pending_promised = gate, promise
+        self._pending_promised = write_no, promise
 
-    def lower(self) -> None:
-        """Let the index forget what all have promised, as far as it is executed here for good."""
-        least = _least(self._promised, self.own_promised)
-        self.index.lower(map(min, least, self.own_executed))
+    def advance_floor(self) -> None:
+        """Advance the index floor to the slots that all replicas have promised and this one has durably executed."""
+        minimum = _elementwise_min(self._promised, self.durable_promised)
+        self.index.advance_floor(map(min, minimum, self.durable_executed))
 
     @property
-    def shared(self) -> Deps:
-        """Per column, up to where a majority of the replicas has executed everything, durably."""
-        vectors = [*self.executed.values(), self.own_executed]
+    def quorum_executed(self) -> Deps:
+        """The prefix of each instance log that a majority has durably executed."""
+        vectors = [*self.executed.values(), self.durable_executed]
         quorum = len(vectors) // 2 + 1
-        return tuple(sorted(column, reverse=True)[quorum - 1] for column in zip(*vectors, strict=True))
+        return tuple(sorted(slots, reverse=True)[quorum - 1] for slots in zip(*vectors, strict=True))
 
-    def has_executed_all(self, goal: Deps) -> bool:
-        """Whether every replica has told, and this one knows durably, that it has executed everything up to `goal`."""
-        least = _least(self.executed, self.own_executed)
-        return all(have >= wanted for have, wanted in zip(least, goal, strict=True))
+    def has_executed_all(self, target: Deps) -> bool:
+        """Return whether all replicas have durably executed everything up to `target`."""
+        minimum = _elementwise_min(self.executed, self.durable_executed)
+        return all(slot >= target_slot for slot, target_slot in zip(minimum, target, strict=True))
 
     def lag(self, connected: frozenset[NodeId]) -> int:
-        """How many instances this replica is behind the connected ones."""
-        highest = list(self.grid.executed)
+        """Return the number of instances by which this replica trails its connected peers."""
+        highest = list(self.instances.executed)
         for node in sorted(connected & self.executed.keys()):
             highest = list(map(max, highest, self.executed[node]))
-        return sum(highest) - sum(self.grid.executed)
+        return sum(highest) - sum(self.instances.executed)
 
-    def who_has(self, replica: int, slot: int, connected: frozenset[NodeId]) -> NodeId | None:
-        """A connected replica that has executed an instance: one that can still tell it, if there is any, and the one
-        that is furthest in its column."""
-        able = [node for node, executed in self.executed.items() if node in connected and executed[replica] >= slot]
+    def select_source(self, replica: int, slot: int, connected: frozenset[NodeId]) -> NodeId | None:
+        """Return a connected peer that has executed the instance, or None.
+
+        Peers that have not compacted the instance are preferred, and then the one that is furthest ahead.
+        """
+        candidates = [
+            node for node, executed in self.executed.items() if node in connected and executed[replica] >= slot
+        ]
         return max(
-            able,
-            key=lambda node: (self.can_tell(node, replica, slot), self.executed[node][replica], node),
+            candidates,
+            key=lambda node: (self.can_serve(node, replica, slot), self.executed[node][replica], node),
             default=None,
         )
 
-    def can_tell(self, node: NodeId, replica: int, slot: int) -> bool:
-        """Whether `node` has not said that it has forgotten the instance, or a later one of that column."""
-        return slot > self._forgotten[node][replica]
+    def can_serve(self, node: NodeId, replica: int, slot: int) -> bool:
+        """Return whether `node` may still have the instance, based on the compactions that it has reported."""
+        return slot > self._compacted[node][replica]
 
-    def on_forgotten(self, node: NodeId, replica: int, slot: int) -> None:
-        """`node` has executed and forgotten this instance, and those before it: they are forgotten in their order."""
-        self._forgotten[node][replica] = max(self._forgotten[node][replica], slot)
+    def on_compacted(self, node: NodeId, replica: int, slot: int) -> None:
+        """Record that `node` has compacted this instance, and therefore all earlier ones in the same log."""
+        self._compacted[node][replica] = max(self._compacted[node][replica], slot)
 
 
-def _least(heard: Mapping[NodeId, Deps], own: Deps) -> Deps:
-    least = own
-    for vector in heard.values():
-        least = tuple(map(min, least, vector))
-    return least
+def _elementwise_min(reported: Mapping[NodeId, Deps], local: Deps) -> Deps:
+    minimum = local
+    for vector in reported.values():
+        minimum = tuple(map(min, minimum, vector))
+    return minimum

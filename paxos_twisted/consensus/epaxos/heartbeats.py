@@ -1,132 +1,134 @@
-"""Replicas tell each other how far they are. So each one learns whether it has caught up, and what it may forget."""
+"""EPaxos heartbeats, from which a replica learns whether it has caught up and what it can compact."""
 
 from typing import TYPE_CHECKING
 
 from paxos_twisted.common.limits import EPAXOS_KEYS_MAX
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.epaxos.corruption_recovery import Silence
-from paxos_twisted.consensus.epaxos.messages import CensusReply, Deps, Heartbeat, HeartbeatReply
-from paxos_twisted.consensus.records import Vowed
+from paxos_twisted.consensus.epaxos.corruption_recovery import RecoveringState
+from paxos_twisted.consensus.epaxos.messages import Deps, Heartbeat, HeartbeatReply, HighestInstanceReply
+from paxos_twisted.consensus.records import DepsPromiseRecord
 
 if TYPE_CHECKING:
     from paxos_twisted.consensus.epaxos.replica import EPaxos
 
-BEHIND = 256
-"""A replica that lags by more executed instances than this does not serve clients yet."""
+SERVING_LAG_MAX = 256
+"""Maximum lag, in executed instances, at which a replica starts to serve clients."""
 
 SWEEP_KEYS = 4096
-"""Keys of the conflict index that are looked at in one heartbeat's time."""
+"""Number of conflict index keys scanned per heartbeat interval."""
 
 
-class Heartbeats:
-    """The part of one replica that sends and answers heartbeats."""
+class HeartbeatManager:
+    """The component that sends and handles heartbeats."""
 
     def __init__(self, replica: "EPaxos") -> None:
         self.replica = replica
-        self.voice = replica.voice
+        self.outbox = replica.epaxos_outbox
         self.gossip = replica.gossip
         self.is_caught_up = replica.n == 1
-        self.heard: set[NodeId] = set()
-        """Who has answered, since it was suspected last."""
-        self._told: set[NodeId] = set()  # who has said how far it is, since then
+        self.responsive_peers: set[NodeId] = set()
+        """Peers that have replied since they were last suspected."""
+        self._reporting_peers: set[NodeId] = set()  # Peers that have reported progress since they were last suspected.
 
-    def own(self) -> Heartbeat:
-        """How far this replica is."""
+    def make_heartbeat(self) -> Heartbeat:
+        """Build a heartbeat with this replica's progress vectors."""
         replica, gossip = self.replica, self.gossip
         return Heartbeat(
             replica.node,
             replica.now_ms,
-            gossip.own_executed,
+            gossip.durable_executed,
             tuple(replica.index.settled),
-            gossip.own_promised,
-            replica.grid.highest,
+            gossip.durable_promised,
+            replica.instances.highest,
             replica.disk_lag_ms,
         )
 
-    def beat(self) -> None:
-        """Tell the others how far we are, and draw conclusions from what they have told."""
+    def send_heartbeat(self) -> None:
+        """Garbage-collect the conflict index and broadcast a heartbeat."""
         replica, gossip, index = self.replica, self.gossip, self.replica.index
-        if replica.silence is not None:
-            self._try_to_speak(replica.silence)
+        if replica.recovering is not None:
+            self._try_to_resume(replica.recovering)
         elif replica.disk is not DiskState.FULL:
             promise = gossip.next_promise()
             if promise is not None:
-                self._vow(promise)
-        replica.journal.write_decisions()
-        gossip.note_durable(self.voice.persisted, self.voice.gate)
-        gossip.lower()
+                self._persist_promise(promise)
+        replica.journal.write_commits()
+        gossip.update_durable(self.outbox.durable_write_no, self.outbox.required_write_no)
+        gossip.advance_floor()
         index.sweep(SWEEP_KEYS)
         if len(index) > EPAXOS_KEYS_MAX:
-            index.drop_all(replica.grid.executed)
-        self.voice.send(replica.others, self.own())
-        self._see_if_caught_up()
+            index.start_eviction(replica.instances.executed)
+        self.outbox.send(replica.peers, self.make_heartbeat())
+        self._update_caught_up()
 
-    def _vow(self, promise: Deps) -> None:
-        self.voice.persist(Vowed(self.replica.journal.position, promise))
-        self.gossip.vow(promise, self.voice.gate)
+    def _persist_promise(self, promise: Deps) -> None:
+        self.outbox.persist(DepsPromiseRecord(self.replica.journal.position, promise))
+        self.gossip.record_promise(promise, self.outbox.required_write_no)
 
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
-        """Another replica tells how far it is."""
+        """Record a peer's progress and reply."""
         replica = self.replica
         vectors = (heartbeat.executed, heartbeat.settled, heartbeat.promised, heartbeat.highest)
         if any(len(vector) != replica.n for vector in vectors):
             return
-        self.gossip.hear(heartbeat)
+        self.gossip.on_heartbeat(heartbeat)
         if heartbeat.sender not in replica.failure_detector.suspected:
-            self._told.add(heartbeat.sender)
-        replica.owner.begin_above(heartbeat.highest[replica.me])
+            self._reporting_peers.add(heartbeat.sender)
+        replica.command_leader.advance_past(heartbeat.highest[replica.replica_index])
         replica.peer_lag_ms[heartbeat.sender] = heartbeat.lag_ms
-        self.voice.send((heartbeat.sender,), HeartbeatReply(replica.node, heartbeat.stamp))
+        self.outbox.send((heartbeat.sender,), HeartbeatReply(replica.node, heartbeat.stamp))
 
     def on_reply(self, reply: HeartbeatReply) -> None:
-        """Another replica has heard this one."""
+        """Record a peer's liveness and round-trip time."""
         replica = self.replica
-        replica.watch.on_trip(reply.sender, replica.now_ms - reply.stamp)
-        replica.on_sign_of_life(reply.sender)
-        self._see_if_caught_up()  # not only with the next heartbeat: when an epoch begins, clients wait for this
+        replica.overdue.record_rtt(reply.sender, replica.now_ms - reply.stamp)
+        replica.on_peer_alive(reply.sender)
+        self._update_caught_up()  # Check immediately, because clients are waiting when an epoch starts.
         replica.check_serving()
 
     def on_suspected(self, node: NodeId) -> None:
-        """What `node` has said counts no more."""
-        self.heard.discard(node)
-        self._told.discard(node)
+        """Stop counting a suspected peer toward the quorum."""
+        self.responsive_peers.discard(node)
+        self._reporting_peers.discard(node)
         if not self.has_majority():
-            self.is_caught_up = False  # who knows what they do meanwhile
+            self.is_caught_up = False  # The majority may make progress without this replica.
 
-    # Has this replica caught up?
+    # Readiness
 
     def has_majority(self) -> bool:
-        """Whether a majority, this replica included, is connected and has answered."""
+        """Return whether a majority, including this replica, is unsuspected and has replied."""
         replica = self.replica
-        return len((replica.failure_detector.connected() & self.heard) | {replica.node}) >= replica.quorum_size
+        return (
+            len((replica.failure_detector.connected() & self.responsive_peers) | {replica.node}) >= replica.quorum_size
+        )
 
-    def _see_if_caught_up(self) -> None:
+    def _update_caught_up(self) -> None:
         if not self.is_caught_up and self.has_majority():
-            self.is_caught_up = self.gossip.lag(self.replica.failure_detector.connected()) <= BEHIND
+            self.is_caught_up = self.gossip.lag(self.replica.failure_detector.connected()) <= SERVING_LAG_MAX
 
-    def look_where_others_are(self) -> None:
-        """See whether this replica has what the others have told of."""
+    def update_readiness(self) -> None:
+        """Compare this replica's progress with the progress reported by its peers."""
         replica = self.replica
-        told = [self.gossip.executed[node] for node in replica.others if node in self._told]
-        replica.readiness.look(replica.grid.executed, told, replica.quorum_size - 1, replica.now_ms)
+        peer_progress = [self.gossip.executed[node] for node in replica.peers if node in self._reporting_peers]
+        replica.readiness.update(replica.instances.executed, peer_progress, replica.quorum_size - 1, replica.now_ms)
 
-    # While it keeps silent
+    # Corruption recovery
 
-    def _try_to_speak(self, silence: Silence) -> None:
-        """End the silence, when all have executed whatever this replica may have been asked about."""
-        replica, goal = self.replica, silence.goal
-        if goal is None or not self.gossip.has_executed_all(goal) or replica.disk is DiskState.FULL:
-            self.voice.send(replica.others, silence.census)
+    def _try_to_resume(self, recovering: RecoveringState) -> None:
+        """Stop abstaining once all replicas have executed every instance that a lost vote could apply to."""
+        replica, target = self.replica, recovering.target
+        if target is None or not self.gossip.has_executed_all(target) or replica.disk is DiskState.FULL:
+            self.outbox.send(replica.peers, recovering.query)
             return
-        replica.silence = None
-        self.voice.is_silent = False
-        self._vow(goal)
-        self.voice.out.is_snapshot_stale = True  # with a new one the unreadable records can go
+        replica.recovering = None
+        self.outbox.is_abstaining = False
+        self._persist_promise(target)
+        self.outbox.output.is_snapshot_stale = True  # A new snapshot allows the corrupt records to be deleted.
 
-    def on_census_reply(self, reply: CensusReply) -> None:
-        """Another replica tells of which instances it has heard."""
+    def on_highest_instance_reply(self, reply: HighestInstanceReply) -> None:
+        """Record the highest slots known to a peer."""
         replica = self.replica
-        if replica.silence is not None and len(reply.highest) == replica.n and replica.silence.on_reply(reply):
-            replica.owner.begin_above(reply.highest[replica.me])
-            replica.on_sign_of_life(reply.sender)
+        if replica.recovering is not None and len(reply.highest) == replica.n and replica.recovering.on_reply(reply):
+            replica.command_leader.advance_past(reply.highest[replica.replica_index])
+            replica.on_peer_alive(reply.sender)

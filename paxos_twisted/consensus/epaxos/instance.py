@@ -1,21 +1,21 @@
-"""One replica's knowledge of the instances: a grid of columns, one column a replica. [EP 4.1; rule 57]"""
+"""The instance space: one log of instances for each replica [EP 4.1; rule 57]."""
 
 from collections.abc import Iterator
 from typing import Final
 
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.consensus.epaxos.interference import NOTHING, Access
+from paxos_twisted.consensus.epaxos.interference import EMPTY_ACCESS, AccessSet
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED, NONE, PREACCEPTED, Deps
 from paxos_twisted.protocol.command import NOOP
 
 InstanceId = tuple[int, Slot]
-"""(replica, slot): a cell of the grid."""
+"""An instance's `(replica index, slot)`."""
 
 NO_BODY: Final = b""
 
 
 class Instance:
-    """What this replica knows of one instance. The owner starts it in ballot 0."""
+    """The local state of one instance, which its command leader starts in ballot 0."""
 
     __slots__ = (
         "access",
@@ -25,67 +25,69 @@ class Instance:
         "commit_ms",
         "count",
         "deps",
+        "first_seen_ms",
+        "first_write_position",
         "init_deps",
         "init_seq",
         "is_body_written",
-        "is_deciding",
+        "is_commit_pending",
         "is_noop",
-        "known_ms",
         "replica",
         "seq",
         "slot",
         "status",
         "vbal",
-        "written_at",
     )  # fmt: skip
 
     def __init__(self, replica: int, slot: Slot) -> None:
         self.replica = replica
         self.slot = slot
         self.status = NONE
-        """none < preaccepted < accepted < committed < executed; never falls."""
+        """One of `NONE < PREACCEPTED < ACCEPTED < COMMITTED < EXECUTED`. It never decreases."""
         self.bal = 0
-        """The highest ballot joined; never falls. It says nothing about values …"""
+        """The highest ballot joined. It never decreases and must not be used to compare votes."""
         self.vbal = 0
-        """… for this is the ballot in which (body, deps, seq) was accepted. [Sutra 2020; rule 79]"""
+        """The ballot in which `(body, deps, seq)` was accepted [Sutra 2020; rule 79]."""
         self.body = NO_BODY
-        """The commands of the owner, also when a no-op has taken their place; empty: they are not known here."""
+        """The proposed commands, even if a no-op has replaced them. Empty if they are unknown."""
         self.count = 0
         self.is_noop = False
-        """What was accepted, or is committed, is a no-op in place of the commands."""
+        """Whether the accepted or committed value is a no-op instead of the commands."""
         self.deps: Deps = ()
         self.seq = 0
         self.init_deps: Deps | None = None
-        """What the owner had sent, or a recovery has validated; None: not known here."""
+        """The dependencies that the command leader proposed or a recovery validated, or None if unknown."""
         self.init_seq = 0
-        self.access: Access = NOTHING
-        """What the commands touch."""
+        self.access: AccessSet = EMPTY_ACCESS
+        """The keys that the commands read and write."""
         self.blocked_on: InstanceId | None = None
-        """Committed, but some dependency of a dependency … is this instance, which is not."""
-        self.known_ms = 0
-        """Engine time at which it was first heard of, also as somebody's dependency."""
+        """The uncommitted transitive dependency that blocks execution, if any."""
+        self.first_seen_ms = 0
+        """The engine time at which this replica started to track the instance."""
         self.commit_ms = 0
-        self.is_deciding = False
-        """Our own instance has its fast quorum, and the record of that is on its way to the disk. Until it is there we
-        say nothing about the instance: a restart must not make us say that it was not committed."""
+        self.is_commit_pending = False
+        """Whether a local fast-path commit is waiting to become durable.
+
+        Until it is, the replica ignores requests about the instance, so that a restart cannot contradict a reply.
+        """
         self.is_body_written = False
-        """The commands stand in a record."""
-        self.written_at: Slot | None = None
-        """How far this replica had executed when it first wrote of this instance; None: nothing is written."""
+        """Whether the commands have been written to the log."""
+        self.first_write_position: Slot | None = None
+        """The execution position of the instance's first record, or None if it has no record."""
 
     @property
     def id(self) -> InstanceId:
-        """Its cell."""
+        """The `(replica, slot)` pair that identifies the instance."""
         return self.replica, self.slot
 
     @property
     def value(self) -> tuple[bytes, int]:
-        """What is accepted or committed: body and count."""
+        """The `(body, count)` that is accepted or committed."""
         return (NOOP, 1) if self.is_noop else (self.body, self.count)
 
     @property
     def is_committed(self) -> bool:
-        """Committed, or executed already."""
+        """Whether the instance is committed or executed."""
         return self.status >= COMMITTED
 
     def __repr__(self) -> str:
@@ -95,129 +97,129 @@ class Instance:
         )
 
 
-class Column:
-    """The instances of one owner."""
+class InstanceLog:
+    """The instances of one command leader."""
 
-    __slots__ = ("above", "cells", "executed", "top")
+    __slots__ = ("entries", "executed", "executed_above", "highest")
 
     def __init__(self) -> None:
-        self.cells: dict[Slot, Instance] = {}
-        """What is known. Of executed instances those that a durable snapshot covers are forgotten some day."""
-        self.top: Slot = NO_SLOT
-        """The highest slot that anybody here has heard of, also as a dependency."""
+        self.entries: dict[Slot, Instance] = {}
+        """Instances by slot. Executed ones are eventually compacted once a durable snapshot covers them."""
+        self.highest: Slot = NO_SLOT
+        """The highest slot seen, including slots seen only as dependencies."""
         self.executed: Slot = NO_SLOT
-        """Every slot up to here is executed; never goes down."""
-        self.above: set[Slot] = set()
-        """Executed slots above a hole: what interferes with nothing does not wait for it."""
+        """The end of the contiguous executed prefix. It never decreases."""
+        self.executed_above: set[Slot] = set()
+        """Executed slots after a gap. Non-interfering instances can execute out of order."""
 
     def is_executed(self, slot: Slot) -> bool:
-        """Whether the effect of a slot is in the state."""
-        return slot <= self.executed or slot in self.above
+        """Return whether `slot` has been executed."""
+        return slot <= self.executed or slot in self.executed_above
 
     def mark_executed(self, slot: Slot) -> None:
-        """The effect of a slot is in the state now."""
+        """Mark `slot` as executed and extend the executed prefix if possible."""
         if slot != self.executed + 1:
-            self.above.add(slot)
+            self.executed_above.add(slot)
             return
         self.executed = slot
-        while self.executed + 1 in self.above:
+        while self.executed + 1 in self.executed_above:
             self.executed += 1
-            self.above.discard(self.executed)
+            self.executed_above.discard(self.executed)
 
-    def is_forgotten(self, slot: Slot) -> bool:
-        """Whether all that is known of a slot is that it is executed."""
-        return self.is_executed(slot) and slot not in self.cells
-
-
-CHECKED_BELOW = 16
-"""Executed instances of a column that are checked again and again."""
+    def is_compacted(self, slot: Slot) -> bool:
+        """Return whether `slot` has been executed and its instance discarded."""
+        return self.is_executed(slot) and slot not in self.entries
 
 
-class Grid:
-    """All columns.
+INVARIANT_LOOKBACK = 16
+"""Number of executed instances per log that `check_invariants` rechecks."""
+
+
+class InstanceSpace:
+    """The instance logs of all replicas.
 
     Args:
-        n: number of replicas.
+        n: The number of replicas.
     """
 
     def __init__(self, n: int) -> None:
         self.n = n
-        self.columns = [Column() for _ in range(n)]
+        self.logs = [InstanceLog() for _ in range(n)]
 
     def get(self, replica: int, slot: Slot) -> Instance | None:
-        """The instance, if anything is known of it and it is not forgotten."""
-        return self.columns[replica].cells.get(slot)
+        """Return the instance, or None if it is unknown or compacted."""
+        return self.logs[replica].entries.get(slot)
 
-    def at(self, replica: int, slot: Slot, now_ms: int) -> Instance:
-        """The instance; a new one when it was not known. The slot must not be a forgotten one."""
-        column = self.columns[replica]
-        instance = column.cells.get(slot)
+    def get_or_create(self, replica: int, slot: Slot, now_ms: int) -> Instance:
+        """Return the instance, creating it if necessary. The slot must not be compacted."""
+        log = self.logs[replica]
+        instance = log.entries.get(slot)
         if instance is None:
-            assert not column.is_executed(slot), f"instance {replica}.{slot} is forgotten"
-            instance = column.cells[slot] = Instance(replica, slot)
-            instance.known_ms = now_ms
-            column.top = max(column.top, slot)
+            assert not log.is_executed(slot), f"instance {replica}.{slot} is compacted"
+            instance = log.entries[slot] = Instance(replica, slot)
+            instance.first_seen_ms = now_ms
+            log.highest = max(log.highest, slot)
         return instance
 
     def is_executed(self, replica: int, slot: Slot) -> bool:
-        """Whether the effect of the instance is in the state."""
-        return self.columns[replica].is_executed(slot)
+        """Return whether the instance has been executed."""
+        return self.logs[replica].is_executed(slot)
 
     def is_committed(self, replica: int, slot: Slot) -> bool:
-        """Whether the instance is decided, as far as this replica knows."""
-        column = self.columns[replica]
-        if column.is_executed(slot):
+        """Return whether the instance is known to be committed."""
+        log = self.logs[replica]
+        if log.is_executed(slot):
             return True
-        instance = column.cells.get(slot)
+        instance = log.entries.get(slot)
         return instance is not None and instance.status >= COMMITTED
 
     @property
     def executed(self) -> Deps:
-        """Per column: everything up to here is executed."""
-        return tuple(column.executed for column in self.columns)
+        """The end of each log's executed prefix."""
+        return tuple(log.executed for log in self.logs)
 
     @property
     def highest(self) -> Deps:
-        """Per column: the highest slot heard of."""
-        return tuple(column.top for column in self.columns)
+        """The highest slot seen in each log."""
+        return tuple(log.highest for log in self.logs)
 
     def __iter__(self) -> Iterator[Instance]:
-        """All instances that are kept, column by column, by slot."""
-        for column in self.columns:
-            for slot in sorted(column.cells):
-                yield column.cells[slot]
+        """Iterate over the retained instances in `(replica, slot)` order."""
+        for log in self.logs:
+            for slot in sorted(log.entries):
+                yield log.entries[slot]
 
     def __len__(self) -> int:
-        """Number of instances that are kept."""
-        return sum(len(column.cells) for column in self.columns)
+        """Return the number of retained instances."""
+        return sum(len(log.entries) for log in self.logs)
 
     @property
-    def kept_executed(self) -> int:
-        """How many of them are executed. By counting columns, not instances."""
+    def retained_executed_count(self) -> int:
+        """The number of retained instances that are executed, computed without scanning the executed prefix."""
         return sum(
-            len(column.cells)
-            - sum(map(column.cells.__contains__, range(column.executed + 1, column.top + 1)))
-            + sum(map(column.cells.__contains__, column.above))
-            for column in self.columns
+            len(log.entries)
+            - sum(map(log.entries.__contains__, range(log.executed + 1, log.highest + 1)))
+            + sum(map(log.entries.__contains__, log.executed_above))
+            for log in self.logs
         )
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
-        for replica, column in enumerate(self.columns):
-            executed, above, cells = column.executed, column.above, column.cells
-            assert executed + 1 not in above
-            for slot in range(max(executed - CHECKED_BELOW, 0), column.top + 1):  # older ones do not change
-                instance = cells.get(slot)
+        """Assert that the state of each recent instance is consistent with its log."""
+        for replica, log in enumerate(self.logs):
+            executed, executed_above, entries = log.executed, log.executed_above, log.entries
+            assert executed + 1 not in executed_above
+            for slot in range(max(executed - INVARIANT_LOOKBACK, 0), log.highest + 1):  # Older instances do not change.
+                instance = entries.get(slot)
                 if instance is None:
                     continue
                 status, deps = instance.status, instance.deps
                 assert instance.slot == slot and instance.replica == replica
                 assert instance.vbal <= instance.bal or status >= COMMITTED
-                assert (status == EXECUTED) == (slot <= executed or slot in above)
+                assert (status == EXECUTED) == (slot <= executed or slot in executed_above)
                 if deps and status >= PREACCEPTED:
                     assert deps[replica] < slot
 
 
 def covers(deps: Deps, replica: int, slot: Slot) -> bool:
-    """Whether an instance is among these dependencies: a vector means all slots up to its numbers. [rule 61]"""
+    """Return whether `deps` includes the instance. Each entry includes all lower slots [rule 61]."""
     return slot <= deps[replica]

@@ -1,7 +1,7 @@
-"""What commands touch, and whether two instances interfere. [EP 4.1; rule 60]
+"""Access sets and the interference relation between instances [EP 4.1; rule 60].
 
-Interference is symmetric, and rather too large than too small: the same key and at least one write, the same client, or
-anything and a barrier. A batch touches what any of its commands touches.
+Interference is symmetric and conservative. Two commands interfere if they share a key that either one writes, if they
+come from the same client, or if either is a barrier. A batch accesses the union of its commands' keys.
 """
 
 from collections.abc import Callable, Sequence
@@ -9,34 +9,34 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.protocol.command import Command, Own, Series, array_of, request_type
+from paxos_twisted.protocol.command import Command, InternalCommand, OpBatch, make_request_type, wrap_in_array
 from paxos_twisted.statemachine.application import Application, Footprint
 
 Key = Any
-"""Of an application: whatever `Application.footprint` says. Of a client: (id,), so that no two of them meet."""
+"""A key from `Application.footprint`, or `(client_id,)` for a session. The tuple keeps the two kinds distinct."""
 
 
-class Access(msgspec.Struct, frozen=True, gc=False):
-    """What an instance touches."""
+class AccessSet(msgspec.Struct, frozen=True, gc=False):
+    """The keys that an instance reads and writes."""
 
     reads: frozenset[Key] = frozenset()
-    """Keys that are read and not written."""
+    """Keys that are read but not written."""
     writes: frozenset[Key] = frozenset()
-    """Keys that are written; the clients of its commands are among them."""
+    """Keys that are written, including the session keys of the commands' clients."""
     reads_all: bool = False
-    """Reads every key of the application."""
+    """Whether the instance reads every application key."""
     writes_all: bool = False
-    """Touches everything: it interferes with every instance, whatever that one does."""
-    writes_some: bool = False
-    """Writes a key of the application (and not only its sessions)."""
+    """Whether the instance interferes with every instance other than a no-op."""
+    writes_any: bool = False
+    """Whether the instance writes an application key, as opposed to only session keys."""
 
-    def interferes(self, other: "Access") -> bool:
-        """Whether the order of the two matters."""
-        if self.is_nothing or other.is_nothing:
+    def interferes(self, other: "AccessSet") -> bool:
+        """Return whether the execution order of the two instances matters."""
+        if self.is_empty or other.is_empty:
             return False
         if self.writes_all or other.writes_all:
             return True
-        if (self.reads_all and other.writes_some) or (other.reads_all and self.writes_some):
+        if (self.reads_all and other.writes_any) or (other.reads_all and self.writes_any):
             return True
         return not (
             self.writes.isdisjoint(other.writes)
@@ -45,75 +45,83 @@ class Access(msgspec.Struct, frozen=True, gc=False):
         )
 
     @property
-    def is_nothing(self) -> bool:
-        """A no-op: its place in the order does not matter to anybody."""
+    def is_empty(self) -> bool:
+        """Whether nothing is accessed, as with a no-op."""
         return not (self.reads or self.writes or self.reads_all or self.writes_all)
 
     @property
     def keys(self) -> frozenset[Key]:
-        """All keys that are named."""
+        """All explicitly listed keys."""
         return self.reads | self.writes
 
 
-NOTHING: Final = Access()
-EVERYTHING: Final = Access(writes_all=True, writes_some=True)
+EMPTY_ACCESS: Final = AccessSet()
+FULL_ACCESS: Final = AccessSet(writes_all=True, writes_any=True)
 
-Footprints = Callable[[bytes, int], "list[Access]"]
-"""(body, count) -> what each command touches. Raises msgspec.DecodeError for a body that does not hold just `count`
-commands of the application."""
+FootprintDecoder = Callable[[bytes, int], list[AccessSet]]
+"""A function from `(body, count)` to the access set of each command.
+
+It raises `msgspec.DecodeError` unless the body contains exactly `count` valid commands.
+"""
 
 
-def footprints_of(application: Application) -> Footprints:
-    """Return how commands of this application are looked at."""
-    command_type = request_type(application.op_type, application.series_type)
-    decoder: msgspec.msgpack.Decoder[list[Command[Any] | Series[Any] | Own | None]] = msgspec.msgpack.Decoder(
-        list[command_type | Own | None]  # type: ignore[valid-type]
+def make_footprint_decoder(application: Application) -> FootprintDecoder:
+    """Build a function that decodes the access sets of an application's commands."""
+    command_type = make_request_type(application.op_type, application.op_batch_type)
+    decoder: msgspec.msgpack.Decoder[list[Command[Any] | OpBatch[Any] | InternalCommand | None]] = (
+        msgspec.msgpack.Decoder(
+            list[command_type | InternalCommand | None]  # type: ignore[valid-type]
+        )
     )
     decode = decoder.decode
 
-    def access(command: Command[Any] | Series[Any] | Own) -> Access:
+    def command_access(command: Command[Any] | OpBatch[Any] | InternalCommand) -> AccessSet:
         try:
             if isinstance(command, Command):
-                return _access(command.client, application.footprint(command.op))
-            if isinstance(command, Series):
-                footprints = application.footprints_of_series(command.ops)
-                return joined([_access(command.client, footprint) for footprint in footprints])
+                return _to_access_set(command.client, application.footprint(command.op))
+            if isinstance(command, OpBatch):
+                footprints = application.batch_footprints(command.ops)
+                return merge_accesses([_to_access_set(command.client, footprint) for footprint in footprints])
         except Exception:
-            return EVERYTHING  # it will fail at all replicas, and there in one order, too
-        return EVERYTHING
+            return FULL_ACCESS  # Make all replicas run the failing command in the same order.
+        return FULL_ACCESS
 
-    def look(body: bytes, count: int) -> list[Access]:
-        return [NOTHING if command is None else access(command) for command in decode(array_of(body, count))]
+    def decode_footprints(body: bytes, count: int) -> list[AccessSet]:
+        return [
+            EMPTY_ACCESS if command is None else command_access(command)
+            for command in decode(wrap_in_array(body, count))
+        ]
 
-    return look
+    return decode_footprints
 
 
-def _access(client: int, footprint: Footprint) -> Access:
-    me = (client,)
+def _to_access_set(client: int, footprint: Footprint) -> AccessSet:
+    client_key = (client,)
     if footprint.everything:
         if footprint.writes:
-            return EVERYTHING
-        return Access(writes=frozenset((me,)), reads_all=True)
+            return FULL_ACCESS
+        return AccessSet(writes=frozenset((client_key,)), reads_all=True)
     if footprint.writes:
-        return Access(writes=frozenset((me, *footprint.keys)), writes_some=bool(footprint.keys))
-    return Access(reads=frozenset(footprint.keys), writes=frozenset((me,)))
+        return AccessSet(writes=frozenset((client_key, *footprint.keys)), writes_any=bool(footprint.keys))
+    return AccessSet(reads=frozenset(footprint.keys), writes=frozenset((client_key,)))
 
 
-def joined(accesses: Sequence[Access]) -> Access:
-    """What a batch of commands touches."""
-    accesses = [access for access in accesses if access is not NOTHING]  # behind a series there are thousands
+def merge_accesses(accesses: Sequence[AccessSet]) -> AccessSet:
+    """Return the union of the access sets."""
+    # An OpBatch can be padded with thousands of no-ops.
+    accesses = [access for access in accesses if access is not EMPTY_ACCESS]
     if not accesses:
-        return NOTHING
+        return EMPTY_ACCESS
     if len(accesses) == 1:
         return accesses[0]
     if any(access.writes_all for access in accesses):
-        return EVERYTHING
+        return FULL_ACCESS
     writes = frozenset().union(*(access.writes for access in accesses))
     reads = frozenset().union(*(access.reads for access in accesses)) - writes
-    return Access(
+    return AccessSet(
         reads,
         writes,
         any(access.reads_all for access in accesses),
         False,
-        any(access.writes_some for access in accesses),
+        any(access.writes_any for access in accesses),
     )

@@ -1,5 +1,4 @@
-"""The log of a replica: what it has answered, what is decided, and what may be forgotten.
-[rules 66, 76]"""
+"""Persistence and compaction of an EPaxos replica's votes and commits [rules 66, 76]."""
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import Slot
@@ -7,53 +6,57 @@ from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import Instance
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, Deps
-from paxos_twisted.consensus.epaxos.outbox import Voice
-from paxos_twisted.consensus.epaxos.snapshot_state import Executed, executed_of
-from paxos_twisted.consensus.records import Cell, Decisions, Truncated, Vowed
+from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
+from paxos_twisted.consensus.epaxos.snapshot_state import ExecutedSet, get_executed_set
+from paxos_twisted.consensus.records import CommitBatchRecord, DepsPromiseRecord, InstanceRecord, TruncationRecord
 
 
 class Journal:
-    """Writes the records of one replica.
+    """Writer of an EPaxos replica's log records.
 
     Args:
-        position: where the snapshot stands that the replica starts from.
-        covered: what was executed there.
+        acceptor: The acceptor whose state is persisted.
+        gossip: The peers' execution progress.
+        outbox: The destination for records.
+        position: The position of the snapshot that the replica starts from.
+        snapshot_executed: The instances that the snapshot covers.
+        limits: Limits on the instances retained after compaction.
     """
 
     def __init__(
         self,
         acceptor: Acceptor,
         gossip: Gossip,
-        voice: Voice,
+        outbox: EPaxosOutbox,
         position: Slot,
-        covered: Executed,
+        snapshot_executed: ExecutedSet,
         limits: Limits,
     ) -> None:
         self.position = position
-        """Commands given out so far, less one. It says how much, not what: the order differs between replicas."""
+        """The number of executed commands minus one. It does not identify them, since replicas differ in order."""
         self._acceptor = acceptor
         self._gossip = gossip
-        self._voice = voice
-        self._covered = covered
+        self._outbox = outbox
+        self._snapshot_executed = snapshot_executed
         self._limits = limits
-        self._parts: dict[Slot, Executed] = {}  # position -> executed set of a snapshot in the making
-        self._decided: list[Instance] = []  # committed, and not yet in a record
+        self._pending_snapshots: dict[Slot, ExecutedSet] = {}  # Keyed by position.
+        self._unwritten_commits: list[Instance] = []
 
-    def write_changed(self) -> None:
-        """Write down the votes that are new."""
-        for instance in self._acceptor.changed:
+    def write_dirty(self) -> None:
+        """Write every instance that has unwritten changes."""
+        for instance in self._acceptor.dirty:
             self.write(instance)
-        self._acceptor.changed.clear()
+        self._acceptor.dirty.clear()
 
     def write(self, instance: Instance, status: int | None = None) -> None:
-        """Write down what is known of an instance; its commands only the first time. `status`: instead of its own."""
-        is_first = instance.written_at is None
+        """Write an instance's state, optionally overriding its `status`. The commands are written only once."""
+        is_first = instance.first_write_position is None
         if is_first:
-            instance.written_at = self.position
+            instance.first_write_position = self.position
         body = instance.body if is_first or not instance.is_body_written else None
         instance.is_body_written = bool(instance.body)
-        self._voice.persist(
-            Cell(
+        self._outbox.persist(
+            InstanceRecord(
                 self.position,
                 instance.replica,
                 instance.slot,
@@ -71,88 +74,99 @@ class Journal:
         )
 
     def on_decided(self, instance: Instance) -> None:
-        """It is committed, which is to be written some time."""
-        self._decided.append(instance)
+        """Queue a commit for the next `write_commits`."""
+        self._unwritten_commits.append(instance)
 
-    def write_decisions(self) -> None:
-        """Decisions since the last write: the commands of those that were never written, and a line for each other."""
-        if not self._decided:
+    def write_commits(self) -> None:
+        """Write the queued commits, using one compact record for those whose commands are already in the log."""
+        if not self._unwritten_commits:
             return
-        lines = []
-        for instance in self._decided:
-            if instance.is_body_written or (instance.is_noop and instance.written_at is not None):
-                lines.append((instance.replica, instance.slot, instance.seq, instance.is_noop, instance.deps))
+        commits = []
+        for instance in self._unwritten_commits:
+            if instance.is_body_written or (instance.is_noop and instance.first_write_position is not None):
+                commits.append((instance.replica, instance.slot, instance.seq, instance.is_noop, instance.deps))
             else:
                 self.write(instance, COMMITTED)
-        self._decided.clear()
-        if lines:
-            self._voice.persist(Decisions(self.position, tuple(lines)))
+        self._unwritten_commits.clear()
+        if commits:
+            self._outbox.persist(CommitBatchRecord(self.position, tuple(commits)))
 
     # Snapshots
 
     def begin_snapshot(self) -> None:
-        """A snapshot of the state at `position` is in the making."""
-        self._parts[self.position] = executed_of(self._acceptor.grid)
+        """Record the executed set for a snapshot that starts at the current position."""
+        self._pending_snapshots[self.position] = get_executed_set(self._acceptor.instances)
 
     def on_snapshot(self, slot: Slot) -> None:
-        """It is durable: forget what it covers and nobody is likely to need."""
-        covered = self._parts.pop(slot, None)
-        for position in [position for position in self._parts if position < slot]:
-            del self._parts[position]
-        if covered is not None:
-            self._covered = covered
-            self._forget_executed()
+        """Compact instances and records now that the snapshot at `slot` is durable."""
+        snapshot_executed = self._pending_snapshots.pop(slot, None)
+        for position in [position for position in self._pending_snapshots if position < slot]:
+            del self._pending_snapshots[position]
+        if snapshot_executed is not None:
+            self._snapshot_executed = snapshot_executed
+            self._compact_instances()
             self._truncate(slot)
 
-    def on_installed(self, slot: Slot, covered: Executed) -> None:
-        """The snapshot of a peer is durable here."""
-        self._covered = covered
-        self._parts.clear()
+    def on_installed(self, slot: Slot, snapshot_executed: ExecutedSet) -> None:
+        """Compact the log now that a peer's snapshot is durable."""
+        self._snapshot_executed = snapshot_executed
+        self._pending_snapshots.clear()
         self._truncate(slot)
 
-    def on_taken_over(self) -> None:
-        """The state is that of a peer's snapshot now: decisions that are in it need not be written."""
-        grid = self._acceptor.grid
-        self._decided = [instance for instance in self._decided if not grid.is_executed(*instance.id)]
+    def drop_executed_commits(self) -> None:
+        """Discard queued commits that an installed snapshot already covers."""
+        instances = self._acceptor.instances
+        self._unwritten_commits = [
+            instance for instance in self._unwritten_commits if not instances.is_executed(*instance.id)
+        ]
 
     def has_snapshot_for(self, executed: Deps) -> bool:
-        """Whether the durable snapshot has everything that a peer has executed."""
-        return all(have >= wanted for have, wanted in zip(self._covered.prefix, executed, strict=True))
+        """Return whether the durable snapshot covers everything that a peer has `executed`."""
+        return all(slot >= peer_slot for slot, peer_slot in zip(self._snapshot_executed.prefix, executed, strict=True))
 
-    def _forget_executed(self) -> None:
-        """Forget executed instances that the durable snapshot covers: those that all have executed, at once; those that
-        a majority has executed, the oldest ones beyond a bound. Who needs them takes the snapshot. [rule 76]
+    def _compact_instances(self) -> None:
+        """Discard executed instances that the durable snapshot covers [rule 76].
 
-        Why a majority: 1. All nodes lose power. 2. Each has executed a last instance that no other has, and has a
-        snapshot with it. 3. Had they forgotten those, each would need a snapshot of another one, and none would do: it
-        lacks what was executed here. Nobody could go on.
+        Instances executed by all replicas are discarded immediately. Those executed by a majority are discarded, oldest
+        first, once they exceed the retention limits.
+
+        The majority requirement prevents a deadlock. After a cluster-wide power loss, each replica could have a
+        snapshot with an instance that no other replica has executed. If those instances were compacted, every replica
+        would need a peer's snapshot, but no such snapshot would cover its own executed set.
         """
-        bytes_kept = 0
+        retained_bytes = 0
         settled = self._acceptor.index.settled
-        for replica, (column, shared) in enumerate(zip(self._acceptor.grid.columns, self._gossip.shared, strict=True)):
-            kept = 0
-            for slot in sorted(column.cells, reverse=True):
-                if not column.is_executed(slot) or not self._covered.holds(replica, slot):
+        for replica, (log, quorum_executed) in enumerate(
+            zip(self._acceptor.instances.logs, self._gossip.quorum_executed, strict=True)
+        ):
+            retained_count = 0
+            for slot in sorted(log.entries, reverse=True):
+                if not log.is_executed(slot) or not self._snapshot_executed.contains(replica, slot):
                     continue
-                kept += 1
-                bytes_kept += len(column.cells[slot].body)
-                is_too_much = kept > self._limits.slots_kept or bytes_kept > self._limits.log_kept_bytes // 8
-                if slot <= settled[replica] or (slot <= shared and is_too_much):
-                    del column.cells[slot]
+                retained_count += 1
+                retained_bytes += len(log.entries[slot].body)
+                is_over_limit = (
+                    retained_count > self._limits.log_retention_slots
+                    or retained_bytes > self._limits.log_retention_bytes // 8
+                )
+                if slot <= settled[replica] or (slot <= quorum_executed and is_over_limit):
+                    del log.entries[slot]
 
     def _truncate(self, slot: Slot) -> None:
-        """Let the records go that were written before position `slot`, after repeating what they say of instances that
-        the snapshot does not cover, or that few have executed (see `_forget_executed`). Not while the replica keeps
-        silent: another start must find out that something is lost."""
-        if self._voice.is_silent:
+        """Delete the records written before position `slot`.
+
+        Instances that the snapshot does not cover, or that no majority has executed, are rewritten first. An abstaining
+        replica deletes nothing, because the next restart must still detect the corruption.
+        """
+        if self._outbox.is_abstaining:
             return
-        shared = self._gossip.shared
-        for instance in self._acceptor.grid:
-            if instance.written_at is None or instance.written_at >= slot:
+        quorum_executed = self._gossip.quorum_executed
+        for instance in self._acceptor.instances:
+            if instance.first_write_position is None or instance.first_write_position >= slot:
                 continue
-            if self._covered.holds(*instance.id) and instance.slot <= shared[instance.replica]:
+            if self._snapshot_executed.contains(*instance.id) and instance.slot <= quorum_executed[instance.replica]:
                 continue
-            instance.written_at = None
+            instance.first_write_position = None
             self.write(instance)
-        self._voice.persist(Vowed(self.position, tuple(self._acceptor.index.promised)))
-        self._voice.persist(Truncated(slot - 1))
+        self._outbox.persist(DepsPromiseRecord(self.position, tuple(self._acceptor.index.promised)))
+        self._outbox.persist(TruncationRecord(slot - 1))

@@ -1,7 +1,9 @@
-"""The messages of EPaxos. `replica` and `slot` name an instance: cell `slot` of the column of replica number `replica`
-(its place in the sorted list of members, from 0). `sender` is the node that speaks; the network checks it.
+"""EPaxos messages.
 
-Ballot 0 of an instance belongs to its owner; every other one is counter * ROUND_STRIDE + id of the node that recovers.
+`replica` and `slot` identify an instance, where `replica` is the command leader's index in the sorted member list.
+`sender` is a node ID, which the transport verifies.
+
+Ballot 0 belongs to the command leader. A recovering node uses `counter * ROUND_STRIDE + node ID`.
 """
 
 from typing import Annotated
@@ -9,29 +11,29 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.common.limits import EPAXOS_ASK_RANGES_MAX, NODES_MAX
+from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX, NODES_MAX
 from paxos_twisted.common.types import NodeId, Slot
 
-Replica = Annotated[int, Meta(ge=0, le=NODES_MAX - 1)]
-Number = Annotated[Slot, Meta(ge=0, le=2**60)]
-Reach = Annotated[Slot, Meta(ge=-1, le=2**60)]
-Deps = Annotated[tuple[Reach, ...], Meta(min_length=1, max_length=NODES_MAX)]
-"""For each column the highest slot that is depended on, and with it all slots below; -1: none. [EP 4.3]"""
+ReplicaIndex = Annotated[int, Meta(ge=0, le=NODES_MAX - 1)]
+SlotNumber = Annotated[Slot, Meta(ge=0, le=2**60)]
+SlotOrNoSlot = Annotated[Slot, Meta(ge=-1, le=2**60)]
+Deps = Annotated[tuple[SlotOrNoSlot, ...], Meta(min_length=1, max_length=NODES_MAX)]
+"""For each replica, the highest slot depended on, or -1 for none. All lower slots are included [EP 4.3]."""
 Seq = Annotated[int, Meta(ge=0, le=2**60)]
-"""Orders the instances of a strongly connected component; 0 belongs to no-ops alone."""
+"""The sort key within a strongly connected component. Only no-ops use 0."""
 Ballot = Annotated[int, Meta(ge=0, le=2**60)]
 Count = Annotated[int, Meta(ge=1)]
 
 NONE, PREACCEPTED, ACCEPTED, COMMITTED, EXECUTED = range(5)
-"""Status of an instance; it never falls."""
+"""Instance statuses, in the order in which they are reached."""
 
 
 class PreAccept(msgspec.Struct, array_like=True, tag=40, frozen=True, gc=False):
-    """The owner proposes commands with the dependencies that it knows of. [EP Fig. 2, phase 1]"""
+    """The command leader's proposal, with the dependencies that it knows of [EP Fig. 2, phase 1]."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     deps: Deps
     seq: Seq
     body: bytes
@@ -40,86 +42,86 @@ class PreAccept(msgspec.Struct, array_like=True, tag=40, frozen=True, gc=False):
 
 
 class PreAcceptReply(msgspec.Struct, array_like=True, tag=41, frozen=True, gc=False):
-    """I keep the instance, with what I know of besides. The first answer is final."""
+    """A pre-accept vote, with attributes raised to cover the sender's known conflicts. It never changes."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     deps: Deps
     seq: Seq
 
 
 class Accept(msgspec.Struct, array_like=True, tag=42, frozen=True, gc=False):
-    """Accept this value in `ballot`. [EP Fig. 2, phase 2; EP* Fig. 3]"""
+    """A request to accept a value in `ballot` [EP Fig. 2, phase 2; EP* Fig. 3]."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     deps: Deps
     seq: Seq
     body: bytes | None = None
-    """None: the commands of the PreAccept that the receiver has answered."""
+    """The encoded commands, or None if the receiver has pre-accepted them."""
     count: Count = 1
 
 
 class AcceptReply(msgspec.Struct, array_like=True, tag=43, frozen=True, gc=False):
-    """I have accepted what `ballot` proposed."""
+    """A vote for the value proposed in `ballot`."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
 
 
 class Commit(msgspec.Struct, array_like=True, tag=44, frozen=True, gc=False):
-    """This is decided, in whatever ballot."""
+    """The committed value of an instance, which is valid regardless of ballot."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     deps: Deps
     seq: Seq
     body: bytes | None = None
-    """None: the commands of the PreAccept that the receiver has answered."""
+    """The encoded commands, or None if the receiver has pre-accepted them."""
     count: Count = 1
 
 
 class Prepare(msgspec.Struct, array_like=True, tag=45, frozen=True, gc=False):
-    """I recover this instance: join my ballot and say what you know of it. [EP* Fig. 3, Recover]"""
+    """A request to join a recovery ballot and report the instance's state [EP* Fig. 3, Recover]."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
 
 
 class PrepareReply(msgspec.Struct, array_like=True, tag=46, frozen=True, gc=False):
-    """I have joined `ballot`; this is what I know. [EP* Fig. 3, RecoverOK]"""
+    """A promise for `ballot`, with the sender's state for the instance [EP* Fig. 3, RecoverOK]."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     status: Annotated[int, Meta(ge=NONE, le=COMMITTED)]
     vbal: Ballot
-    """The ballot in which (body, deps, seq) was accepted. The one that was joined says nothing about values."""
+    """The ballot in which `(body, deps, seq)` was accepted, as opposed to the highest ballot joined."""
     deps: Deps
     seq: Seq
     body: bytes
-    """Empty when the status is NONE."""
+    """The encoded commands, which are empty if the status is `NONE`."""
     count: Annotated[int, Meta(ge=0)]
     init_deps: Deps
-    """What the owner had sent, or a recovery has validated; with `init_seq`. Meaningful when PREACCEPTED."""
+    """The dependencies originally proposed or since validated. Only meaningful if the status is `PREACCEPTED`."""
     init_seq: Seq
 
 
 class Validate(msgspec.Struct, array_like=True, tag=47, frozen=True, gc=False):
-    """These commands may have been committed with the owner's own dependencies. What speaks against it? [EP* Fig. 3]"""
+    """A request for conflicts that could rule out a fast-path commit of this value [EP* Fig. 3]."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     deps: Deps
     seq: Seq
@@ -128,101 +130,100 @@ class Validate(msgspec.Struct, array_like=True, tag=47, frozen=True, gc=False):
 
 
 class Conflict(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """An interfering instance of which neither depends on the other, as far as the one who reports it knows."""
+    """An instance that interferes with the one being validated, with no known dependency either way."""
 
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     committed: bool
 
 
 class ValidateReply(msgspec.Struct, array_like=True, tag=48, frozen=True, gc=False):
-    """All that I know to speak against it."""
+    """All conflicts that the sender knows of for the validated value."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     conflicts: tuple[Conflict, ...]
 
 
 class Waiting(msgspec.Struct, array_like=True, tag=49, frozen=True, gc=False):
-    """My recovery of this instance waits for others; `votes` replicas had pre-accepted it unchanged. [EP* Fig. 3]"""
+    """A notice that a recovery is blocked, and that `votes` replicas pre-accepted its value unchanged [EP* Fig. 3]."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     votes: Annotated[int, Meta(ge=0, le=NODES_MAX)]
 
 
 class Preempted(msgspec.Struct, array_like=True, tag=50, frozen=True, gc=False):
-    """A hint, never a vote: your `ballot` is lower than the one that I have joined."""
+    """A hint that `ballot` is lower than the one that the sender has `joined`. It never counts as a vote."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
     ballot: Ballot
     joined: Ballot
 
 
 class Heartbeat(msgspec.Struct, array_like=True, tag=51, frozen=True, gc=False):
-    """Are you there? And how I am."""
+    """A liveness probe that carries the sender's progress vectors."""
 
     sender: NodeId
     stamp: int
     """The sender's engine time (ms), echoed in the reply."""
     executed: Deps
-    """Per column: everything up to here is executed at the sender."""
+    """The end of the sender's durably executed prefix in each log."""
     settled: Deps
-    """Per column: the sender's new instances depend at least on this, see
-    `paxos_twisted.consensus.epaxos.conflicts`."""
+    """The minimum dependencies of the sender's new instances. See `paxos_twisted.consensus.epaxos.conflicts`."""
     promised: Deps
-    """Per column: the sender votes for nothing with less unchanged."""
+    """The minimum dependencies that the sender pre-accepts unchanged."""
     highest: Deps
-    """Per column: the highest slot that the sender knows of."""
+    """The highest slot that the sender has seen in each log."""
     lag_ms: int
-    """Age of the sender's oldest unfinished write, 0 when all is written."""
+    """Age of the sender's oldest pending write, or 0 if there is none."""
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, tag=52, frozen=True, gc=False):
-    """I am here, and I heard you: the link works in both directions."""
+    """A heartbeat acknowledgment, which proves that the link works in both directions."""
 
     sender: NodeId
     stamp: int
 
 
-class Ask(msgspec.Struct, array_like=True, tag=53, frozen=True, gc=False):
-    """Tell me the decisions that you know among these; Commits follow, or a snapshot."""
+class FetchCommits(msgspec.Struct, array_like=True, tag=53, frozen=True, gc=False):
+    """A request for the commits in `ranges`. The reply is a series of Commits or a snapshot offer."""
 
     sender: NodeId
-    wanted: Annotated[tuple[tuple[Replica, Number, Number], ...], Meta(max_length=EPAXOS_ASK_RANGES_MAX)]
-    """(replica, start, stop): the slots [start, stop) of a column."""
+    ranges: Annotated[tuple[tuple[ReplicaIndex, SlotNumber, SlotNumber], ...], Meta(max_length=EPAXOS_FETCH_RANGES_MAX)]
+    """Tuples of `(replica, start, stop)`, where `stop` is exclusive."""
     executed: Deps
-    """A snapshot must cover this: what the sender has executed, up to the highest slot of each column."""
+    """The sender's highest executed slot in each log, which any offered snapshot must cover."""
 
 
-class Collected(msgspec.Struct, array_like=True, tag=54, frozen=True, gc=False):
-    """This instance is executed here, and forgotten: take a snapshot. Never "not seen". [rule 77]"""
+class Compacted(msgspec.Struct, array_like=True, tag=54, frozen=True, gc=False):
+    """A notice that an instance is executed and compacted. It must never be reported as unseen [rule 77]."""
 
     sender: NodeId
-    replica: Replica
-    slot: Number
+    replica: ReplicaIndex
+    slot: SlotNumber
 
 
-class Census(msgspec.Struct, array_like=True, tag=55, frozen=True, gc=False):
-    """I cannot read all that I had answered: which instances have you heard of? See `silence`."""
+class HighestInstanceQuery(msgspec.Struct, array_like=True, tag=55, frozen=True, gc=False):
+    """A request for the highest known slots, sent by a replica that has lost votes. See `corruption_recovery`."""
 
     sender: NodeId
     nonce: int
-    """Drawn at the start of the sender."""
+    """A random number chosen when the sender started."""
 
 
-class CensusReply(msgspec.Struct, array_like=True, tag=56, frozen=True, gc=False):
-    """These, and all below."""
+class HighestInstanceReply(msgspec.Struct, array_like=True, tag=56, frozen=True, gc=False):
+    """The reply to a `HighestInstanceQuery`."""
 
     sender: NodeId
     nonce: int
     highest: Deps
-    """Per column the highest slot."""
+    """The highest slot that the sender has seen in each log."""
 
 
 Message = (
@@ -239,8 +240,8 @@ Message = (
     | Preempted
     | Heartbeat
     | HeartbeatReply
-    | Ask
-    | Collected
-    | Census
-    | CensusReply
+    | FetchCommits
+    | Compacted
+    | HighestInstanceQuery
+    | HighestInstanceReply
 )

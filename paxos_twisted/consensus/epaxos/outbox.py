@@ -1,30 +1,29 @@
-"""What a replica says to the others and hears of itself. "Persist, then promise" is the `Outbox`; here are besides the
-count of messages and the silence of a replica that has forgotten something (see `silence`)."""
+"""An outbox that counts messages and suppresses them during corruption recovery."""
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.epaxos.messages import Ask, Census, Message
+from paxos_twisted.consensus.epaxos.messages import FetchCommits, HighestInstanceQuery, Message
 from paxos_twisted.consensus.outbox import Outbox
 
 
-class Voice(Outbox):
-    """The output of one replica. `counters["messages"]` counts what is sent."""
+class EPaxosOutbox(Outbox):
+    """The outbox of an EPaxos replica. It counts sent messages in `counters["messages"]`."""
 
-    def __init__(self, counters: dict[str, int], *, is_silent: bool) -> None:
+    def __init__(self, counters: dict[str, int], *, is_abstaining: bool) -> None:
         super().__init__()
-        self.is_silent = is_silent
-        """Only questions leave."""
+        self.is_abstaining = is_abstaining
+        """Whether to drop all messages except `FetchCommits` and `HighestInstanceQuery`."""
         self._counters = counters
 
     def send(self, receivers: tuple[NodeId, ...], message: Message) -> None:
-        """Send at once."""
-        if self.is_silent and not isinstance(message, Ask | Census):
+        """Queue a message, unless it is suppressed because the replica is abstaining."""
+        if self.is_abstaining and not isinstance(message, FetchCommits | HighestInstanceQuery):
             return
         self._counters["messages"] += len(receivers)
         super().send(receivers, message)
 
     def send_after(self, receivers: tuple[NodeId, ...], message: Message) -> None:
-        """Send when everything gathered so far is durable."""
-        assert not self.is_silent
-        if self.gate > self.persisted:  # else `send` counts it
+        """Queue a message to be sent once all records so far are durable."""
+        assert not self.is_abstaining
+        if self.required_write_no > self.durable_write_no:  # Otherwise, `send` counts it.
             self._counters["messages"] += len(receivers)
         super().send_after(receivers, message)

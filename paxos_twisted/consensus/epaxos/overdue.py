@@ -1,148 +1,163 @@
-"""Which uncommitted instances are overdue, and what to do about each: ask for it, or recover it.
-[rules 69, 72, 76]
+"""Detection of overdue instances, and the choice between fetching and recovering them.
 
-Every uncommitted instance that was heard of, also as somebody's dependency or as a hole in a column, keeps others from
-running. What some replica has executed is asked for there (see `catch_up`). What an owner that works is driving is left
-to it for a while, then asked for, then recovered. What an owner that is suspected has left is recovered at once, as
-others may wait for it: by the next replica first, the others a step apart, so that they seldom meet. (Those that have
-met try again after a time that is drawn.)
+Any uncommitted instance can block execution, even one known only as a dependency or a gap. [rules 69, 72, 76]
+
+* If a peer has executed the instance, it is fetched from that peer. See `catch_up`.
+* If its command leader is healthy, the replica waits, then fetches it, and finally recovers it.
+* If its command leader is suspected, the next replica recovers it immediately. The other replicas follow at staggered
+  times to avoid dueling recoveries, and back off randomly if they collide.
 """
 
 from collections.abc import Callable
 from typing import NamedTuple
 
-from paxos_twisted.common.limits import EPAXOS_LOOK_AT_MAX
+from paxos_twisted.common.limits import EPAXOS_OVERDUE_SCAN_MAX
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.epaxos.catch_up import CatchUp, Ranges, add_to
+from paxos_twisted.consensus.epaxos.catch_up import CommitFetcher, InstanceRanges, add_to_ranges
 from paxos_twisted.consensus.epaxos.gossip import Gossip
-from paxos_twisted.consensus.epaxos.instance import Grid, Instance, InstanceId
+from paxos_twisted.consensus.epaxos.instance import Instance, InstanceId, InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import COMMITTED
 from paxos_twisted.consensus.epaxos.settings import Settings
 
-STEP_MS = 40
-"""Recoveries of one instance by different replicas begin this far apart, and the time of a round trip: so long it may
-take until all have noticed that the owner is gone, and then until they hear of the first recovery. A second one would
-only get in its way."""
+RECOVERY_STAGGER_MS = 40
+"""Delay between successive replicas' recoveries of an instance, in addition to one round trip.
 
-LOOK_FURTHER = 8
-"""In a column, at most this many times EPAXOS_LOOK_AT_MAX slots are looked over."""
+It gives each replica time to detect the failure and learn of an earlier recovery before it starts a competing one.
+"""
 
-PATIENCE_DOUBLED = 3
-"""An unanswered question is repeated after the patience, then twice, four and eight times that."""
+SCAN_WINDOW_FACTOR = 8
+"""Maximum slots scanned per log, as a multiple of `EPAXOS_OVERDUE_SCAN_MAX`."""
 
-RECOVER_MAX = 64
-"""Recoveries that one look begins."""
+BACKOFF_DOUBLINGS_MAX = 3
+"""Maximum number of times that the fetch timeout doubles."""
+
+RECOVERIES_PER_SCAN_MAX = 64
+"""Maximum number of recoveries that one scan starts."""
 
 
-class Todo(NamedTuple):
-    """What one look at the grid has found."""
+class RepairPlan(NamedTuple):
+    """The actions that result from one scan of the instance space."""
 
     missed: list[InstanceId]
-    """Others have executed these."""
-    ask: dict[NodeId, Ranges]
-    """Of their owners, who may have decided them."""
-    recover: list[Instance]
+    """Instances that a peer has already executed."""
+    to_fetch: dict[NodeId, InstanceRanges]
+    """Instances to request from their command leaders, which may have committed them."""
+    to_recover: list[Instance]
 
 
-class Watch:
-    """Remembers since when what is overdue.
+class OverdueTracker:
+    """Timers that determine when uncommitted instances are fetched or recovered.
 
     Args:
-        members: the node of each replica number.
-        me: this replica's number.
+        instances: The instance space.
+        gossip: The peers' execution progress.
+        members: Node IDs by replica index.
+        replica_index: This replica's index.
+        settings: The engine settings.
     """
 
-    def __init__(self, grid: Grid, gossip: Gossip, members: tuple[NodeId, ...], me: int, settings: Settings) -> None:
-        self.grid = grid
+    def __init__(
+        self,
+        instances: InstanceSpace,
+        gossip: Gossip,
+        members: tuple[NodeId, ...],
+        replica_index: int,
+        settings: Settings,
+    ) -> None:
+        self.instances = instances
         self.gossip = gossip
         self.members = members
-        self.me = me
+        self.replica_index = replica_index
         self.settings = settings
-        self.catch_up = CatchUp(gossip, settings.catch_up_ms, settings.limits.catch_up_bytes)
+        self.catch_up = CommitFetcher(gossip, settings.catch_up_ms, settings.limits.catch_up_bytes)
         self._not_before: dict[InstanceId, int] = {}
         self._suspected_ms: dict[NodeId, int] = {}
-        self._trips_ms: dict[NodeId, int] = {}
-        self._asked: dict[InstanceId, tuple[int, int]] = {}  # when it was asked for, and how often
+        self._rtt_ms: dict[NodeId, int] = {}
+        self._fetch_attempts: dict[InstanceId, tuple[int, int]] = {}  # Pairs of (last request time, attempts).
 
     @property
     def is_urgent(self) -> bool:
-        """A suspected replica has left something open. Others may wait for that: look at it now, not in a while."""
+        """Whether a suspected replica has unexecuted instances, which calls for an immediate scan."""
         if not self._suspected_ms:
             return False
-        columns = zip(self.members, self.grid.columns, strict=True)
-        return any(node in self._suspected_ms and column.executed < column.top for node, column in columns)
+        logs = zip(self.members, self.instances.logs, strict=True)
+        return any(node in self._suspected_ms and log.executed < log.highest for node, log in logs)
 
     def on_suspected(self, node: NodeId, now_ms: int) -> None:
-        """What `node` has left open is to be recovered, from `now_ms` on."""
+        """Make the uncommitted instances of `node` eligible for recovery from `now_ms` onward."""
         self._suspected_ms[node] = now_ms
 
     def on_restored(self, node: NodeId) -> None:
-        """It is heard again: what is open may only have been slow."""
+        """Apply the normal timeouts to the instances of `node` again."""
         self._suspected_ms.pop(node, None)
 
-    def on_trip(self, node: NodeId, trip_ms: int) -> None:
-        """A heartbeat to `node` and its answer took so long."""
-        self._trips_ms[node] = trip_ms
+    def record_rtt(self, node: NodeId, rtt_ms: int) -> None:
+        """Record the latest heartbeat round-trip time to `node`."""
+        self._rtt_ms[node] = rtt_ms
 
     def postpone(self, instance: InstanceId, until_ms: int) -> None:
-        """Somebody else recovers it, or a recovery of ours has failed: leave it alone until then."""
+        """Delay recovery of an instance until `until_ms`, after a failed or competing attempt."""
         self._not_before[instance] = max(self._not_before.get(instance, 0), until_ms)
 
-    def forget(self, instance: InstanceId) -> None:
-        """It is committed."""
+    def discard(self, instance: InstanceId) -> None:
+        """Remove the timers of a committed instance."""
         self._not_before.pop(instance, None)
-        self._asked.pop(instance, None)
+        self._fetch_attempts.pop(instance, None)
 
-    def look(self, now_ms: int, connected: frozenset[NodeId], is_driven: Callable[[InstanceId], bool]) -> Todo:
-        """Look at what is not committed. `is_driven`: this replica proposes or recovers the instance already."""
-        todo = Todo([], {}, [])
-        for replica, column in enumerate(self.grid.columns):
-            looked_at = 0
-            stop = min(column.top + 1, column.executed + 1 + LOOK_FURTHER * EPAXOS_LOOK_AT_MAX)
-            for slot in range(column.executed + 1, stop):
-                instance = column.cells.get(slot)
-                if slot in column.above or (instance is not None and instance.status >= COMMITTED):
+    def scan(
+        self, now_ms: int, connected: frozenset[NodeId], is_in_progress: Callable[[InstanceId], bool]
+    ) -> RepairPlan:
+        """Plan repairs for uncommitted instances, skipping those that this replica is proposing or recovering."""
+        plan = RepairPlan([], {}, [])
+        for replica, log in enumerate(self.instances.logs):
+            scanned = 0
+            stop = min(log.highest + 1, log.executed + 1 + SCAN_WINDOW_FACTOR * EPAXOS_OVERDUE_SCAN_MAX)
+            for slot in range(log.executed + 1, stop):
+                instance = log.entries.get(slot)
+                if slot in log.executed_above or (instance is not None and instance.status >= COMMITTED):
                     continue
-                looked_at += 1
-                if looked_at > EPAXOS_LOOK_AT_MAX or len(todo.recover) >= RECOVER_MAX:
+                scanned += 1
+                if scanned > EPAXOS_OVERDUE_SCAN_MAX or len(plan.to_recover) >= RECOVERIES_PER_SCAN_MAX:
                     break
                 if instance is None:
-                    instance = self.grid.at(replica, slot, now_ms)
-                if not is_driven(instance.id):
-                    self._judge(instance, now_ms, connected, todo)
-        return todo
+                    instance = self.instances.get_or_create(replica, slot, now_ms)
+                if not is_in_progress(instance.id):
+                    self._plan_repair(instance, now_ms, connected, plan)
+        return plan
 
-    def _judge(self, instance: Instance, now_ms: int, connected: frozenset[NodeId], todo: Todo) -> None:
+    def _plan_repair(self, instance: Instance, now_ms: int, connected: frozenset[NodeId], plan: RepairPlan) -> None:
         replica, slot = instance.id
-        age = now_ms - instance.known_ms
-        knowing = self.gossip.who_has(replica, slot, connected)
-        if knowing is not None and (age >= self.settings.catch_up_ms or self.catch_up.is_going):
-            todo.missed.append(instance.id)
+        age_ms = now_ms - instance.first_seen_ms
+        source = self.gossip.select_source(replica, slot, connected)
+        if source is not None and (age_ms >= self.settings.catch_up_ms or self.catch_up.is_active):
+            plan.missed.append(instance.id)
             return
-        owner = self.members[replica]
+        command_leader = self.members[replica]
         if now_ms < self._not_before.get(instance.id, 0):
             return
-        if replica == self.me:
-            todo.recover.append(instance)  # begun before a restart: nobody drives it
-        elif owner in self._suspected_ms:
-            due = max(instance.known_ms, self._suspected_ms[owner]) + self._turn_ms(replica, connected)
-            if now_ms >= due:
-                todo.recover.append(instance)
-        elif age >= 2 * self.settings.recover_ms + self._turn_ms(replica, connected):
-            todo.recover.append(instance)
-        elif age >= self.settings.recover_ms:
-            self._ask(owner, instance, now_ms, self.settings.recover_ms // 2, todo)
+        if replica == self.replica_index:
+            plan.to_recover.append(instance)  # The proposal was preempted or lost in a restart.
+        elif command_leader in self._suspected_ms:
+            due_ms = max(instance.first_seen_ms, self._suspected_ms[command_leader]) + self._stagger_delay_ms(
+                replica, connected
+            )
+            if now_ms >= due_ms:
+                plan.to_recover.append(instance)
+        elif age_ms >= 2 * self.settings.recovery_timeout_ms + self._stagger_delay_ms(replica, connected):
+            plan.to_recover.append(instance)
+        elif age_ms >= self.settings.recovery_timeout_ms:
+            self._plan_fetch(command_leader, instance, now_ms, self.settings.recovery_timeout_ms // 2, plan)
 
-    def _ask(self, node: NodeId, instance: Instance, now_ms: int, patience_ms: int, todo: Todo) -> None:
-        asked_ms, times = self._asked.get(instance.id, (0, 0))
-        if times and now_ms - asked_ms < patience_ms << min(times - 1, PATIENCE_DOUBLED):
+    def _plan_fetch(self, node: NodeId, instance: Instance, now_ms: int, timeout_ms: int, plan: RepairPlan) -> None:
+        requested_ms, attempts = self._fetch_attempts.get(instance.id, (0, 0))
+        if attempts and now_ms - requested_ms < timeout_ms << min(attempts - 1, BACKOFF_DOUBLINGS_MAX):
             return
-        if add_to(todo.ask.setdefault(node, []), instance.id):
-            self._asked[instance.id] = (now_ms, times + 1)
+        if add_to_ranges(plan.to_fetch.setdefault(node, []), instance.id):
+            self._fetch_attempts[instance.id] = (now_ms, attempts + 1)
 
-    def _turn_ms(self, owner: int, connected: frozenset[NodeId]) -> int:
-        """How long this replica lets others try first: the connected ones between the owner and itself."""
+    def _stagger_delay_ms(self, command_leader: int, connected: frozenset[NodeId]) -> int:
+        """Return this replica's recovery delay: one step per connected replica between it and the command leader."""
         n = len(self.members)
-        between = range(1, (self.me - owner) % n)
-        rank = sum(self.members[(owner + step) % n] in connected for step in between)
-        return rank * (STEP_MS + max((self._trips_ms.get(node, 0) for node in connected), default=0))
+        offsets = range(1, (self.replica_index - command_leader) % n)
+        rank = sum(self.members[(command_leader + offset) % n] in connected for offset in offsets)
+        return rank * (RECOVERY_STAGGER_MS + max((self._rtt_ms.get(node, 0) for node in connected), default=0))

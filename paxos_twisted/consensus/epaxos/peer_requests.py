@@ -1,17 +1,17 @@
-"""What a replica answers to others: its votes, the decisions that it knows, and where only a snapshot helps."""
+"""Handling of peer requests for votes, commits and snapshots."""
 
 from typing import TYPE_CHECKING, Any
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.epaxos.catch_up import Answer
+from paxos_twisted.consensus.epaxos.catch_up import ReplyBudget
 from paxos_twisted.consensus.epaxos.messages import (
     COMMITTED,
     Accept,
     AcceptReply,
-    Ask,
-    Collected,
+    Compacted,
     Deps,
+    FetchCommits,
     PreAccept,
     Prepare,
     PrepareReply,
@@ -23,22 +23,22 @@ if TYPE_CHECKING:
     from paxos_twisted.consensus.epaxos.replica import EPaxos
 
 SLOTS_AHEAD_MAX = 10_000_000
-"""Messages about slots further ahead than this are not from a sane peer."""
+"""Messages for slots further than this beyond the executed prefix are treated as invalid."""
 
-Question = PreAccept | Accept | Prepare | Validate
+VoteRequest = PreAccept | Accept | Prepare | Validate
 
 
-class Answers:
-    """The part of one replica that others ask."""
+class PeerRequestHandler:
+    """The component that replies to requests from peers."""
 
     def __init__(self, replica: "EPaxos") -> None:
         self.replica = replica
-        self.voice = replica.voice
+        self.outbox = replica.epaxos_outbox
 
-    def is_sane(self, message: Any) -> bool:
-        """Whether a message about an instance can be one of a replica of this cluster."""
-        n, columns = self.replica.n, self.replica.grid.columns
-        if message.replica >= n or message.slot > columns[message.replica].executed + SLOTS_AHEAD_MAX:
+    def is_valid(self, message: Any) -> bool:
+        """Return whether a message's replica indexes, slot and vector lengths are valid for this cluster."""
+        n, logs = self.replica.n, self.replica.instances.logs
+        if message.replica >= n or message.slot > logs[message.replica].executed + SLOTS_AHEAD_MAX:
             return False
         deps: Deps | None = getattr(message, "deps", None)
         if deps is not None and len(deps) != n:
@@ -48,68 +48,68 @@ class Answers:
             not isinstance(message, PrepareReply) or len(message.init_deps) == n
         )
 
-    def on_question(self, message: Question) -> None:
-        """Vote, promise or judge, and say so when it is durable."""
+    def on_vote_request(self, message: VoteRequest) -> None:
+        """Pass a request to the acceptor and send its reply once the new state is durable."""
         replica, acceptor = self.replica, self.replica.acceptor
-        if replica.disk is DiskState.FULL or replica.silence is not None:
+        if replica.disk is DiskState.FULL or replica.recovering is not None:
             return
         match message:
             case PreAccept():
                 if message.sender != replica.members[message.replica]:
                     return
-                answer: Any = acceptor.handle_pre_accept(message)
+                reply: Any = acceptor.handle_pre_accept(message)
             case Accept():
-                answer = acceptor.handle_accept(message)
+                reply = acceptor.handle_accept(message)
             case Prepare():
-                answer = acceptor.handle_prepare(message)
+                reply = acceptor.handle_prepare(message)
             case Validate():
-                answer = acceptor.handle_validate(message)
-        replica.journal.write_changed()
-        if answer is None:
+                reply = acceptor.handle_validate(message)
+        replica.journal.write_dirty()
+        if reply is None:
             return
-        if isinstance(answer, PrepareReply | AcceptReply | ValidateReply) and answer.ballot:
-            replica.defer((message.replica, message.slot), answer.ballot)
-        self.voice.send_after((message.sender,), answer)
+        if isinstance(reply, PrepareReply | AcceptReply | ValidateReply) and reply.ballot:
+            replica.yield_to_ballot((message.replica, message.slot), reply.ballot)
+        self.outbox.send_after((message.sender,), reply)
 
-    def on_question_about_forgotten(self, message: Any) -> None:
-        """Whoever asks about an instance that is executed and forgotten here needs a snapshot; never "not seen"."""
-        if isinstance(message, Question):
-            self.voice.send((message.sender,), Collected(self.replica.node, message.replica, message.slot))
+    def on_request_for_compacted(self, message: Any) -> None:
+        """Reply with `Compacted` to a vote request for a compacted instance."""
+        if isinstance(message, VoteRequest):
+            self.outbox.send((message.sender,), Compacted(self.replica.node, message.replica, message.slot))
 
-    def on_ask(self, ask: Ask) -> None:
-        """Tell the decisions that we know; for what is forgotten here, offer a snapshot."""
+    def on_fetch_commits(self, request: FetchCommits) -> None:
+        """Send the requested commits, and offer a snapshot if any of them are compacted."""
         replica = self.replica
-        if len(ask.executed) != replica.n:
+        if len(request.executed) != replica.n:
             return
-        answer = Answer(replica.limits.catch_up_bytes)
-        forgotten: dict[int, Slot] = {}  # the last one of each column
-        for column_no, start, stop in ask.wanted:
-            if column_no >= replica.n or stop - start > SLOTS_AHEAD_MAX:
+        budget = ReplyBudget(replica.limits.catch_up_bytes)
+        last_compacted: dict[int, Slot] = {}  # Keyed by replica index.
+        for replica_index, start, stop in request.ranges:
+            if replica_index >= replica.n or stop - start > SLOTS_AHEAD_MAX:
                 return
-            column = replica.grid.columns[column_no]
-            for slot in range(start, min(stop, column.top + 1)):
-                if answer.is_full:
+            log = replica.instances.logs[replica_index]
+            for slot in range(start, min(stop, log.highest + 1)):
+                if budget.is_full:
                     break
-                instance = column.cells.get(slot)
+                instance = log.entries.get(slot)
                 if instance is None:
-                    if column.is_executed(slot):
-                        forgotten[column_no] = slot
+                    if log.is_executed(slot):
+                        last_compacted[replica_index] = slot
                 elif instance.status >= COMMITTED:
-                    decision = replica.acceptor.decision(instance)
-                    answer.add(decision)
-                    self.voice.send((ask.sender,), decision)
-        if answer.is_full:
-            replica.told_bytes += answer.size
-        for column_no, slot in forgotten.items():
-            self.voice.send((ask.sender,), Collected(replica.node, column_no, slot))
-        if forgotten:
-            self._offer_snapshot(ask.sender, ask.executed)
+                    decision = replica.acceptor.make_commit(instance)
+                    budget.add(decision)
+                    self.outbox.send((request.sender,), decision)
+        if budget.is_full:
+            replica.catch_up_bytes_sent += budget.size
+        for replica_index, slot in last_compacted.items():
+            self.outbox.send((request.sender,), Compacted(replica.node, replica_index, slot))
+        if last_compacted:
+            self._offer_snapshot(request.sender, request.executed)
 
     def _offer_snapshot(self, node: NodeId, executed: Deps) -> None:
-        """Offer the snapshot if it has what `node` has executed; else take a new one, as soon as that would have it."""
-        out = self.voice.out
+        """Offer the snapshot if it covers the peer's executed set, or request a new one if that would."""
+        output = self.outbox.output
         if self.replica.journal.has_snapshot_for(executed):
-            if node not in out.snapshot_wanted_by:
-                out.snapshot_wanted_by.append(node)
-        elif all(have >= wanted for have, wanted in zip(self.replica.grid.executed, executed, strict=True)):
-            out.is_snapshot_stale = True
+            if node not in output.snapshot_requesters:
+                output.snapshot_requesters.append(node)
+        elif all(slot >= peer_slot for slot, peer_slot in zip(self.replica.instances.executed, executed, strict=True)):
+            output.is_snapshot_stale = True

@@ -1,8 +1,9 @@
-"""The command leader: drives an instance of its own in ballot 0, to the fast path or the slow one.
-[EP Fig. 2; rules 62-64, 68]
+"""Vote counting for an instance in ballot 0, and the choice between the fast and slow paths.
 
-    PreAccept ──> a fast quorum answered exactly what was sent ───────────────> committed (fast), once that is durable
-             └──> a majority answered, and the fast path is out of reach ──> Accept ──> majority ──> committed (slow)
+[EP Fig. 2; rules 62-64, 68] ::
+
+    PreAccept ──> a fast quorum replies unchanged ──> persist ─────────────────> committed (fast)
+             └──> a majority replies, but no fast quorum ──> Accept ──> majority ──> committed (slow)
 """
 
 from enum import Enum
@@ -13,8 +14,8 @@ from paxos_twisted.consensus.epaxos.messages import Deps
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum
 
 
-class Step(Enum):
-    """What is to be done now."""
+class ProposalStep(Enum):
+    """The command leader's next action for a proposal."""
 
     WAIT = "wait"
     COMMIT_FAST = "fast"
@@ -23,106 +24,120 @@ class Step(Enum):
 
 
 class Proposal:
-    """One instance of this replica, until it is committed or somebody recovers it.
+    """The voting state of a local instance, until it is committed or preempted by a recovery.
 
     Args:
-        instance: pre-accepted by the owner itself.
-        asked: who gets the PreAccept.
-        n: number of replicas.
+        instance: The instance, already pre-accepted locally.
+        recipients: The peers that receive the PreAccept.
+        n: The number of replicas.
+        now_ms: The engine time.
+        timeout_ms: The initial retransmission timeout.
     """
 
     __slots__ = (
-        "_accepts", "_answers", "_fast", "_own_accept", "_own_answer", "_slow", "asked", "deadline_ms",
-        "instance", "is_accepting", "is_widened", "wait_ms",
+        "_accepts",
+        "_fast_quorum",
+        "_is_accept_durable",
+        "_is_pre_accept_durable",
+        "_pre_accepts",
+        "_slow_quorum",
+        "deadline_ms",
+        "instance",
+        "is_accepting",
+        "is_broadcast",
+        "recipients",
+        "timeout_ms",
     )  # fmt: skip
 
-    def __init__(self, instance: Instance, asked: tuple[NodeId, ...], n: int, now_ms: int, wait_ms: int) -> None:
+    def __init__(
+        self, instance: Instance, recipients: tuple[NodeId, ...], n: int, now_ms: int, timeout_ms: int
+    ) -> None:
         self.instance = instance
-        self.asked = asked
-        """Whose answers to the newest PreAccept or Accept are worth waiting for."""
-        self.wait_ms = wait_ms
-        self.deadline_ms = now_ms + wait_ms
+        self.recipients = recipients
+        """The peers expected to reply in the current phase."""
+        self.timeout_ms = timeout_ms
+        self.deadline_ms = now_ms + timeout_ms
         self.is_accepting = False
-        """The slow path: Accepts are out."""
-        self.is_widened = False
-        """A chosen replica was silent, so all others were asked, too."""
-        self._fast, self._slow = fast_quorum(n), slow_quorum(n)
-        self._answers: dict[NodeId, tuple[Deps, int]] = {}
+        """Whether the proposal has entered the Accept phase of the slow path."""
+        self.is_broadcast = False
+        """Whether a request has been retransmitted to all peers because a selected one did not reply."""
+        self._fast_quorum, self._slow_quorum = fast_quorum(n), slow_quorum(n)
+        self._pre_accepts: dict[NodeId, tuple[Deps, int]] = {}
         self._accepts: set[NodeId] = set()
-        # Our own votes count once they are durable. [rule 66]
-        self._own_answer = False
-        self._own_accept = False
+        # Local votes count only once they are durable. [rule 66]
+        self._is_pre_accept_durable = False
+        self._is_accept_durable = False
 
-    def on_own_durable(self, now_ms: int) -> None:
-        """The newest vote of this replica for its own instance is on disk. Only now a PreAccept leaves."""
-        self.deadline_ms = now_ms + self.wait_ms
+    def on_local_vote_durable(self, now_ms: int) -> None:
+        """Count the local vote and restart the timeout, since a PreAccept is sent only after this write."""
+        self.deadline_ms = now_ms + self.timeout_ms
         if self.is_accepting:
-            self._own_accept = True
+            self._is_accept_durable = True
         else:
-            self._own_answer = True
+            self._is_pre_accept_durable = True
 
     def on_pre_accept_reply(self, sender: NodeId, deps: Deps, seq: int) -> None:
-        """The first answer of a replica is final."""
+        """Record a pre-accept vote. Only the first reply from each peer counts."""
         if not self.is_accepting:
-            self._answers.setdefault(sender, (deps, seq))
+            self._pre_accepts.setdefault(sender, (deps, seq))
 
     def on_accept_reply(self, sender: NodeId) -> None:
-        """A vote in ballot 0."""
+        """Record an accept vote in ballot 0."""
         if self.is_accepting:
             self._accepts.add(sender)
 
-    def has_answered(self, node: NodeId) -> bool:
-        """Whether that replica has pre-accepted: it knows the commands."""
-        return node in self._answers
+    def has_pre_accepted(self, node: NodeId) -> bool:
+        """Return whether `node` has pre-accepted the instance, and therefore has its commands."""
+        return node in self._pre_accepts
 
-    def is_answered_by(self, node: NodeId) -> bool:
-        """Whether that replica has answered the newest question."""
-        return node in (self._accepts if self.is_accepting else self._answers)
+    def has_replied(self, node: NodeId) -> bool:
+        """Return whether `node` has replied in the current phase."""
+        return node in (self._accepts if self.is_accepting else self._pre_accepts)
 
     @property
-    def is_own_durable(self) -> bool:
-        """Our own newest vote is on disk. Before, nobody can be blamed for silence, and asking again would not help."""
-        return self._own_accept if self.is_accepting else self._own_answer
+    def is_local_vote_durable(self) -> bool:
+        """Whether the local vote in the current phase is durable. Peers are not timed out before then."""
+        return self._is_accept_durable if self.is_accepting else self._is_pre_accept_durable
 
-    def silent(self) -> tuple[NodeId, ...]:
-        """Who was asked and has not answered."""
-        return tuple(node for node in self.asked if not self.is_answered_by(node))
+    def awaited_peers(self) -> tuple[NodeId, ...]:
+        """Return the recipients that have not replied in the current phase."""
+        return tuple(node for node in self.recipients if not self.has_replied(node))
 
-    def next_step(self, now_ms: int) -> Step:
-        """What the answers allow. A majority that has not become a fast quorum in time goes the slow way."""
+    def next_step(self, now_ms: int) -> ProposalStep:
+        """Choose the next action. A majority without a fast quorum takes the slow path by the deadline."""
         if self.is_accepting:
-            is_done = self._own_accept and len(self._accepts) + 1 >= self._slow
-            return Step.COMMIT_SLOW if is_done else Step.WAIT
-        if not self._own_answer:
-            return Step.WAIT
-        mine = (self.instance.deps, self.instance.seq)
-        equal = sum(answer == mine for answer in self._answers.values())
-        if self.instance.bal == 0 and equal + 1 >= self._fast:
-            return Step.COMMIT_FAST
-        if len(self._answers) + 1 < self._slow:
-            return Step.WAIT
-        silent = sum(node not in self._answers for node in self.asked)
-        is_out_of_reach = equal + silent + 1 < self._fast
-        return Step.ACCEPT if is_out_of_reach or now_ms >= self.deadline_ms else Step.WAIT
+            has_quorum = self._is_accept_durable and len(self._accepts) + 1 >= self._slow_quorum
+            return ProposalStep.COMMIT_SLOW if has_quorum else ProposalStep.WAIT
+        if not self._is_pre_accept_durable:
+            return ProposalStep.WAIT
+        proposed = (self.instance.deps, self.instance.seq)
+        matching = sum(attributes == proposed for attributes in self._pre_accepts.values())
+        if self.instance.bal == 0 and matching + 1 >= self._fast_quorum:
+            return ProposalStep.COMMIT_FAST
+        if len(self._pre_accepts) + 1 < self._slow_quorum:
+            return ProposalStep.WAIT
+        outstanding = sum(node not in self._pre_accepts for node in self.recipients)
+        is_fast_path_impossible = matching + outstanding + 1 < self._fast_quorum
+        return ProposalStep.ACCEPT if is_fast_path_impossible or now_ms >= self.deadline_ms else ProposalStep.WAIT
 
-    def union(self) -> tuple[Deps, int]:
-        """What all answers together say: the value of the slow path."""
+    def merge_attributes(self) -> tuple[Deps, int]:
+        """Return the union of the reported `deps` and the highest `seq`, for the slow path."""
         deps, seq = list(self.instance.deps), self.instance.seq
-        for other_deps, other_seq in self._answers.values():
+        for other_deps, other_seq in self._pre_accepts.values():
             deps = list(map(max, deps, other_deps))
             seq = max(seq, other_seq)
         return tuple(deps), seq
 
-    def accept(self, asked: tuple[NodeId, ...], now_ms: int, wait_ms: int) -> None:
-        """Accepts go to `asked` now."""
+    def start_accept_phase(self, recipients: tuple[NodeId, ...], now_ms: int, timeout_ms: int) -> None:
+        """Enter the slow path, expecting replies from `recipients`."""
         self.is_accepting = True
-        self.asked = asked
-        self.wait_ms = wait_ms
-        self.deadline_ms = now_ms + wait_ms
+        self.recipients = recipients
+        self.timeout_ms = timeout_ms
+        self.deadline_ms = now_ms + timeout_ms
 
-    def widen(self, likely: tuple[NodeId, ...], now_ms: int, wait_ms_max: int) -> None:
-        """Somebody was silent: all are asked now, and `likely` to answer. Be more patient next time."""
-        self.is_widened = True
-        self.asked = likely
-        self.wait_ms = min(2 * self.wait_ms, wait_ms_max)
-        self.deadline_ms = now_ms + self.wait_ms
+    def fall_back_to_broadcast(self, responsive_peers: tuple[NodeId, ...], now_ms: int, timeout_max_ms: int) -> None:
+        """Expect replies from all responsive peers, and double the timeout."""
+        self.is_broadcast = True
+        self.recipients = responsive_peers
+        self.timeout_ms = min(2 * self.timeout_ms, timeout_max_ms)
+        self.deadline_ms = now_ms + self.timeout_ms

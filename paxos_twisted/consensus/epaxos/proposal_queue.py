@@ -1,260 +1,266 @@
-"""Which commands begin now, and which wait: the bounds on open instances. [rule 75]
+"""Admission control for local instances [rule 75].
 
-With steady load on one key, instances depend on each other in ever longer chains and components, and nothing ever runs
-(EPaxos Revisited, section 4). So a replica has at most a few open instances of its own that write a key: what comes
-meanwhile waits and goes together in the next one. A chain then holds at most that many instances of each replica,
-however high the load, and batches grow instead.
+Under sustained load on one key, dependency chains can grow without bound and starve execution (EPaxos Revisited,
+section 4). Each replica therefore limits its in-flight instances per written key. Further commands are parked at that
+key and batched into a later instance, so higher load produces larger batches instead of longer chains::
 
-    add ──> ready ──> take ──> an instance                       on_executed
-                        │  a key is full                             │
-                        └──────────> waits at that key <─────────────┘ back to ready, in the order in which they came
+    add ──> ready ──> take ──> instance                   on_executed
+                        │  key at its limit                   │
+                        └──────────> parked at the key <──────┘ back to ready, in arrival order
 
-An instance travels in one message. So it holds `run_bytes` of commands at most, or a single request. When more
-than that waits at a key, `take` cuts one instance after the other from it.
+An instance is sent in one message, so it holds at most `run_bytes` of commands, or a single larger request. `take`
+splits a larger backlog into successive instances.
 """
 
 from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from paxos_twisted.common.limits import EPAXOS_OPEN_MAX, EPAXOS_OPEN_PER_KEY, LIMITS, Limits
+from paxos_twisted.common.limits import EPAXOS_INFLIGHT_MAX, EPAXOS_INFLIGHT_PER_KEY_MAX, LIMITS, Limits
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.consensus.epaxos.interference import NOTHING, Access, Footprints, Key, joined
+from paxos_twisted.consensus.epaxos.interference import EMPTY_ACCESS, AccessSet, FootprintDecoder, Key, merge_accesses
 from paxos_twisted.protocol.command import NOOP, split_run
 
-_ALL: Key = ()
-"""Stands for the key of commands that touch everything."""
+_WILDCARD_KEY: Key = ()
+"""Pseudo-key for commands that interfere with everything."""
 
 
-class Entry(NamedTuple):
-    """One command that waits, with the no-ops behind it: a series and its slots stay together. An instance of nothing
-    but no-ops would look like what a recovery decides when it finds no commands."""
+class QueueEntry(NamedTuple):
+    """A queued command with its trailing no-op padding.
+
+    The two stay together, because an instance with only no-ops could be mistaken for the result of a recovery.
+    """
 
     raw: bytes
-    access: Access
+    access: AccessSet
     slots: int = 1
-    """The command and its no-ops."""
+    """The number of slots, including padding."""
 
 
-class Intake:
-    """Commands on their way into instances of this replica."""
+class ProposalQueue:
+    """Queue of commands waiting to be proposed in local instances."""
 
-    def __init__(self, footprints: Footprints, limits: Limits = LIMITS) -> None:
+    def __init__(self, footprints: FootprintDecoder, limits: Limits = LIMITS) -> None:
         self._limits = limits
         self._footprints = footprints
-        self._ready: deque[tuple[Batch, list[Access]]] = deque()
-        self._parked: dict[Key, list[Entry]] = {}
-        self._long: dict[Key, None] = {}  # where more waits than one instance holds, and there was room: next one first
-        self._is_turn_of_long = False
-        # A client's later commands do not overtake its earlier ones: key of the client -> (where they wait, how many).
-        self._clients: dict[Key, tuple[Key, int]] = {}
-        self._open: dict[Key, int] = {}
-        self._open_instances = 0
-        self._open_bytes = 0
-        self.waiting = 0
-        """Commands that are ready or parked."""
-        self.is_strict = False
-        """Something has waited for long to be executed: begin nothing that meets an open instance of ours."""
+        self._ready: deque[tuple[Batch, list[AccessSet]]] = deque()
+        self._parked: dict[Key, list[QueueEntry]] = {}
+        # Available keys with more parked commands than fit in one instance, in round-robin order.
+        self._backlogged_keys: dict[Key, None] = {}
+        self._is_backlog_turn = False
+        # Maps a client key to (blocking key, parked count), to keep each client's commands in order.
+        self._parked_clients: dict[Key, tuple[Key, int]] = {}
+        self._in_flight_by_key: dict[Key, int] = {}
+        self._in_flight_count = 0
+        self._in_flight_bytes = 0
+        self.queued_count = 0
+        """The number of ready and parked commands."""
+        self.is_throttled = False
+        """Whether execution is stalled, which lowers the limit to one in-flight instance per key."""
 
     @property
-    def parked(self) -> int:
-        """Commands that wait at a key."""
+    def parked_count(self) -> int:
+        """The number of commands parked at a key."""
         return sum(entry.slots for entries in self._parked.values() for entry in entries)
 
     def add(self, batch: Batch) -> None:
-        """Take commands.
+        """Append a batch to the queue.
 
         Raises:
-            msgspec.DecodeError: they are no commands of the application.
+            msgspec.DecodeError: The batch does not contain valid commands.
         """
         self._ready.append((batch, self._footprints(batch.body, batch.count)))
-        self.waiting += batch.count
+        self.queued_count += batch.count
 
     def add_first(self, batch: Batch) -> None:
-        """The same, before all that waits: these commands have been proposed once already."""
+        """Put a batch at the front of the queue for re-proposal."""
         self._ready.appendleft((batch, self._footprints(batch.body, batch.count)))
-        self.waiting += batch.count
+        self.queued_count += batch.count
 
-    def take(self) -> tuple[Batch, Access] | None:
-        """The commands of the next instance, and what they touch; None when there are none, or must not be more."""
-        while self._ready or self._long:
-            if self._open_instances >= EPAXOS_OPEN_MAX or self._open_bytes >= self._limits.window_bytes:
+    def take(self) -> tuple[Batch, AccessSet] | None:
+        """Dequeue the next instance's commands and access set, or return None if none can start."""
+        while self._ready or self._backlogged_keys:
+            if self._in_flight_count >= EPAXOS_INFLIGHT_MAX or self._in_flight_bytes >= self._limits.window_bytes:
                 return None
-            # In turns: a few busy keys could fill the window for ever, and so could all others.
-            self._is_turn_of_long = not self._ready or (bool(self._long) and not self._is_turn_of_long)
-            taken = self._take_parked() if self._is_turn_of_long else self._take_ready()
-            if taken is not None:
-                self.waiting -= taken[0].count
-                return taken
+            # Alternate, so that neither the hot keys nor the other commands starve.
+            self._is_backlog_turn = not self._ready or (bool(self._backlogged_keys) and not self._is_backlog_turn)
+            result = self._take_parked() if self._is_backlog_turn else self._take_ready()
+            if result is not None:
+                self.queued_count -= result[0].count
+                return result
         return None
 
-    def begun(self, batch: Batch, access: Access) -> None:
-        """An instance was begun."""
-        for key in _keys_of(access):
-            self._open[key] = self._open.get(key, 0) + 1
-        self._open_instances += 1
-        self._open_bytes += len(batch.body)
+    def on_started(self, batch: Batch, access: AccessSet) -> None:
+        """Count a new instance against the in-flight limits."""
+        for key in _limited_keys(access):
+            self._in_flight_by_key[key] = self._in_flight_by_key.get(key, 0) + 1
+        self._in_flight_count += 1
+        self._in_flight_bytes += len(batch.body)
 
-    def on_executed(self, body: bytes, access: Access) -> None:
-        """An instance that was begun is executed, or has become a no-op: there is room at its keys."""
-        limit = self._limit
+    def on_executed(self, body: bytes, access: AccessSet) -> None:
+        """Release the capacity of an instance that was executed or became a no-op."""
+        limit = self._per_key_limit
         freed: list[Key] = []
-        for key in _keys_of(access):
-            left = self._open[key] - 1
-            if left:
-                self._open[key] = left
+        for key in _limited_keys(access):
+            remaining = self._in_flight_by_key[key] - 1
+            if remaining:
+                self._in_flight_by_key[key] = remaining
             else:
-                del self._open[key]
-            if left < limit and key in self._parked:
+                del self._in_flight_by_key[key]
+            if remaining < limit and key in self._parked:
                 freed.append(key)
-        self._open_instances -= 1
-        self._open_bytes -= len(body)
+        self._in_flight_count -= 1
+        self._in_flight_bytes -= len(body)
         for key in sorted(freed, key=str):
-            self._on_room(key)
+            self._on_key_available(key)
 
-    def set_strict(self, is_strict: bool) -> None:
-        """Begin less, or as usual."""
-        if is_strict == self.is_strict:
+    def set_throttled(self, is_throttled: bool) -> None:
+        """Turn throttling on or off. Turning it off rechecks all parked commands."""
+        if is_throttled == self.is_throttled:
             return
-        self.is_strict = is_strict
-        if not is_strict:
+        self.is_throttled = is_throttled
+        if not is_throttled:
             for key in list(self._parked):
-                self._on_room(key)
+                self._on_key_available(key)
 
-    def return_all(self) -> list[Batch]:
-        """Hand back everything that was not begun."""
+    def drain(self) -> list[Batch]:
+        """Remove and return all queued commands."""
         batches = [batch for batch, _ in self._ready]
-        batches += [_batch(entries) for entries in self._parked.values()]
+        batches += [_make_batch(entries) for entries in self._parked.values()]
         self._ready.clear()
         self._parked.clear()
-        self._long.clear()
-        self._clients.clear()
-        self.waiting = 0
+        self._backlogged_keys.clear()
+        self._parked_clients.clear()
+        self.queued_count = 0
         return batches
 
     @property
-    def _limit(self) -> int:
-        return 1 if self.is_strict else EPAXOS_OPEN_PER_KEY
+    def _per_key_limit(self) -> int:
+        return 1 if self.is_throttled else EPAXOS_INFLIGHT_PER_KEY_MAX
 
-    def _is_full(self, access: Access) -> bool:
-        limit, opened = self._limit, self._open
-        return any(opened.get(key, 0) >= limit for key in _keys_of(access))
+    def _is_full(self, access: AccessSet) -> bool:
+        limit, in_flight = self._per_key_limit, self._in_flight_by_key
+        return any(in_flight.get(key, 0) >= limit for key in _limited_keys(access))
 
-    def _take_ready(self) -> tuple[Batch, Access] | None:
-        """The next instance from what is ready; what must wait is parked."""
+    def _take_ready(self) -> tuple[Batch, AccessSet] | None:
+        """Build an instance from the ready commands, parking those that are blocked."""
         batches, accesses = self._next_batches()
-        batch = batches[0] if len(batches) == 1 else _concatenated(batches)
-        access = joined(accesses)
-        if not self._clients and not self._is_full(access):
+        batch = batches[0] if len(batches) == 1 else _concatenate(batches)
+        access = merge_accesses(accesses)
+        if not self._parked_clients and not self._is_full(access):
             return batch, access
-        return self._without_the_held(batch, accesses)
+        return self._park_blocked(batch, accesses)
 
-    def _take_parked(self) -> tuple[Batch, Access] | None:
-        """The next instance from what waits at a key. The rest stays there: if all of it were looked at for each
-        instance, that would take time with the square of its length."""
-        place = next(iter(self._long))
-        del self._long[place]
-        if self._open.get(place, 0) >= self._limit:
+    def _take_parked(self) -> tuple[Batch, AccessSet] | None:
+        """Build an instance from one key's backlog. The rest stays parked, since rescanning it would be quadratic."""
+        blocking_key = next(iter(self._backlogged_keys))
+        del self._backlogged_keys[blocking_key]
+        if self._in_flight_by_key.get(blocking_key, 0) >= self._per_key_limit:
             return None
-        entries = self._parked[place]
-        run = next(_runs(entries, self._limits.run_bytes))
-        access = joined([entry.access for entry in run])
+        entries = self._parked[blocking_key]
+        run = next(_split_runs(entries, self._limits.run_bytes))
+        access = merge_accesses([entry.access for entry in run])
         if len(run) == len(entries) or self._is_full(access):
-            # The last run may have company. Or something in this one must wait at another key, and then all that its
-            # client has sent since must follow it there.
-            self._release(place)
+            # The final run can be batched with other commands. If the run is blocked at another key, its clients' later
+            # commands must move there with it.
+            self._release(blocking_key)
             return None
         del entries[: len(run)]
-        self._forget_clients(run)
-        self._long[place] = None
-        return _batch(run), access
+        self._unpark_clients(run)
+        self._backlogged_keys[blocking_key] = None
+        return _make_batch(run), access
 
-    def _next_batches(self) -> tuple[list[Batch], list[Access]]:
-        """What is ready, as much as one instance may hold."""
+    def _next_batches(self) -> tuple[list[Batch], list[AccessSet]]:
+        """Dequeue as many ready batches as fit in one instance."""
         batches: list[Batch] = []
-        accesses: list[Access] = []
+        accesses: list[AccessSet] = []
         size = 0
         while self._ready and (not batches or size + len(self._ready[0][0].body) <= self._limits.run_bytes):
-            batch, touched = self._ready.popleft()
+            batch, batch_accesses = self._ready.popleft()
             batches.append(batch)
-            accesses += touched
+            accesses += batch_accesses
             size += len(batch.body)
         return batches, accesses
 
-    def _without_the_held(self, batch: Batch, accesses: list[Access]) -> tuple[Batch, Access] | None:
-        """Park the commands that must wait; return the others, if any."""
-        limit, opened = self._limit, self._open
-        free: list[Entry] = []
-        for entry in _entries(batch, accesses):
+    def _park_blocked(self, batch: Batch, accesses: list[AccessSet]) -> tuple[Batch, AccessSet] | None:
+        """Park the blocked commands and return the rest, or None if all are blocked."""
+        limit, in_flight = self._per_key_limit, self._in_flight_by_key
+        unblocked: list[QueueEntry] = []
+        for entry in _split_entries(batch, accesses):
             access = entry.access
-            place = next((self._clients[key][0] for key in access.writes if key in self._clients), None)
-            if place is None:
-                full = (key for key in _keys_of(access) if opened.get(key, 0) >= limit)
-                place = min(full, key=str, default=None)  # not the first: sets of strings have no order of their own
-            if place is None:
-                free.append(entry)
+            blocking_key = next(
+                (self._parked_clients[key][0] for key in access.writes if key in self._parked_clients), None
+            )
+            if blocking_key is None:
+                full_keys = (key for key in _limited_keys(access) if in_flight.get(key, 0) >= limit)
+                blocking_key = min(full_keys, key=str, default=None)  # Set order is not deterministic.
+            if blocking_key is None:
+                unblocked.append(entry)
             else:
-                self._park(place, entry)
-        if not free:
+                self._park(blocking_key, entry)
+        if not unblocked:
             return None
-        return _batch(free), joined([entry.access for entry in free])
+        return _make_batch(unblocked), merge_accesses([entry.access for entry in unblocked])
 
-    def _park(self, place: Key, entry: Entry) -> None:
-        self._parked.setdefault(place, []).append(entry)
+    def _park(self, blocking_key: Key, entry: QueueEntry) -> None:
+        self._parked.setdefault(blocking_key, []).append(entry)
         for key in entry.access.writes:
             if isinstance(key, tuple):
-                where, count = self._clients.get(key, (place, 0))
-                self._clients[key] = (where, count + 1)
+                parked_at, count = self._parked_clients.get(key, (blocking_key, 0))
+                self._parked_clients[key] = (parked_at, count + 1)
 
-    def _on_room(self, place: Key) -> None:
-        """Another instance may write this key, at which something waits."""
-        entries = self._parked[place]
-        if len(next(_runs(entries, self._limits.run_bytes))) < len(entries):
-            self._long[place] = None
+    def _on_key_available(self, blocking_key: Key) -> None:
+        """Resume the commands parked at a key that has capacity again."""
+        entries = self._parked[blocking_key]
+        if len(next(_split_runs(entries, self._limits.run_bytes))) < len(entries):
+            self._backlogged_keys[blocking_key] = None
         else:
-            self._release(place)
+            self._release(blocking_key)
 
-    def _release(self, place: Key) -> None:
-        """What waits at a key is ready again, before all else."""
-        self._long.pop(place, None)
-        entries = self._parked.pop(place)
-        self._forget_clients(entries)
-        for run in reversed(list(_runs(entries, self._limits.run_bytes))):
-            accesses = [access for entry in run for access in (entry.access, *[NOTHING] * (entry.slots - 1))]
-            self._ready.appendleft((_batch(run), accesses))
+    def _release(self, blocking_key: Key) -> None:
+        """Move the commands parked at a key to the front of the ready queue."""
+        self._backlogged_keys.pop(blocking_key, None)
+        entries = self._parked.pop(blocking_key)
+        self._unpark_clients(entries)
+        for run in reversed(list(_split_runs(entries, self._limits.run_bytes))):
+            accesses = [access for entry in run for access in (entry.access, *[EMPTY_ACCESS] * (entry.slots - 1))]
+            self._ready.appendleft((_make_batch(run), accesses))
 
-    def _forget_clients(self, entries: Sequence[Entry]) -> None:
-        """These commands wait no longer."""
+    def _unpark_clients(self, entries: Sequence[QueueEntry]) -> None:
+        """Decrement the per-client parked counts for `entries`."""
         for entry in entries:
             for key in entry.access.writes:
                 if isinstance(key, tuple):
-                    where, count = self._clients[key]
+                    parked_at, count = self._parked_clients[key]
                     if count == 1:
-                        del self._clients[key]
+                        del self._parked_clients[key]
                     else:
-                        self._clients[key] = (where, count - 1)
+                        self._parked_clients[key] = (parked_at, count - 1)
 
 
-def _keys_of(access: Access) -> list[Key]:
-    """The keys at which an instance is counted: those that it writes. Reads depend on nothing but writes, and the order
-    of one client binds one column only, so neither makes a chain longer than the writes in it."""
+def _limited_keys(access: AccessSet) -> list[Key]:
+    """Return the written keys that count toward the per-key limit.
+
+    Reads depend only on writes, and session order constrains only one replica's log. Neither makes a chain longer than
+    the writes in it.
+    """
     keys = [key for key in access.writes if not isinstance(key, tuple)]
     if access.writes_all:
-        keys.append(_ALL)
+        keys.append(_WILDCARD_KEY)
     return keys
 
 
-def _entries(batch: Batch, accesses: list[Access]) -> Iterator[Entry]:
+def _split_entries(batch: Batch, accesses: list[AccessSet]) -> Iterator[QueueEntry]:
     commands = split_run(batch.body, batch.count)
     first = 0
     for end in range(1, batch.count + 1):
         if end == batch.count or commands[end] != NOOP:
-            yield Entry(b"".join(commands[first:end]), accesses[first], end - first)
+            yield QueueEntry(b"".join(commands[first:end]), accesses[first], end - first)
             first = end
 
 
-def _runs(entries: list[Entry], run_bytes: int) -> Iterator[list[Entry]]:
-    """Cut commands into what one instance may hold: `run_bytes`, or one request whatever its size."""
+def _split_runs(entries: list[QueueEntry], run_bytes: int) -> Iterator[list[QueueEntry]]:
+    """Split entries into runs of at most `run_bytes`. An oversized entry gets a run of its own."""
     first = size = 0
     for index, entry in enumerate(entries):
         if index > first and size + len(entry.raw) > run_bytes:
@@ -264,9 +270,9 @@ def _runs(entries: list[Entry], run_bytes: int) -> Iterator[list[Entry]]:
     yield entries[first:]
 
 
-def _batch(entries: list[Entry]) -> Batch:
+def _make_batch(entries: list[QueueEntry]) -> Batch:
     return Batch(b"".join(entry.raw for entry in entries), sum(entry.slots for entry in entries))
 
 
-def _concatenated(batches: list[Batch]) -> Batch:
+def _concatenate(batches: list[Batch]) -> Batch:
     return Batch(b"".join(batch.body for batch in batches), sum(batch.count for batch in batches))

@@ -1,46 +1,47 @@
-"""How many replicas must agree, and which ones are asked first. [EP 4.2; EP* section 3]
+"""EPaxos quorum sizes and thrifty peer order [EP 4.2; EP* section 3].
 
-            N   F   slow F+1   fast F + floor((F+1)/2)   e = N - fast
-            3   1      2              2                      1
-            5   2      3              3                      2
-            7   3      4              5                      2
-            9   4      5              6                      3
+::
 
-Both count the owner. `e` is how many replicas may fail while the fast path stays possible.
+    N   F   slow F+1   fast F + floor((F+1)/2)   e = N - fast
+    3   1      2              2                      1
+    5   2      3              3                      2
+    7   3      4              5                      2
+    9   4      5              6                      3
+
+Both quorums include the command leader. `e` is the number of failures that the fast path tolerates.
 """
 
 
 def slow_quorum(n: int) -> int:
-    """Any two of this size meet: a majority."""
+    """Return the size of a slow-path quorum, which is a majority."""
     return n // 2 + 1
 
 
 def fast_quorum(n: int) -> int:
-    """As many must have pre-accepted exactly what the owner sent ("N/2 answers" is too few from N = 7 on)."""
+    """Return the number of unchanged pre-accepts that the fast path needs. From N = 7, it exceeds a majority."""
     f = n // 2
     return max(f + (f + 1) // 2, 1)
 
 
 def next_replicas(replica: int, n: int) -> tuple[int, ...]:
-    """All other replicas in the order of numbers, around, from the one after `replica` on.
+    """Return the other replicas in ring order, starting after `replica`.
 
     Raises:
-        ValueError: there is no such replica, or `n` is not odd.
+        ValueError: `replica` is out of range, or `n` is not a positive odd number.
     """
     if n < 1 or n % 2 == 0:
-        raise ValueError(f"{n} replicas: it must be an odd number")
+        raise ValueError(f"the number of replicas must be positive and odd, got {n}")
     if not 0 <= replica < n:
-        raise ValueError(f"there is no replica {replica} among {n}; they are numbered from 0")
+        raise ValueError(f"replica index must be between 0 and {n - 1}, got {replica}")
     return tuple((replica + step) % n for step in range(1, n))
 
 
 def thrifty_peers(replica: int, n: int) -> tuple[int, ...]:
-    """The replicas that get the PreAccepts of `replica` when sending is thrifty and all are well: the next ones in the
-    order of numbers, around, as many as a fast quorum needs besides the owner.
+    """Return the peers that receive thrifty PreAccepts from `replica` when all `n` replicas are healthy.
 
-    Replicas are numbered from 0, and `n` is how many there are: thrifty_peers(0, 5) == (1, 2).
+    They are the next replicas in ring order that complete a fast quorum, so `thrifty_peers(0, 5) == (1, 2)`.
 
     Raises:
-        ValueError: there is no such replica, or `n` is not odd.
+        ValueError: `replica` is out of range, or `n` is not a positive odd number.
     """
     return next_replicas(replica, n)[: fast_quorum(n) - 1]

@@ -1,18 +1,21 @@
-"""The recovery of one instance: what may be, or was, decided about it? [EP* Fig. 3; rules 69, 79]
+"""The state machine that recovers one instance [EP* Fig. 3; rules 69, 79].
 
-    Prepare(b) to all ──> a majority Q has answered
-        somebody knows the decision ──────────────────────────────> it is that
-        the highest vote was accepted ────────────────────────────> Accept(b) the same
-        the owner is in Q: it has not committed, and cannot any more ──> Accept(b) a no-op
-        fewer than |Q| - e had pre-accepted it unchanged: no fast commit ──> Accept(b) a no-op
-        else it may have been committed with what the owner had sent ──> Validate(b) to Q
-            nobody knows anything that speaks against it ──────────> Accept(b) that
-            something that speaks against it is committed ─────────> Accept(b) a no-op
-            all outside Q would have had to vote, and one of them began what speaks against it ──> Accept(b) a no-op
-            else wait for what speaks against it, tell the others that we do, and decide when it is decided
+::
 
-Votes are compared by `vbal`, the ballot in which they were cast, never by the ballot that was joined since. The
-dependencies are those that the owner had sent, never the ones that this node happens to know.
+    Prepare(b) to all ──> a majority Q replies
+        a replica has the commit ───────────────────────────────────> adopt it
+        the highest-ballot vote is an accept ───────────────────────> Accept(b) that value
+        the command leader is in Q, so it can no longer commit ─────> Accept(b) a no-op
+        fewer than |Q| - e pre-accepted it unchanged ───────────────> Accept(b) a no-op
+        otherwise it may have taken the fast path ──────────────────> Validate(b) to Q
+            there are no conflicts ─────────────────────────────────> Accept(b) the initial value
+            a conflict is committed ────────────────────────────────> Accept(b) a no-op
+            the fast path needed all replicas outside Q,
+                and one of them proposed a conflict ────────────────> Accept(b) a no-op
+            otherwise broadcast Waiting, and decide once the conflicts commit
+
+Votes are compared by `vbal`, the ballot in which they were cast, and never by a ballot joined later. Validation uses
+the command leader's initial dependencies, and never those known to the recovering node.
 """
 
 from collections.abc import Container, Iterable
@@ -24,8 +27,8 @@ from paxos_twisted.consensus.epaxos.messages import ACCEPTED, PREACCEPTED, Deps,
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum
 
 
-class Phase(Enum):
-    """Where a recovery stands."""
+class RecoveryPhase(Enum):
+    """The phases of a recovery."""
 
     PREPARE = "prepare"
     VALIDATE = "validate"
@@ -34,8 +37,8 @@ class Phase(Enum):
     DONE = "done"
 
 
-class Value:
-    """What is to be accepted."""
+class InstanceValue:
+    """A value to propose: commands and their attributes."""
 
     __slots__ = ("body", "count", "deps", "seq")
 
@@ -47,185 +50,209 @@ class Value:
 
 
 class Recovery:
-    """One node's attempt to recover one instance, in a ballot of its own.
+    """One attempt to recover an instance, in a ballot owned by this node.
 
     Args:
-        instance: what this node knows of it.
-        owner: the node that began it.
-        ballot: this attempt's ballot.
-        n: number of replicas.
-        owners: the node of each replica number.
-        noop: the value that does nothing.
+        instance: The local state of the instance.
+        command_leader: The ID of the node that proposed it.
+        ballot: The ballot of this attempt.
+        members: Node IDs by replica index.
+        noop: The value to propose if the commands cannot have been committed.
+        now_ms: The engine time.
+        timeout_ms: The initial retransmission timeout.
+        attempt: The initial retry count.
     """
 
     __slots__ = (
-        "_accepts", "_e", "_n", "_owners", "_reports", "_slow", "answers", "attempt", "ballot", "blockers",
-        "candidate", "deadline_ms", "instance", "noop", "owner", "phase", "quorum", "value", "votes", "wait_ms",
+        "_accepts",
+        "_fast_path_tolerance",
+        "_members",
+        "_n",
+        "_slow_quorum",
+        "_validate_replies",
+        "attempt",
+        "ballot",
+        "blockers",
+        "candidate",
+        "command_leader",
+        "deadline_ms",
+        "instance",
+        "noop",
+        "phase",
+        "prepare_replies",
+        "quorum",
+        "timeout_ms",
+        "value",
+        "votes",
     )  # fmt: skip
 
     def __init__(
         self,
         instance: Instance,
-        owner: NodeId,
+        command_leader: NodeId,
         ballot: int,
-        owners: tuple[NodeId, ...],
-        noop: Value,
+        members: tuple[NodeId, ...],
+        noop: InstanceValue,
         now_ms: int,
-        wait_ms: int,
+        timeout_ms: int,
         attempt: int,
     ) -> None:
         self.instance = instance
-        self.owner = owner
+        self.command_leader = command_leader
         self.ballot = ballot
-        self.phase = Phase.PREPARE
-        self.answers: dict[NodeId, PrepareReply] = {}
+        self.phase = RecoveryPhase.PREPARE
+        self.prepare_replies: dict[NodeId, PrepareReply] = {}
         self.quorum: tuple[NodeId, ...] = ()
-        """Q: who had answered when the phase ended."""
+        """The nodes that completed the Prepare phase (`Q` in the paper)."""
         self.votes = 0
-        """|R|: how many of Q had pre-accepted it unchanged."""
+        """The number of quorum members that pre-accepted the instance unchanged (`|R|` in the paper)."""
         self.candidate: PrepareReply | None = None
-        """One of R: the commands and what the owner had sent."""
+        """A reply from `RunT`, which carries the commands and their initial attributes."""
         self.blockers: dict[InstanceId, None] = {}
-        """I: what speaks against it and is not committed, as far as reported."""
-        self.value: Value | None = None
-        """What was proposed in `ballot`; never changes."""
+        """Conflicting instances that were reported as uncommitted (`I` in the paper)."""
+        self.value: InstanceValue | None = None
+        """The value proposed in `ballot`. It is set at most once."""
         self.noop = noop
         self.attempt = attempt
-        self.wait_ms = wait_ms
-        self.deadline_ms = now_ms + wait_ms
-        self._n = len(owners)
-        self._e = self._n - fast_quorum(self._n)
-        self._slow = slow_quorum(self._n)
-        self._owners = owners
-        self._reports: dict[NodeId, ValidateReply] = {}
+        self.timeout_ms = timeout_ms
+        self.deadline_ms = now_ms + timeout_ms
+        self._n = len(members)
+        self._fast_path_tolerance = self._n - fast_quorum(self._n)
+        self._slow_quorum = slow_quorum(self._n)
+        self._members = members
+        self._validate_replies: dict[NodeId, ValidateReply] = {}
         self._accepts: set[NodeId] = set()
 
     @property
     def is_current(self) -> bool:
-        """This node has joined no higher ballot since."""
+        """Whether `ballot` is still the highest one that this node has joined."""
         return self.instance.bal == self.ballot
 
-    def silent(self) -> tuple[NodeId, ...]:
-        """Who has not answered the newest question."""
-        asked: Iterable[NodeId] = self.quorum if self.phase is Phase.VALIDATE else self._owners
-        answered: Container[NodeId] = self.answers
-        if self.phase is Phase.VALIDATE:
-            answered = self._reports
-        elif self.phase is Phase.ACCEPT:
-            answered = self._accepts
-        return tuple(node for node in asked if node not in answered)
+    def awaited_nodes(self) -> tuple[NodeId, ...]:
+        """Return the nodes that have not replied in the current phase."""
+        recipients: Iterable[NodeId] = self.quorum if self.phase is RecoveryPhase.VALIDATE else self._members
+        replied: Container[NodeId] = self.prepare_replies
+        if self.phase is RecoveryPhase.VALIDATE:
+            replied = self._validate_replies
+        elif self.phase is RecoveryPhase.ACCEPT:
+            replied = self._accepts
+        return tuple(node for node in recipients if node not in replied)
 
     # Prepare
 
     def on_prepare_reply(self, reply: PrepareReply) -> bool:
-        """Take an answer; the own one when it is durable. Returns whether the phase has changed."""
-        if reply.ballot != self.ballot or reply.sender in self.answers:
+        """Record a durable promise and return whether the phase changed."""
+        if reply.ballot != self.ballot or reply.sender in self.prepare_replies:
             return False
-        if self.phase is Phase.PREPARE:
-            self.answers[reply.sender] = reply
-            if len(self.answers) < self._slow:
+        if self.phase is RecoveryPhase.PREPARE:
+            self.prepare_replies[reply.sender] = reply
+            if len(self.prepare_replies) < self._slow_quorum:
                 return False
-            self._judge()
+            self._evaluate_prepare_quorum()
             return True
-        if self.phase is Phase.WAIT:
-            self.answers[reply.sender] = reply
+        if self.phase is RecoveryPhase.WAIT:
+            self.prepare_replies[reply.sender] = reply
             if reply.status == ACCEPTED:
                 return self._accept_vote(reply)
-            if reply.sender == self.owner:
+            if reply.sender == self.command_leader:
                 return self._accept(self.noop)
         return False
 
-    def _judge(self) -> None:
-        """Q is complete. [rule 69 b-e; a was answered with the decision]"""
-        self.quorum = tuple(sorted(self.answers))
-        answers = [self.answers[node] for node in self.quorum]
-        highest = max(answer.vbal for answer in answers)
-        newest = [answer for answer in answers if answer.vbal == highest]
-        accepted = next((answer for answer in newest if answer.status == ACCEPTED), None)
+    def _evaluate_prepare_quorum(self) -> None:
+        """Choose the next phase from a quorum of replies [rule 69 b-e; case a arrives as a Commit]."""
+        self.quorum = tuple(sorted(self.prepare_replies))
+        prepare_replies = [self.prepare_replies[node] for node in self.quorum]
+        max_vbal = max(reply.vbal for reply in prepare_replies)
+        latest_votes = [reply for reply in prepare_replies if reply.vbal == max_vbal]
+        accepted = next((reply for reply in latest_votes if reply.status == ACCEPTED), None)
         if accepted is not None:
             self._accept_vote(accepted)
             return
-        if self.owner in self.quorum:
+        if self.command_leader in self.quorum:
             self._accept(self.noop)
             return
         unchanged = [
-            answer
-            for answer in newest
-            if answer.status == PREACCEPTED and (answer.deps, answer.seq) == (answer.init_deps, answer.init_seq)
+            reply
+            for reply in latest_votes
+            if reply.status == PREACCEPTED and (reply.deps, reply.seq) == (reply.init_deps, reply.init_seq)
         ]
         self.votes = len(unchanged)
-        if self.votes < len(self.quorum) - self._e:
+        if self.votes < len(self.quorum) - self._fast_path_tolerance:
             self._accept(self.noop)
             return
         self.candidate = unchanged[0]
-        self.phase = Phase.VALIDATE
+        self.phase = RecoveryPhase.VALIDATE
 
     def _accept_vote(self, vote: PrepareReply) -> bool:
-        return self._accept(Value(vote.body, vote.count, vote.deps, vote.seq))
+        return self._accept(InstanceValue(vote.body, vote.count, vote.deps, vote.seq))
 
     # Validate
 
     def on_validate_reply(self, reply: ValidateReply) -> bool:
-        """Take a report; the own one when it is durable. Returns whether the phase has changed."""
-        if self.phase is not Phase.VALIDATE or reply.ballot != self.ballot or reply.sender not in self.quorum:
+        """Record a durable validation result and return whether the phase changed."""
+        if self.phase is not RecoveryPhase.VALIDATE or reply.ballot != self.ballot or reply.sender not in self.quorum:
             return False
-        self._reports[reply.sender] = reply
-        if len(self._reports) < len(self.quorum):
+        self._validate_replies[reply.sender] = reply
+        if len(self._validate_replies) < len(self.quorum):
             return False
-        conflicts = [conflict for report in self._reports.values() for conflict in report.conflicts]
+        conflicts = [conflict for report in self._validate_replies.values() for conflict in report.conflicts]
         if not conflicts:
             return self._accept_candidate()
         if any(conflict.committed for conflict in conflicts):
             return self._accept(self.noop)
-        everybody_else_voted = self.votes == len(self.quorum) - self._e
-        if everybody_else_voted and any(self._owners[one.replica] not in self.quorum for one in conflicts):
+        needs_all_outside_quorum = self.votes == len(self.quorum) - self._fast_path_tolerance
+        if needs_all_outside_quorum and any(
+            self._members[conflict.replica] not in self.quorum for conflict in conflicts
+        ):
             return self._accept(self.noop)
-        self.blockers = dict.fromkeys(sorted({(one.replica, one.slot) for one in conflicts}))
-        self.phase = Phase.WAIT
+        self.blockers = dict.fromkeys(sorted({(conflict.replica, conflict.slot) for conflict in conflicts}))
+        self.phase = RecoveryPhase.WAIT
         return True
 
     # Wait
 
     def on_blocker_committed(self, is_compatible: bool, all_committed: bool) -> bool:
-        """Something that spoke against it is decided. Returns whether the phase has changed.
+        """Handle the commit of a conflicting instance and return whether the phase changed.
 
         Args:
-            is_compatible: it is a no-op, or depends on this instance.
-            all_committed: so are all others of `blockers`, and they are compatible.
+            is_compatible: Whether the conflict became a no-op or depends on this instance.
+            all_committed: Whether all `blockers` are now committed and compatible.
         """
-        if self.phase is not Phase.WAIT:
+        if self.phase is not RecoveryPhase.WAIT:
             return False
         if not is_compatible:
             return self._accept(self.noop)
         return all_committed and self._accept_candidate()
 
     def on_waiting(self, other: InstanceId, votes: int) -> bool:
-        """The recovery of `other` waits, too. If so many had pre-accepted that one unchanged, this one cannot have been
-        committed on the fast path. Returns whether the phase has changed."""
-        if self.phase is not Phase.WAIT or other not in self.blockers:
+        """Handle a blocked recovery of `other` and return whether the phase changed.
+
+        If enough replicas pre-accepted `other` unchanged, this instance cannot have taken the fast path.
+        """
+        if self.phase is not RecoveryPhase.WAIT or other not in self.blockers:
             return False
         f = self._n // 2
-        return votes > self._n - f - self._e and self._accept(self.noop)
+        return votes > self._n - f - self._fast_path_tolerance and self._accept(self.noop)
 
     # Accept
 
     def on_accept_reply(self, sender: NodeId) -> bool:
-        """A vote in `ballot`; the own one when it is durable. Returns whether the value is decided by it."""
-        if self.phase is not Phase.ACCEPT:
+        """Record a durable vote and return whether it completes a quorum."""
+        if self.phase is not RecoveryPhase.ACCEPT:
             return False
         self._accepts.add(sender)
-        if len(self._accepts) < self._slow:
+        if len(self._accepts) < self._slow_quorum:
             return False
-        self.phase = Phase.DONE
+        self.phase = RecoveryPhase.DONE
         return True
 
     def _accept_candidate(self) -> bool:
         vote = self.candidate
         assert vote is not None
-        return self._accept(Value(vote.body, vote.count, vote.init_deps, vote.init_seq))
+        return self._accept(InstanceValue(vote.body, vote.count, vote.init_deps, vote.init_seq))
 
-    def _accept(self, value: Value) -> bool:
+    def _accept(self, value: InstanceValue) -> bool:
         assert self.value is None
         self.value = value
-        self.phase = Phase.ACCEPT
+        self.phase = RecoveryPhase.ACCEPT
         return True

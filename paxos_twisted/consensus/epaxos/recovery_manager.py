@@ -1,5 +1,4 @@
-"""The recoveries that a replica drives: asks the questions of each `Recovery`, takes the answers, gives way to others.
-[EP* Fig. 3; rule 69]"""
+"""Messaging, retries and preemption for the recoveries that a replica leads [EP* Fig. 3; rule 69]."""
 
 from collections.abc import Callable
 from random import Random
@@ -20,25 +19,31 @@ from paxos_twisted.consensus.epaxos.messages import (
     ValidateReply,
     Waiting,
 )
-from paxos_twisted.consensus.epaxos.outbox import Voice
-from paxos_twisted.consensus.epaxos.overdue import Watch
-from paxos_twisted.consensus.epaxos.recovery import Phase, Recovery, Value
+from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
+from paxos_twisted.consensus.epaxos.overdue import OverdueTracker
+from paxos_twisted.consensus.epaxos.recovery import InstanceValue, Recovery, RecoveryPhase
 from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.consensus.events import InstanceRecovered, RecoveryStarted
 from paxos_twisted.protocol.command import NOOP
 
 ATTEMPTS_MAX = 6
-"""A recovery without an end after so many repetitions begins again, in a higher ballot."""
+"""Retransmissions after which a recovery that has not reached the Accept phase restarts in a higher ballot."""
 
 
-class Recoveries:
-    """All recoveries of one replica.
+class RecoveryManager:
+    """Coordinator of a replica's active recoveries.
 
     Args:
-        node, members: this node, and the node of each replica number.
-        rng: jitter of back-offs.
-        counters: what happened, for metrics.
-        on_decided: called when a recovery has found the decision about an instance.
+        node: This node's ID.
+        members: Node IDs by replica index.
+        acceptor: The local acceptor.
+        journal: The writer for local votes.
+        outbox: The destination for messages and events.
+        overdue: The tracker that schedules new attempts.
+        settings: The engine settings.
+        rng: The source of backoff jitter and ballot offsets.
+        counters: Metric counters to update.
+        on_decided: Called when a recovery commits an instance.
     """
 
     def __init__(
@@ -48,8 +53,8 @@ class Recoveries:
         *,
         acceptor: Acceptor,
         journal: Journal,
-        voice: Voice,
-        watch: Watch,
+        outbox: EPaxosOutbox,
+        overdue: OverdueTracker,
         settings: Settings,
         rng: Random,
         counters: dict[str, int],
@@ -57,74 +62,72 @@ class Recoveries:
     ) -> None:
         self.node = node
         self.members = members
-        self.others = tuple(member for member in members if member != node)
-        self.open: dict[InstanceId, Recovery] = {}
-        """By instance."""
+        self.peers = tuple(member for member in members if member != node)
+        self.active: dict[InstanceId, Recovery] = {}
         self._acceptor = acceptor
-        self._grid = acceptor.grid
+        self._instances = acceptor.instances
         self._journal = journal
-        self._voice = voice
-        self._watch = watch
+        self._outbox = outbox
+        self._overdue = overdue
         self._settings = settings
         self._rng = rng
         self._counters = counters
         self._on_decided = on_decided
-        self._leap = rng.getrandbits(24) if voice.is_silent else 0
-        """Ballots that we may have used and do not remember must not be used again: with a loss behind us we take one
-        somewhere in the next 16 million."""
-        self._ballot_hints: dict[InstanceId, int] = {}  # ballots that others have joined
-        self._waiting_votes: dict[InstanceId, int] = {}  # recoveries of others that wait, with their |R|
+        self._ballot_offset = rng.getrandbits(24) if outbox.is_abstaining else 0
+        """A random offset that makes it unlikely that a ballot from a lost record is reused."""
+        self._ballot_hints: dict[InstanceId, int] = {}  # The highest ballots that peers have joined.
+        self._waiting_votes: dict[InstanceId, int] = {}  # |R| of the peers' blocked recoveries.
 
-    # What the replica tells
+    # Inputs
 
-    def forget(self, instance: InstanceId) -> None:
-        """It is decided: there is nothing to recover."""
+    def discard(self, instance: InstanceId) -> None:
+        """Remove the recovery state of a committed instance."""
         self._waiting_votes.pop(instance, None)
         self._ballot_hints.pop(instance, None)
-        self.open.pop(instance, None)
+        self.active.pop(instance, None)
 
     def on_decided(self, instance: InstanceId) -> None:
-        """Whoever waits for it may go on."""
-        for recovery in list(self.open.values()):
+        """Recheck the recoveries that a newly committed instance was blocking."""
+        for recovery in list(self.active.values()):
             if instance in recovery.blockers:
                 self._check_blockers(recovery)
 
-    def press_on(self) -> None:
-        """Repeat what was not answered in time."""
+    def check_timeouts(self) -> None:
+        """Retransmit the requests that have timed out."""
         now_ms = self._acceptor.now_ms
-        for recovery in [one for one in self.open.values() if now_ms >= one.deadline_ms]:
-            self._repeat(recovery)
+        for recovery in [pending for pending in self.active.values() if now_ms >= pending.deadline_ms]:
+            self._retransmit(recovery)
 
-    def defer(self, instance: InstanceId, ballot: int) -> None:
-        """Somebody else recovers the instance: do not get in the way."""
-        recovery = self.open.get(instance)
+    def yield_to_ballot(self, instance: InstanceId, ballot: int) -> None:
+        """Abort the local recovery of an instance if `ballot` is higher than its own."""
+        recovery = self.active.get(instance)
         if recovery is not None and recovery.ballot < ballot:
-            self._give_up(recovery)
+            self._abort(recovery)
 
     def on_preempted(self, hint: Preempted) -> None:
-        """A hint: a ballot of ours cannot win any more."""
-        recovery = self.open.get((hint.replica, hint.slot))
+        """Abort a recovery whose ballot a peer has rejected."""
+        recovery = self.active.get((hint.replica, hint.slot))
         if recovery is not None and recovery.ballot == hint.ballot < hint.joined:
-            self._give_up(recovery)
-            self.see_ballot(hint)
+            self._abort(recovery)
+            self.record_ballot_hint(hint)
 
     def on_accept_reply(self, reply: AcceptReply) -> None:
-        """A vote for a value that we have found."""
-        recovery = self.open.get((reply.replica, reply.slot))
+        """Count a vote for a recovered value."""
+        recovery = self.active.get((reply.replica, reply.slot))
         if recovery is not None and recovery.ballot == reply.ballot and recovery.on_accept_reply(reply.sender):
-            self._continue(recovery)
+            self._enter_phase(recovery)
 
-    def see_ballot(self, hint: Preempted) -> None:
-        """Somebody has joined this ballot: aim above it, later."""
-        instance = self._grid.at(hint.replica, hint.slot, self._acceptor.now_ms)
+    def record_ballot_hint(self, hint: Preempted) -> None:
+        """Remember a peer's ballot so that the next attempt exceeds it, and back off."""
+        instance = self._instances.get_or_create(hint.replica, hint.slot, self._acceptor.now_ms)
         self._ballot_hints[instance.id] = max(self._ballot_hints.get(instance.id, 0), hint.joined)
-        self._watch.postpone(instance.id, self._acceptor.now_ms + self._back_off(1))
+        self._overdue.postpone(instance.id, self._acceptor.now_ms + self._backoff_ms(1))
 
-    def begin(self, instance: Instance, attempt: int = 0) -> None:
-        """Take a ballot of our own, above all that we know of, and ask everybody. [rule 69]"""
-        known = max(instance.bal, self._ballot_hints.get(instance.id, 0))
-        ballot = (known // ROUND_STRIDE + 1 + self._leap) * ROUND_STRIDE + self.node
-        noop = Value(NOOP, 1, (NO_SLOT,) * len(self.members), 0)
+    def start(self, instance: Instance, attempt: int = 0) -> None:
+        """Start a recovery by broadcasting a Prepare with a ballot higher than any seen [rule 69]."""
+        highest_ballot = max(instance.bal, self._ballot_hints.get(instance.id, 0))
+        ballot = (highest_ballot // ROUND_STRIDE + 1 + self._ballot_offset) * ROUND_STRIDE + self.node
+        noop = InstanceValue(NOOP, 1, (NO_SLOT,) * len(self.members), 0)
         recovery = Recovery(
             instance,
             self.members[instance.replica],
@@ -132,90 +135,90 @@ class Recoveries:
             self.members,
             noop,
             self._acceptor.now_ms,
-            self._back_off(attempt),
+            self._backoff_ms(attempt),
             attempt,
         )
-        self.open[instance.id] = recovery
+        self.active[instance.id] = recovery
         self._counters["recoveries"] += 1
-        self._voice.out.events.append(RecoveryStarted(instance.replica, instance.slot, ballot))
+        self._outbox.output.events.append(RecoveryStarted(instance.replica, instance.slot, ballot))
         prepare = Prepare(self.node, instance.replica, instance.slot, ballot)
-        own = self._acceptor.handle_prepare(prepare)
-        assert isinstance(own, PrepareReply)
-        self._journal.write_changed()
-        self._voice.send_after(self.others, prepare)
-        self._voice.when_durable(self.on_prepare_reply, own)
+        local_reply = self._acceptor.handle_prepare(prepare)
+        assert isinstance(local_reply, PrepareReply)
+        self._journal.write_dirty()
+        self._outbox.send_after(self.peers, prepare)
+        self._outbox.when_durable(self.on_prepare_reply, local_reply)
 
     def on_prepare_reply(self, reply: PrepareReply) -> None:
-        """What somebody knows of an instance."""
-        recovery = self.open.get((reply.replica, reply.slot))
+        """Pass a promise to the matching recovery, or abort the recovery if it was preempted."""
+        recovery = self.active.get((reply.replica, reply.slot))
         if recovery is None or recovery.ballot != reply.ballot:
             return
         if not recovery.is_current:
-            self._give_up(recovery)
+            self._abort(recovery)
         elif recovery.on_prepare_reply(reply):
-            self._continue(recovery)
+            self._enter_phase(recovery)
 
     def on_validate_reply(self, reply: ValidateReply) -> None:
-        """What speaks against an instance, as far as somebody knows."""
-        recovery = self.open.get((reply.replica, reply.slot))
+        """Pass a validation result to the matching recovery, or abort the recovery if it was preempted."""
+        recovery = self.active.get((reply.replica, reply.slot))
         if recovery is None or recovery.ballot != reply.ballot:
             return
         if not recovery.is_current:
-            self._give_up(recovery)
+            self._abort(recovery)
         elif recovery.on_validate_reply(reply):
-            self._continue(recovery)
+            self._enter_phase(recovery)
 
-    def on_waiting(self, waiting: Waiting) -> None:
-        """Somebody else's recovery waits for what speaks against its instance."""
-        here = (waiting.replica, waiting.slot)
-        if self._grid.is_committed(*here):
+    def on_waiting(self, message: Waiting) -> None:
+        """Record that a peer's recovery is blocked, which may unblock local recoveries."""
+        instance_id = (message.replica, message.slot)
+        if self._instances.is_committed(*instance_id):
             return
-        self._waiting_votes[here] = max(self._waiting_votes.get(here, 0), waiting.votes)
-        for recovery in list(self.open.values()):
-            if recovery.is_current and recovery.on_waiting(here, waiting.votes):
-                self._continue(recovery)
+        self._waiting_votes[instance_id] = max(self._waiting_votes.get(instance_id, 0), message.votes)
+        for recovery in list(self.active.values()):
+            if recovery.is_current and recovery.on_waiting(instance_id, message.votes):
+                self._enter_phase(recovery)
 
-    def _continue(self, recovery: Recovery) -> None:
-        """The phase has changed: ask the next question."""
+    def _enter_phase(self, recovery: Recovery) -> None:
+        """Send the messages for the phase that a recovery has just entered."""
         instance = recovery.instance
         replica, slot = instance.id
-        recovery.deadline_ms = self._acceptor.now_ms + recovery.wait_ms
+        recovery.deadline_ms = self._acceptor.now_ms + recovery.timeout_ms
         match recovery.phase:
-            case Phase.VALIDATE:
-                validate = self._validate(recovery)
-                own = self._acceptor.handle_validate(validate)
-                self._journal.write_changed()
-                self._voice.send(tuple(node for node in recovery.quorum if node != self.node), validate)
-                if isinstance(own, ValidateReply):
-                    self._voice.when_durable(self.on_validate_reply, own)
-            case Phase.WAIT:
-                self._voice.send(self.others, Waiting(self.node, replica, slot, recovery.votes))
-                for other_replica, other_slot in recovery.blockers:  # they must be decided, too
-                    column = self._grid.columns[other_replica]
-                    column.top = max(column.top, other_slot)
+            case RecoveryPhase.VALIDATE:
+                validate = self._make_validate(recovery)
+                local_reply = self._acceptor.handle_validate(validate)
+                self._journal.write_dirty()
+                self._outbox.send(tuple(node for node in recovery.quorum if node != self.node), validate)
+                if isinstance(local_reply, ValidateReply):
+                    self._outbox.when_durable(self.on_validate_reply, local_reply)
+            case RecoveryPhase.WAIT:
+                self._outbox.send(self.peers, Waiting(self.node, replica, slot, recovery.votes))
+                for other_replica, other_slot in recovery.blockers:  # Make gap repair pick up the blockers.
+                    log = self._instances.logs[other_replica]
+                    log.highest = max(log.highest, other_slot)
                 self._check_blockers(recovery)
                 for other, votes in list(self._waiting_votes.items()):
                     if recovery.on_waiting(other, votes):
-                        self._continue(recovery)
+                        self._enter_phase(recovery)
                         return
-            case Phase.ACCEPT:
-                accept = self._accept(recovery)
+            case RecoveryPhase.ACCEPT:
+                accept = self._make_accept(recovery)
                 vote = self._acceptor.handle_accept(accept)
-                self._journal.write_changed()
-                self._voice.send(self.others, accept)
+                self._journal.write_dirty()
+                self._outbox.send(self.peers, accept)
                 if isinstance(vote, AcceptReply):
-                    self._voice.when_durable(self._on_own_accept, recovery)
-            case Phase.DONE:
+                    self._outbox.when_durable(self._on_local_accept, recovery)
+            case RecoveryPhase.DONE:
                 self._finish(recovery)
-            case Phase.PREPARE:
+            case RecoveryPhase.PREPARE:
                 pass
 
-    def _on_own_accept(self, recovery: Recovery) -> None:
-        is_mine = self.open.get(recovery.instance.id) is recovery and recovery.is_current
-        if is_mine and recovery.on_accept_reply(self.node):
-            self._continue(recovery)
+    def _on_local_accept(self, recovery: Recovery) -> None:
+        is_active = self.active.get(recovery.instance.id) is recovery and recovery.is_current
+        if is_active and recovery.on_accept_reply(self.node):
+            self._enter_phase(recovery)
 
-    def _validate(self, recovery: Recovery) -> Validate:
+    def _make_validate(self, recovery: Recovery) -> Validate:
         vote, instance = recovery.candidate, recovery.instance
         assert vote is not None
         return Validate(
@@ -223,7 +226,7 @@ class Recoveries:
             vote.count,
         )  # fmt: skip
 
-    def _accept(self, recovery: Recovery) -> Accept:
+    def _make_accept(self, recovery: Recovery) -> Accept:
         value, instance = recovery.value, recovery.instance
         assert value is not None
         return Accept(
@@ -235,65 +238,65 @@ class Recoveries:
         assert value is not None
         is_noop = value.body == NOOP
         self._counters["recovered_noop" if is_noop else "recovered"] += 1
-        self._voice.out.events.append(
+        self._outbox.output.events.append(
             InstanceRecovered(instance.replica, instance.slot, "noop" if is_noop else "commands")
         )
         if instance.status < COMMITTED:
             self._acceptor.commit(instance, value.deps, value.seq, is_noop)
-            self._voice.send(self.others, self._acceptor.decision(instance))
+            self._outbox.send(self.peers, self._acceptor.make_commit(instance))
             self._on_decided(instance)
 
     def _check_blockers(self, recovery: Recovery) -> None:
-        """Something that a recovery waits for may be decided."""
-        here = recovery.instance.id
-        if recovery.phase is not Phase.WAIT or not recovery.is_current:
+        """Advance a waiting recovery if its blockers have committed."""
+        instance_id = recovery.instance.id
+        if recovery.phase is not RecoveryPhase.WAIT or not recovery.is_current:
             return
         all_committed = True
         for replica, slot in recovery.blockers:
-            blocker = self._grid.get(replica, slot)
+            blocker = self._instances.get(replica, slot)
             if blocker is None or blocker.status < COMMITTED:
-                # An executed one that is forgotten here was executed without this instance, or this one would be, too.
-                if self._grid.is_executed(replica, slot) and recovery.on_blocker_committed(False, False):
-                    self._continue(recovery)
+                # A compacted blocker was executed before this instance, so it cannot depend on it.
+                if self._instances.is_executed(replica, slot) and recovery.on_blocker_committed(False, False):
+                    self._enter_phase(recovery)
                     return
                 all_committed = False
-            elif not blocker.is_noop and not covers(blocker.deps, *here):
+            elif not blocker.is_noop and not covers(blocker.deps, *instance_id):
                 if recovery.on_blocker_committed(False, False):
-                    self._continue(recovery)
+                    self._enter_phase(recovery)
                 return
         if all_committed and recovery.on_blocker_committed(True, True):
-            self._continue(recovery)
+            self._enter_phase(recovery)
 
-    def _repeat(self, recovery: Recovery) -> None:
-        """A question was not answered in time: ask again; after a few times begin anew, with other answers."""
-        recovery.wait_ms = min(2 * recovery.wait_ms, self._settings.delay_ms)
-        recovery.deadline_ms = self._acceptor.now_ms + recovery.wait_ms
+    def _retransmit(self, recovery: Recovery) -> None:
+        """Resend the current request with backoff, or abort if the recovery is preempted or out of attempts."""
+        recovery.timeout_ms = min(2 * recovery.timeout_ms, self._settings.delay_ms)
+        recovery.deadline_ms = self._acceptor.now_ms + recovery.timeout_ms
         recovery.attempt += 1
         if not recovery.is_current:
-            self._give_up(recovery)
+            self._abort(recovery)
             return
-        if recovery.attempt > ATTEMPTS_MAX and recovery.phase is not Phase.ACCEPT:
-            self._give_up(recovery)
+        if recovery.attempt > ATTEMPTS_MAX and recovery.phase is not RecoveryPhase.ACCEPT:
+            self._abort(recovery)
             return
         replica, slot = recovery.instance.id
-        silent = tuple(node for node in recovery.silent() if node != self.node)
-        if recovery.phase in (Phase.PREPARE, Phase.WAIT):
-            self._voice.send_after(silent, Prepare(self.node, replica, slot, recovery.ballot))
-        if recovery.phase is Phase.WAIT:
-            self._voice.send(self.others, Waiting(self.node, replica, slot, recovery.votes))
-        elif recovery.phase is Phase.VALIDATE:
-            self._voice.send(silent, self._validate(recovery))
-        elif recovery.phase is Phase.ACCEPT:
-            self._voice.send(silent, self._accept(recovery))
+        awaited_peers = tuple(node for node in recovery.awaited_nodes() if node != self.node)
+        if recovery.phase in (RecoveryPhase.PREPARE, RecoveryPhase.WAIT):
+            self._outbox.send_after(awaited_peers, Prepare(self.node, replica, slot, recovery.ballot))
+        if recovery.phase is RecoveryPhase.WAIT:
+            self._outbox.send(self.peers, Waiting(self.node, replica, slot, recovery.votes))
+        elif recovery.phase is RecoveryPhase.VALIDATE:
+            self._outbox.send(awaited_peers, self._make_validate(recovery))
+        elif recovery.phase is RecoveryPhase.ACCEPT:
+            self._outbox.send(awaited_peers, self._make_accept(recovery))
 
-    def _give_up(self, recovery: Recovery) -> None:
-        """Leave the instance alone for a while. Whatever was accepted stays accepted."""
-        here = recovery.instance.id
-        if self.open.get(here) is recovery:
-            del self.open[here]
+    def _abort(self, recovery: Recovery) -> None:
+        """Abandon a recovery and back off. Votes that were already cast remain valid."""
+        instance_id = recovery.instance.id
+        if self.active.get(instance_id) is recovery:
+            del self.active[instance_id]
         self._counters["recoveries_failed"] += 1
-        self._watch.postpone(here, self._acceptor.now_ms + self._back_off(1))
+        self._overdue.postpone(instance_id, self._acceptor.now_ms + self._backoff_ms(1))
 
-    def _back_off(self, attempt: int) -> int:
-        wait = min(self._settings.answer_ms << min(attempt, 4), self._settings.delay_ms)
-        return wait + self._rng.randrange(wait // 2 + 1)
+    def _backoff_ms(self, attempt: int) -> int:
+        base_ms = min(self._settings.retransmit_timeout_ms << min(attempt, 4), self._settings.delay_ms)
+        return base_ms + self._rng.randrange(base_ms // 2 + 1)

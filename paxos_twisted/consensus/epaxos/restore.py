@@ -1,114 +1,118 @@
-"""What a replica knows after a restart: its log read back into instances.
+"""Reconstruction of the instance space from the log after a restart.
 
-A replica that has lost a vote, or a ballot that it joined, must not go on as if it had never been: it could vote a
-second time, otherwise. It keeps silent until that cannot matter any more, see `silence`. Decisions can be lost: others
-know them, too.
+A replica that has lost a vote or promise could contradict it, so it must abstain as described in `corruption_recovery`.
+Lost commits are harmless, because peers can resend them.
 """
 
 from collections.abc import Sequence
 
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.consensus.engine import LogDamaged
+from paxos_twisted.consensus.engine import LogCorruptError
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.instance import Instance
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED, NONE
-from paxos_twisted.consensus.epaxos.snapshot_state import Part
-from paxos_twisted.consensus.records import Cell, Decisions, Header, LogRecord, Vowed
+from paxos_twisted.consensus.epaxos.snapshot_state import SnapshotState
+from paxos_twisted.consensus.records import (
+    CommitBatchRecord,
+    DepsPromiseRecord,
+    InstanceRecord,
+    LogRecord,
+    RecordHeader,
+)
 
 
-def check_usable(lost: Sequence[Header], snapshot: Slot, applied: Slot, n: int) -> int:
-    """Check that nothing is lost that cannot be had from others.
-
-    Returns:
-        How many records are lost in which this replica had written down what it answered.
+def count_lost_votes(lost: Sequence[RecordHeader], snapshot: Slot, applied: Slot, n: int) -> int:
+    """Count the lost records that held votes or promises. An unreadable snapshot counts as one.
 
     Raises:
-        LogDamaged: with a sentence for people.
+        LogCorruptError: Votes are lost and the cluster has no other replica.
     """
     votes = sum(header.count > 0 for header in lost) + (snapshot != applied)
     if votes and n == 1:
-        raise LogDamaged(f"{votes} records cannot be read, and there is no other replica that could have them")
+        raise LogCorruptError(f"{votes} records are corrupt, and there is no other replica to repair them from")
     return votes
 
 
-def restore(acceptor: Acceptor, entries: Sequence[LogRecord], part: Part | None) -> list[Instance]:
-    """Fill the (empty) grid and index of `acceptor` from the log.
+def restore(acceptor: Acceptor, entries: Sequence[LogRecord], engine_state: SnapshotState | None) -> list[Instance]:
+    """Populate the acceptor's empty instance space and conflict index from the snapshot and log.
 
     Returns:
-        The instances that are committed and not executed.
+        The instances that are committed but not executed.
     """
-    grid, index = acceptor.grid, acceptor.index
-    if part is not None:
-        for column, prefix, above, highest in zip(
-            grid.columns, part.executed.prefix, part.executed.above, part.highest, strict=True
+    instances, index = acceptor.instances, acceptor.index
+    if engine_state is not None:
+        for log, prefix, above, highest in zip(
+            instances.logs, engine_state.executed.prefix, engine_state.executed.above, engine_state.highest, strict=True
         ):
-            column.executed, column.above, column.top = prefix, set(above), highest
-        index.merge(part.index)
+            log.executed, log.executed_above, log.highest = prefix, set(above), highest
+        index.merge(engine_state.index)
     for entry in entries:
         match entry:
-            case Cell():
-                _restore_cell(acceptor, entry)
-            case Decisions():
-                for replica, slot, seq, is_noop, deps in entry.cells:
-                    instance = grid.get(replica, slot)
+            case InstanceRecord():
+                _restore_instance(acceptor, entry)
+            case CommitBatchRecord():
+                for replica, slot, seq, is_noop, deps in entry.commits:
+                    instance = instances.get(replica, slot)
                     if instance is not None and instance.status < COMMITTED:
-                        _decide(instance, deps, seq, is_noop)
-            case Vowed():
+                        _mark_committed(instance, deps, seq, is_noop)
+            case DepsPromiseRecord():
                 index.promise(entry.deps)
             case _:
                 pass
     ready: list[Instance] = []
-    for instance in list(grid):
+    for instance in list(instances):
         if instance.status > NONE and not instance.body and not instance.is_noop:
-            # The record with its commands is lost. What else we know of it is of no use: others will tell.
-            del grid.columns[instance.replica].cells[instance.slot]
-        elif grid.is_executed(instance.replica, instance.slot):
+            # The record with the commands is lost, so drop the instance and fetch it from a peer.
+            del instances.logs[instance.replica].entries[instance.slot]
+        elif instances.is_executed(instance.replica, instance.slot):
             if instance.status == COMMITTED and (instance.body or instance.is_noop):
                 instance.status = EXECUTED
-            else:  # the snapshot has it, but what was decided about it does not stand here
-                del grid.columns[instance.replica].cells[instance.slot]
+            else:  # The snapshot covers the instance, but its commit is not in the log.
+                del instances.logs[instance.replica].entries[instance.slot]
         else:
             index.add(instance.replica, instance.slot, max(instance.seq, instance.init_seq), instance.access)
-            acceptor.open_bytes += len(instance.body)
+            acceptor.unexecuted_bytes += len(instance.body)
             if instance.status == COMMITTED:
                 ready.append(instance)
         for replica, slot in enumerate(instance.deps):
-            column = grid.columns[replica]
-            column.top = max(column.top, slot)
+            log = instances.logs[replica]
+            log.highest = max(log.highest, slot)
     return ready
 
 
-def as_decided(entries: Sequence[LogRecord]) -> Decisions:
-    """What the log says of each instance last, as if that had been decided. See `EngineKind.as_decided`."""
-    cells = {(entry.replica, entry.slot): entry for entry in entries if isinstance(entry, Cell)}
-    known = (cell for cell in cells.values() if NONE < cell.status < COMMITTED)
-    return Decisions(NO_SLOT, tuple((cell.replica, cell.slot, cell.seq, cell.is_noop, cell.deps) for cell in known))
+def force_commit_record(entries: Sequence[LogRecord]) -> CommitBatchRecord:
+    """Build a record that commits the latest vote of every uncommitted instance, for forced recovery."""
+    latest_records = {(entry.replica, entry.slot): entry for entry in entries if isinstance(entry, InstanceRecord)}
+    uncommitted = (record for record in latest_records.values() if NONE < record.status < COMMITTED)
+    return CommitBatchRecord(
+        NO_SLOT, tuple((record.replica, record.slot, record.seq, record.is_noop, record.deps) for record in uncommitted)
+    )
 
 
-def _restore_cell(acceptor: Acceptor, cell: Cell) -> None:
-    column = acceptor.grid.columns[cell.replica]
-    instance = column.cells.get(cell.slot)
+def _restore_instance(acceptor: Acceptor, record: InstanceRecord) -> None:
+    log = acceptor.instances.logs[record.replica]
+    instance = log.entries.get(record.slot)
     if instance is None:
-        instance = column.cells[cell.slot] = Instance(cell.replica, cell.slot)
-        column.top = max(column.top, cell.slot)
-    if cell.values:
-        access = acceptor.access_of(cell.values, cell.count)
+        instance = log.entries[record.slot] = Instance(record.replica, record.slot)
+        log.highest = max(log.highest, record.slot)
+    if record.values:
+        access = acceptor.decode_access(record.values, record.count)
         if access is None:
-            raise LogDamaged(f"the commands of instance {cell.replica}.{cell.slot} in the log cannot be read")
-        instance.body, instance.count, instance.access = cell.values, cell.count, access
+            raise LogCorruptError(f"cannot decode the logged commands of instance {record.replica}.{record.slot}")
+        instance.body, instance.count, instance.access = record.values, record.count, access
         instance.is_body_written = True
-    if instance.written_at is None:
-        instance.written_at = cell.at
-    instance.bal = max(instance.bal, cell.bal)
+    if instance.first_write_position is None:
+        instance.first_write_position = record.position
+    instance.bal = max(instance.bal, record.bal)
     if instance.status < COMMITTED:
-        instance.status = max(cell.status, NONE)
-        instance.vbal = cell.vbal
-        instance.deps, instance.seq, instance.is_noop = cell.deps, cell.seq, cell.is_noop
-    if cell.init_deps is not None:
-        instance.init_deps, instance.init_seq = cell.init_deps, cell.init_seq
+        instance.status = max(record.status, NONE)
+        instance.vbal = record.vbal
+        instance.deps, instance.seq, instance.is_noop = record.deps, record.seq, record.is_noop
+    if record.init_deps is not None:
+        instance.init_deps, instance.init_seq = record.init_deps, record.init_seq
 
 
-def _decide(instance: Instance, deps: tuple[int, ...], seq: int, is_noop: bool) -> None:
+def _mark_committed(instance: Instance, deps: tuple[int, ...], seq: int, is_noop: bool) -> None:
     if is_noop or instance.body:
         instance.deps, instance.seq, instance.is_noop = deps, seq, is_noop
         instance.status = COMMITTED

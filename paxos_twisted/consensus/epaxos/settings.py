@@ -1,4 +1,4 @@
-"""What the engine is told by the cluster configuration. All times are milliseconds."""
+"""Settings of the EPaxos engine."""
 
 from paxos_twisted.consensus.settings import Settings as CommonSettings
 
@@ -6,17 +6,18 @@ LEADERLESS = "leaderless"
 
 
 class Settings(CommonSettings, frozen=True, kw_only=True):
-    """The same on all nodes. What Multi-Paxos is told too means: `heartbeat_ms`, `delay_ms`, `delta_ms`, the failure
-    detector (the instances of a suspected node are recovered); `catch_up_ms`, an instance that others have executed and
-    this node has not seen committed for so long is asked for. `alpha`, `phase1_ms`, `phase2_ms` and `disk_slow_ms` mean
-    nothing here: there is no leader whose slots, elections or slow disk would hold up others. `thrifty`: PreAccept and
-    Accept go only to as many replicas as a quorum needs; to the others once one of those is silent."""
+    """EPaxos settings, which must be identical on all nodes.
+
+    The inherited failure detector settings determine when a peer's instances are recovered. `catch_up_ms` is the delay
+    before fetching an instance that a peer has executed. With `thrifty`, PreAccept and Accept go only to a quorum until
+    a timeout occurs. `alpha`, `phase1_ms`, `phase2_ms` and `disk_slow_ms` are unused, because there is no leader.
+    """
 
     policy: str = LEADERLESS
-    """For the eye: every replica serves clients."""
-    answer_ms: int = 250
-    """A PreAccept or Accept that a quorum has not answered by then is sent again, to all; with back-off."""
-    recover_ms: int = 1000
-    """An instance of a replica that is not suspected is asked for after so long, and recovered after twice as long."""
-    hold_ms: int = 1000
-    """While a committed instance waits longer than this for its dependencies, nothing new that interferes is begun."""
+    """A label for display only, since there is no leader election."""
+    retransmit_timeout_ms: int = 250
+    """Base timeout after which a PreAccept or Accept is retransmitted to all peers."""
+    recovery_timeout_ms: int = 1000
+    """Age at which an unsuspected peer's uncommitted instance is fetched. It is recovered at twice this age."""
+    execution_stall_timeout_ms: int = 1000
+    """Time for which execution may be blocked before interfering proposals are throttled."""

@@ -1,96 +1,96 @@
-"""The engine's part of a snapshot: which instances are in the state, and what a later instance must depend on."""
+"""The EPaxos state stored in a snapshot: the executed set and the conflict index."""
 
 from collections.abc import Iterable
 
 import msgspec
 
 from paxos_twisted.common.types import Slot
-from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex, SavedIndex
-from paxos_twisted.consensus.epaxos.instance import Grid
+from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex, IndexSnapshot
+from paxos_twisted.consensus.epaxos.instance import InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import Deps
 
 
-class Executed(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A set of executed instances. What interferes with nothing does not wait, so a column may have holes."""
+class ExecutedSet(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A set of executed instances. It can have gaps, because non-interfering instances execute out of order."""
 
     prefix: tuple[Slot, ...]
-    """Per column: everything up to here."""
+    """The end of each log's contiguous executed prefix."""
     above: tuple[tuple[Slot, ...], ...]
-    """Per column: further slots, ascending."""
+    """Each log's executed slots after the prefix, in ascending order."""
 
     @property
     def highest(self) -> Deps:
-        """Per column the highest slot."""
+        """The highest executed slot in each log."""
         return tuple(above[-1] if above else prefix for prefix, above in zip(self.prefix, self.above, strict=True))
 
-    def holds(self, replica: int, slot: Slot) -> bool:
-        """Whether an instance is in the set."""
+    def contains(self, replica: int, slot: Slot) -> bool:
+        """Return whether the instance is in the set."""
         return slot <= self.prefix[replica] or slot in self.above[replica]
 
-    def covers(self, other: "Executed") -> bool:
-        """Whether all of `other` is in this set."""
+    def covers(self, other: "ExecutedSet") -> bool:
+        """Return whether this set is a superset of `other`."""
         return all(
             other_prefix <= prefix or set(range(prefix + 1, other_prefix + 1)) <= set(above)
             for prefix, above, other_prefix in zip(self.prefix, self.above, other.prefix, strict=True)
-        ) and all(self.holds(replica, slot) for replica, above in enumerate(other.above) for slot in above)
+        ) and all(self.contains(replica, slot) for replica, above in enumerate(other.above) for slot in above)
 
 
-class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What stands in the snapshot beside the state."""
+class SnapshotState(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The engine state that accompanies the application state in a snapshot."""
 
-    executed: Executed
+    executed: ExecutedSet
     highest: tuple[Slot, ...]
-    """Per column the highest slot heard of: the owner goes on above it."""
-    index: SavedIndex
+    """The highest slot seen in each log. Its command leader resumes after that slot."""
+    index: IndexSnapshot
 
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Part)
+_decoder = msgspec.msgpack.Decoder(SnapshotState)
 
 
-def executed_of(grid: Grid) -> Executed:
-    """The executed set, as it is now."""
-    return Executed(grid.executed, tuple(tuple(sorted(column.above)) for column in grid.columns))
+def get_executed_set(instances: InstanceSpace) -> ExecutedSet:
+    """Return the current set of executed instances."""
+    return ExecutedSet(instances.executed, tuple(tuple(sorted(log.executed_above)) for log in instances.logs))
 
 
-def nothing(n: int) -> Executed:
-    """The empty set, for `n` columns."""
-    return Executed((-1,) * n, ((),) * n)
+def empty_executed_set(n: int) -> ExecutedSet:
+    """Return an empty set for `n` replicas."""
+    return ExecutedSet((-1,) * n, ((),) * n)
 
 
-def encode_part(grid: Grid, index: ConflictIndex) -> bytes:
-    """The part that belongs to the state as it is now."""
-    return _encoder.encode(Part(executed_of(grid), grid.highest, index.saved()))
+def encode_snapshot_state(instances: InstanceSpace, index: ConflictIndex) -> bytes:
+    """Serialize the current engine state."""
+    return _encoder.encode(SnapshotState(get_executed_set(instances), instances.highest, index.snapshot()))
 
 
-def inherited(n: int) -> Part:
-    """Of a state that is older than all instances: it came from a backup, or from the epoch before.
+def inherited_snapshot_state(n: int) -> SnapshotState:
+    """Build the engine state for data that comes from a backup or the previous epoch.
 
-    It counts as slot 0 of each column, on which all instances depend. So a replica that loses the snapshot lacks
-    something, and does not begin with an empty state.
+    The data counts as slot 0 of every log, and all instances depend on it. A replica that loses the snapshot therefore
+    detects a gap instead of starting from an empty state.
     """
     start = (0,) * n
     index = ConflictIndex(n)
     index.promise(start)
-    return Part(Executed(start, ((),) * n), start, index.saved())
+    return SnapshotState(ExecutedSet(start, ((),) * n), start, index.snapshot())
 
 
-def decode_part(part: bytes, n: int) -> Part:
-    """The opposite. Without any part the state is `inherited`.
+def decode_snapshot_state(data: bytes, n: int) -> SnapshotState:
+    """Deserialize the engine state. Empty `data` yields `inherited_snapshot_state`.
 
     Raises:
-        ValueError: it is none, or of a cluster of another size.
+        ValueError: The data is malformed or is not for `n` replicas.
     """
-    if not part:
-        return inherited(n)
+    if not data:
+        return inherited_snapshot_state(n)
     try:
-        found = _decoder.decode(part)
+        state = _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ValueError(f"the engine's part of the snapshot does not decode: {error}") from error
+        raise ValueError(f"cannot decode the snapshot's engine state: {error}") from error
     vectors: Iterable[tuple[object, ...]] = (
-        found.executed.prefix, found.executed.above, found.highest, found.index.floor, found.index.promised,
-        found.index.blind,
+        state.executed.prefix, state.executed.above, state.highest, state.index.floor, state.index.promised,
+        state.index.evicted,
     )  # fmt: skip
     if any(len(vector) != n for vector in vectors):
-        raise ValueError(f"the engine's part of the snapshot is not of a cluster of {n} replicas")
-    return found
+        raise ValueError(f"the snapshot's engine state is not for a cluster of {n} replicas")
+    return state

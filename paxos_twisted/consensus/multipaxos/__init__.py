@@ -1,4 +1,4 @@
-"""Multi-Paxos: the three roles, their messages, and the engine that joins them."""
+"""Multi-Paxos: the proposer, acceptor and learner roles, their messages, and the engine that combines them."""
 
 from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
 from paxos_twisted.consensus.multipaxos.learner import Learner

@@ -1,46 +1,48 @@
-"""The acceptor: promises rounds and votes for values. [Paxos Made Simple, 2.2; Lab: acceptor]"""
+"""The acceptor: promises rounds and votes for values [Paxos Made Simple, 2.2; Lab: acceptor]."""
 
 from paxos_twisted.common.types import NO_ROUND, NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, Prepare, Promise, Vote
-from paxos_twisted.consensus.runs import Ranges, RunMap
+from paxos_twisted.consensus.runs import RangeSet, RunMap
 
 
 class Acceptor:
-    """One node's promises and votes. Whoever sends what a handler returns must first make it durable.
+    """One node's promises and votes. The caller must persist them before it sends a handler's reply.
 
-    Used alone, `handle_prepare` and `handle_accept` are the whole interface.
+    For standalone use, only `handle_prepare` and `handle_accept` are needed.
     """
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
         self.rnd: Round = NO_ROUND
-        """The highest round promised, for all slots; never goes down, also across restarts."""
+        """The highest promised round, which applies to all slots. It never decreases, even across restarts."""
         self.votes: RunMap[Vote] = RunMap()
-        """Per slot the newest vote, from slot `first` on."""
+        """The latest vote for each slot from `first` onward."""
         self.first: Slot = 0
-        """Votes below are truncated; all those slots are decided."""
-        self.silent = Ranges()
-        """Slots whose vote could not be read back: neither "no vote" nor a guess may be reported for them."""
-        self.fresh: list[Vote] = []
-        """Votes that are new since the owner last emptied this list, to be made durable before the Learn leaves."""
+        """The first uncompacted slot. All earlier slots are decided."""
+        self.corrupt_slots = RangeSet()
+        """Slots whose votes are unreadable. They must not be reported, either as empty or with a guess."""
+        self.unwritten_votes: list[Vote] = []
+        """New votes, which the caller must persist and clear before it sends the Learn."""
 
     def handle_prepare(self, prepare: Prepare) -> Promise | None:
-        """Promise a round higher than any seen, and report the votes from `prepare.slot` on.
+        """Promise a round higher than any seen, and report the votes from `prepare.slot` onward.
 
-        Returns None when the round is not higher than the promised one, or while a vote in that range is unreadable.
+        Returns:
+            The promise, or None if the round is not higher than `rnd` or a vote in that range is corrupt.
         """
         if prepare.crnd <= self.rnd:
             return None
-        if self.silent.overlaps(prepare.slot, self.silent.last + 1):
+        if self.corrupt_slots.overlaps(prepare.slot, self.corrupt_slots.last + 1):
             return None
         self.rnd = prepare.crnd
-        votes = tuple(self.votes.within(prepare.slot, self.votes.stop)) if prepare.slot < self.votes.stop else ()
+        votes = tuple(self.votes.slice(prepare.slot, self.votes.stop)) if prepare.slot < self.votes.stop else ()
         return Promise(prepare.sender, self.node, self.rnd, votes, self.first)
 
     def handle_accept(self, accept: Accept) -> Learn | None:
-        """Vote, unless promised to a higher round. An Accept without a Prepare raises the promised round too.
+        """Vote unless a higher round has been promised. The vote also raises the promised round.
 
-        Returns None when the round is lower than the promised one, or all its slots are truncated.
+        Returns:
+            The vote, or None if the round is lower than `rnd` or all of the slots are compacted.
         """
         if accept.rnd < self.rnd:
             return None
@@ -48,43 +50,43 @@ class Acceptor:
         if accept.slot < self.first:
             if stop <= self.first:
                 return None
-            accept = accept.cut(self.first)[1]
+            accept = accept.split(self.first)[1]
         assert accept.rnd >= self.rnd
         self.rnd = accept.rnd
-        known = self.votes.get(accept.slot)
-        if known is None or known.vrnd != accept.rnd or known.count != accept.count:
+        existing = self.votes.get(accept.slot)
+        if existing is None or existing.vrnd != accept.rnd or existing.count != accept.count:
             vote = Vote(accept.slot, accept.rnd, accept.values, accept.count)
             self.votes.put(vote)
-            self.fresh.append(vote)
-            if self.silent:
-                # Every vote we forgot was cast in a round <= rnd, so this newer one is all that a promise must tell.
-                self.silent.remove(accept.slot, stop)
+            self.unwritten_votes.append(vote)
+            if self.corrupt_slots:
+                # Every lost vote had a round <= rnd, so this vote supersedes it in future promises.
+                self.corrupt_slots.remove(accept.slot, stop)
         else:
-            assert known.vval == accept.values, f"two values in slot {accept.slot}, round {accept.rnd}"
+            assert existing.vval == accept.values, f"two values in slot {accept.slot}, round {accept.rnd}"
         return Learn(self.node, accept.slot, accept.rnd, accept.values, accept.count)
 
-    def voted_since(self, slot: Slot, count: int, rnd: Round) -> bool:
-        """Whether the newest votes in all these slots are of round `rnd` or higher."""
+    def has_voted_since(self, slot: Slot, count: int, rnd: Round) -> bool:
+        """Return whether all `count` slots starting at `slot` have a vote in round `rnd` or higher."""
         vote = self.votes.get(slot)
         if vote is not None and vote.count == count:
             return vote.vrnd >= rnd
         stop = slot + count
-        return self.votes.covers(slot, stop) and all(vote.vrnd >= rnd for vote in self.votes.within(slot, stop))
+        return self.votes.covers(slot, stop) and all(vote.vrnd >= rnd for vote in self.votes.slice(slot, stop))
 
     def truncate(self, first: Slot) -> None:
-        """Forget the votes below `first`: a durable snapshot covers those slots."""
+        """Discard the votes below `first`, which must all be for decided slots."""
         if first > self.first:
             self.first = first
             self.votes.drop_below(first)
-            self.silent.remove(0, first)
+            self.corrupt_slots.remove(0, first)
 
-    def forget_loss(self, start: Slot, stop: Slot) -> None:
-        """The slots [start, stop) and all below are decided, their values known: nothing there is unreadable any more.
+    def mark_repaired(self, start: Slot, stop: Slot) -> None:
+        """Clear the corruption in `[start, stop)`, now that the decided values of all slots below `stop` are known.
 
-        The lost votes stay lost, so a promise may not look as if there had been none (a candidate that knows less could
-        believe that it is free there): to candidates that are behind, these slots are truncated.
+        The votes themselves remain lost. If a promise reported these slots as empty, a lagging candidate could propose
+        new values for them, so they are reported as compacted instead.
         """
-        lost = [min(b, stop) for a, b in self.silent if a < stop and start < b]
-        if lost:
-            self.silent.remove(start, stop)
-            self.truncate(lost[-1])
+        corrupt_ends = [min(high, stop) for low, high in self.corrupt_slots if low < stop and start < high]
+        if corrupt_ends:
+            self.corrupt_slots.remove(start, stop)
+            self.truncate(corrupt_ends[-1])

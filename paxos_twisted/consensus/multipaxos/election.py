@@ -1,64 +1,66 @@
-"""The default leader detector: sticky and quorum-connected.
+"""The default leader election policy, which is sticky and requires quorum connectivity.
 
-* Pre-vote: a node asks a majority whether they would follow it before any round grows, so returning, deaf or flapping
-  nodes depose nobody. [Raft dissertation, 9.6]
-* Stickiness: whoever hears a working leader says no. [Raft dissertation, 4.2.3] If it loses that leader a moment
-  later, it answers again: the other node has only noticed the loss first.
-* Quorum-connected: questions and answers must both arrive, so whoever wins is connected to a majority in both
-  directions. The length of the log does not matter; phase 1 brings it. [Omni-Paxos, section 4]
+* Pre-vote: a node needs the support of a majority before it increments its round, so rejoining, partitioned or flapping
+  nodes cannot depose a leader. [Raft dissertation, 9.6]
+* Stickiness: a node with a live leader denies pre-votes. [Raft dissertation, 4.2.3] If it loses that leader shortly
+  afterward, it replies again, because the candidate merely detected the failure first.
+* Quorum connectivity: the winner can exchange messages with a majority in both directions. Its log length does not
+  matter, because phase 1 recovers the log. [Omni-Paxos, section 4]
 
-Check-quorum (a leader that has not heard a majority steps down) is in `paxos_twisted.consensus.multipaxos.leader`.
+Check-quorum is implemented in `paxos_twisted.consensus.multipaxos.leader`.
 """
 
 from collections.abc import Collection
 from random import Random
 
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NodeId, Round, Slot
-from paxos_twisted.consensus.multipaxos.messages import AskFollow, WouldFollow
+from paxos_twisted.consensus.multipaxos.messages import PreVote, PreVoteReply
 
 STAGGER_MS = 40
-"""When a leader is lost, the connected nodes campaign one after the other, the highest id first, this far apart."""
+"""Delay between successive nodes' campaigns after the leader is lost. The highest ID goes first."""
 
 YIELD_MS = 120
-"""Whoever has told another that it would follow it gives it that long to win before it campaigns itself: the time of a
-phase 1 on a busy machine. Without it two nodes that lost their leader at the same moment depose each other."""
+"""Time that a node waits before campaigning after it grants a pre-vote.
+
+It covers phase 1 on a busy host. Without it, two nodes that lose the leader simultaneously would depose each other.
+"""
 
 RETRY_MS = 20
-"""First back-off after a campaign without success; doubles up to the detector's delay, with jitter."""
+"""Initial backoff after a failed campaign. It doubles on each failure, with jitter, up to a ceiling."""
 
 
-class Sticky:
-    """Whom this node follows, and its campaigns. All times are engine time in milliseconds."""
+class StickyElection:
+    """The current leader and this node's campaign state. Times are in engine time."""
 
-    def __init__(self, node: NodeId, nodes: int, campaign_ms: int, rng: Random) -> None:
+    def __init__(self, node: NodeId, cluster_size: int, campaign_ms: int, rng: Random) -> None:
         self.node = node
-        self.quorum_size = nodes // 2 + 1
+        self.quorum_size = cluster_size // 2 + 1
         self.campaign_ms = campaign_ms
         self._rng = rng
         self.leader: NodeId = NO_NODE
         self.leader_rnd: Round = NO_ROUND
-        """Round in which `leader` leads, or the last one did; never goes down."""
-        self.heard_ms = 0
+        """The round of the current or most recent leader. It never decreases."""
+        self.last_contact_ms = 0
         self.link_lost = False
-        """The connection to the leader is lost: it does not count as working, but is not given up yet either."""
-        self._campaign = rng.getrandbits(31)  # an answer to a campaign before a restart must not count
+        """Whether the connection to the leader is down. The leader is then not live, but not yet given up."""
+        self._campaign_id = rng.getrandbits(31)  # Random, so that replies from before a restart do not match.
         self._granted: set[NodeId] = set()
         self._denied: set[NodeId] = set()
         self._failures = 0
-        self._next_ms = 0
-        self._yields_until_ms: int | None = None  # to another's campaign; None: it has not yet, for this lost leader
+        self._next_campaign_ms = 0
+        self._yields_until_ms: int | None = None  # None until this node yields after losing a leader.
         self._deadline_ms: int | None = None
-        self._refused: tuple[AskFollow, int] | None = None  # the last question that got a no, and when
+        self._last_denied: tuple[PreVote, int] | None = None  # The request and its arrival time.
 
-    def is_working(self, now_ms: int, delay_ms: int) -> bool:
-        """Whether this node hears its leader."""
-        return self.leader != NO_NODE and not self.link_lost and now_ms - self.heard_ms <= delay_ms
+    def has_live_leader(self, now_ms: int, delay_ms: int) -> bool:
+        """Return whether the leader is connected and has made contact within `delay_ms`."""
+        return self.leader != NO_NODE and not self.link_lost and now_ms - self.last_contact_ms <= delay_ms
 
     def follow(self, leader: NodeId, rnd: Round, now_ms: int) -> bool:
-        """`leader` was heard leading in `rnd`. Returns whether that is news."""
+        """Record contact from the leader of `rnd`, and return whether the leader changed."""
         if rnd < self.leader_rnd:
             return False
-        self.heard_ms = now_ms
+        self.last_contact_ms = now_ms
         self._failures = 0
         self._deadline_ms = None
         if leader == self.leader:
@@ -69,80 +71,83 @@ class Sticky:
         self._yields_until_ms = None
         return True
 
-    def lose(self, now_ms: int, connected: Collection[NodeId], is_behind: bool = False) -> None:
-        """The leader is gone. `connected`: nodes not suspected; the highest of them campaigns first.
+    def on_leader_lost(self, now_ms: int, connected: Collection[NodeId], is_behind: bool = False) -> None:
+        """Clear the leader and schedule a campaign, staggered by this node's rank among the `connected` nodes.
 
-        A node that `is_behind` lets all others go first: it would have to propose again what they know to be decided.
-        It still campaigns, because it may be the only one that is connected to a majority. [Rule 46]
+        A node that `is_behind` goes last, because it would re-propose slots that its peers know to be decided. It still
+        campaigns, because it may be the only node connected to a majority. [rule 46]
         """
-        gone, self.leader = self.leader, NO_NODE
+        old_leader, self.leader = self.leader, NO_NODE
         self.link_lost = False
-        rank = sum(1 for other in connected if other > self.node and other != gone)
+        rank = sum(1 for peer in connected if peer > self.node and peer != old_leader)
         if is_behind:
             rank += len(connected)
-        self._next_ms = now_ms + rank * STAGGER_MS
+        self._next_campaign_ms = now_ms + rank * STAGGER_MS
         if self._yields_until_ms is not None and now_ms < self._yields_until_ms:
-            self.postpone(self._yields_until_ms)  # it made way when the link was lost and the leader not yet given up
+            self.postpone(self._yields_until_ms)  # This node already yielded when the leader's link went down.
         else:
             self._yields_until_ms = None
         self._deadline_ms = None
 
     def is_due(self, now_ms: int) -> bool:
-        """Whether it is time for a campaign of this node."""
+        """Expire a timed-out campaign, and return whether a new one should start."""
         if self._deadline_ms is not None:
             if now_ms < self._deadline_ms:
                 return False
-            self.fail(now_ms, self.campaign_ms)
-        return self.leader == NO_NODE and now_ms >= self._next_ms
+            self.back_off(now_ms, self.campaign_ms)
+        return self.leader == NO_NODE and now_ms >= self._next_campaign_ms
 
-    def ask(self, now_ms: int, adu: Slot) -> AskFollow:
-        """Start a campaign."""
-        self._campaign += 1
+    def start_campaign(self, now_ms: int, adu: Slot) -> PreVote:
+        """Start a campaign and return the pre-vote request to broadcast."""
+        self._campaign_id += 1
         self._granted = {self.node}
         self._denied = set()
         self._deadline_ms = now_ms + self.campaign_ms
-        return AskFollow(self.node, self._campaign, adu)
+        return PreVote(self.node, self._campaign_id, adu)
 
-    def is_won(self, answer: WouldFollow | None = None) -> bool:
-        """Count an answer. True exactly once a campaign, when a majority would follow."""
+    def record_vote(self, reply: PreVoteReply | None = None) -> bool:
+        """Count `reply`, if given, and return True once per campaign when a majority has granted the pre-vote."""
         if self._deadline_ms is None:
             return False
-        if answer is not None:
-            if answer.campaign != self._campaign:
+        if reply is not None:
+            if reply.campaign_id != self._campaign_id:
                 return False
-            (self._granted if answer.granted else self._denied).add(answer.sender)
+            (self._granted if reply.granted else self._denied).add(reply.sender)
         if len(self._granted) < self.quorum_size:
             return False
         self._deadline_ms = None
         return True
 
-    def is_lost(self, nodes: int) -> bool:
-        """Whether so many have denied that the campaign cannot be won any more."""
-        return self._deadline_ms is not None and nodes - len(self._denied) < self.quorum_size
+    def is_lost(self, cluster_size: int) -> bool:
+        """Return whether enough nodes have denied the pre-vote that it cannot succeed."""
+        return self._deadline_ms is not None and cluster_size - len(self._denied) < self.quorum_size
 
-    def fail(self, now_ms: int, ceiling_ms: int) -> None:
-        """A campaign or a phase 1 came to nothing: try again after a back-off with jitter."""
+    def back_off(self, now_ms: int, ceiling_ms: int) -> None:
+        """Schedule a retry, with exponential backoff and jitter, after a failed campaign or phase 1."""
         self._deadline_ms = None
         backoff = min(RETRY_MS << min(self._failures, 10), ceiling_ms)
         self._failures += 1
-        self._next_ms = now_ms + backoff + self._rng.randrange(backoff + STAGGER_MS)
+        self._next_campaign_ms = now_ms + backoff + self._rng.randrange(backoff + STAGGER_MS)
 
-    def refuse(self, ask: AskFollow, now_ms: int) -> None:
-        """Another was told no, because this node hears its leader."""
-        self._refused = ask, now_ms
+    def record_denial(self, pre_vote: PreVote, now_ms: int) -> None:
+        """Remember a pre-vote that was denied because the leader was live."""
+        self._last_denied = pre_vote, now_ms
 
-    def take_refused(self, now_ms: int) -> AskFollow | None:
-        """The question that has just got such a no, once."""
-        refused, self._refused = self._refused, None
-        return refused[0] if refused is not None and now_ms - refused[1] <= YIELD_MS else None
+    def pop_recent_denial(self, now_ms: int) -> PreVote | None:
+        """Clear the last denied pre-vote, and return it if it arrived within `YIELD_MS`."""
+        denial, self._last_denied = self._last_denied, None
+        return denial[0] if denial is not None and now_ms - denial[1] <= YIELD_MS else None
 
     def postpone(self, until_ms: int) -> None:
         """Do not campaign before `until_ms`."""
-        self._next_ms = max(self._next_ms, until_ms)
+        self._next_campaign_ms = max(self._next_campaign_ms, until_ms)
 
-    def make_way(self, now_ms: int, for_ms: int = YIELD_MS) -> None:
-        """Another was told that this node would follow it. Only once after a leader was lost: a node that hears no
-        answers goes on asking, and must not keep all others from campaigning."""
+    def yield_to_candidate(self, now_ms: int, duration_ms: int = YIELD_MS) -> None:
+        """Postpone campaigning in favor of another candidate.
+
+        This happens only once per lost leader. Otherwise, a candidate that cannot receive replies could keep all other
+        nodes from campaigning.
+        """
         if self._yields_until_ms is None or self.leader != NO_NODE:
-            self._yields_until_ms = now_ms + for_ms
+            self._yields_until_ms = now_ms + duration_ms
             self.postpone(self._yields_until_ms)

@@ -1,13 +1,13 @@
-"""The learner: counts votes until a quorum of one round has decided. [Paxos Made Simple, 2.3; Lab: learner]"""
+"""The learner, which decides a value on a quorum of votes in one round [Paxos Made Simple, 2.3; Lab: learner]."""
 
 from paxos_twisted.common.types import NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept, Decision, Learn
-from paxos_twisted.consensus.runs import Ranges, RunMap
+from paxos_twisted.consensus.runs import RangeSet, RunMap
 from paxos_twisted.protocol.command import cut_run, slice_run
 
 
 class Tally:
-    """Who voted in one round for a run of slots, and for what."""
+    """The votes for a run of slots in one round."""
 
     __slots__ = ("count", "rnd", "slot", "values", "voters")
 
@@ -15,41 +15,42 @@ class Tally:
         self.slot = slot
         self.count = count
         self.rnd = rnd
-        """The highest round heard of for these slots."""
+        """The highest round seen for these slots."""
         self.values = values
-        """None until an Accept or Learn of this round has brought them."""
+        """The proposed values, or None until an Accept or Learn for this round supplies them."""
         self.voters = voters
         """Distinct nodes that voted in `rnd`."""
 
-    def cut(self, at: Slot) -> "tuple[Tally, Tally]":
-        """The tallies of the slots below `at` and from it on."""
-        head = at - self.slot
-        below, above = (None, None) if self.values is None else cut_run(self.values, self.count, head)
+    def split(self, boundary: Slot) -> "tuple[Tally, Tally]":
+        """Split the tally in two, with the second part starting at `boundary`."""
+        head_count = boundary - self.slot
+        below, above = (None, None) if self.values is None else cut_run(self.values, self.count, head_count)
         return (
-            Tally(self.slot, head, self.rnd, below, set(self.voters)),
-            Tally(at, self.count - head, self.rnd, above, set(self.voters)),
+            Tally(self.slot, head_count, self.rnd, below, set(self.voters)),
+            Tally(boundary, self.count - head_count, self.rnd, above, set(self.voters)),
         )
 
 
 class Learner:
-    """Finds out what is decided.
+    """Vote counter that determines which values are decided.
 
     Args:
-        node: the node this learner runs on.
-        nodes: number of acceptors; a quorum is any majority of them.
+        node: This node's ID.
+        nodes: The number of acceptors. Any majority of them is a quorum.
     """
 
     def __init__(self, node: NodeId, nodes: int) -> None:
         self.node = node
         self.quorum_size = nodes // 2 + 1
         self.tallies: RunMap[Tally] = RunMap()
-        self.decided = Ranges()
-        """Slots that were returned as decided; the learner is silent about them from then on."""
+        self.decided = RangeSet()
+        """Slots already reported as decided. They are never reported again."""
 
     def handle_accept(self, accept: Accept) -> list[Decision] | None:
-        """Remember the values that round `accept.rnd` proposes. Needed where Learns come without values.
+        """Record the values proposed in `accept.rnd`, since Learn messages may omit them.
 
-        Returns what is decided by it: votes may have been heard before the values.
+        Returns:
+            The newly decided runs if a quorum of votes arrived before the values, or None.
         """
         tally = self.tallies.get(accept.slot)
         if tally is None and accept.slot >= self.tallies.stop and accept.slot > self.decided.last:
@@ -58,29 +59,36 @@ class Learner:
         return self._merge(accept.slot, accept.count, accept.rnd, accept.values, None)
 
     def handle_learn(self, learn: Learn) -> list[Decision] | None:
-        """Count one node's votes. Returns the runs decided by them, or None.
+        """Count one node's votes.
 
-        Only distinct voters of one round count; a higher round starts afresh, a lower one is ignored, and a slot is
-        returned once.
+        Only distinct voters in the same round count. A higher round resets the tally, and a lower one is ignored.
+
+        Returns:
+            The newly decided runs, or None.
         """
         tally = self.tallies.get(learn.slot)
         if tally is not None and tally.count == learn.count and tally.rnd == learn.rnd:
             tally.voters.add(learn.sender)
             if len(tally.voters) < self.quorum_size and learn.values is None:
                 return None
-            decision = self._complete(tally, learn.values)
+            decision = self._try_decide(tally, learn.values)
             return None if decision is None else [decision]
         return self._merge(learn.slot, learn.count, learn.rnd, learn.values, learn.sender)
 
-    def handle_leader(self, rnd: Round, adu: Slot) -> list[Decision] | None:
-        """The leader of `rnd` says that every slot up to `adu` is decided. Returns what is decided by that, or None.
+    def handle_leader_adu(self, rnd: Round, adu: Slot) -> list[Decision] | None:
+        """Handle a report from the leader of `rnd` that all slots up to `adu` are decided.
 
-        Only slots whose Accept of that very round has arrived: 1. If the slot was decided in `rnd`, the value is the
-        proposed one. 2. If it was decided in a lower round, phase 1 has bound the proposal to the same value. 3. Of a
-        decision in a higher round that differs from its proposal a leader does not speak: it steps down first.
+        This decides only slots with an Accept from exactly that round, whose value must be the decided one:
+
+        1. If the slot was decided in `rnd`, the proposed value was decided.
+        2. If it was decided in a lower round, phase 1 bound the proposal to the same value.
+        3. If a higher round decided another value, the leader steps down before it reports the slot.
+
+        Returns:
+            The newly decided runs, or None.
         """
         decisions: list[Decision] = []
-        for tally in self.tallies.within(self.tallies.first, adu + 1) if self.tallies else ():
+        for tally in self.tallies.slice(self.tallies.first, adu + 1) if self.tallies else ():
             if tally.rnd == rnd and tally.values is not None:
                 self.tallies.pop(tally)
                 self.decided.add(tally.slot, tally.slot + tally.count)
@@ -88,7 +96,7 @@ class Learner:
         return decisions or None
 
     def handle_decided(self, slot: Slot, count: int, values: bytes) -> list[Decision] | None:
-        """A peer says that these values are decided (catch-up). Returns those that were not known to be."""
+        """Record decided values from a catch-up reply, and return the new ones or None."""
         decisions = [
             Decision(slice_run(values, count, start - slot, stop - start), start, stop - start)
             for start, stop in self.decided.missing(slot, slot + count)
@@ -99,7 +107,7 @@ class Learner:
         return decisions or None
 
     def skip_to(self, slot: Slot) -> None:
-        """Every slot below `slot` is decided and known from elsewhere (a snapshot, the log)."""
+        """Mark all slots below `slot` as decided, because a snapshot or the log covers them."""
         if slot > 0:
             self.tallies.drop_below(slot)
             self.decided.add(0, slot)
@@ -107,25 +115,25 @@ class Learner:
     def _merge(
         self, slot: Slot, count: int, rnd: Round, values: bytes | None, sender: NodeId | None
     ) -> list[Decision] | None:
-        """The general case: the run meets other runs, other rounds, or slots that are decided."""
+        """Handle the general case, in which a run overlaps other runs, other rounds or decided slots."""
         decisions: list[Decision] = []
         for start, stop in self.decided.missing(slot, slot + count):
-            for hole_start, hole_stop in self.tallies.holes(start, stop):
-                self.tallies.put(Tally(hole_start, hole_stop - hole_start, rnd, None, set()))
-            for tally in self.tallies.within(start, stop):
+            for gap_start, gap_stop in self.tallies.gaps(start, stop):
+                self.tallies.put(Tally(gap_start, gap_stop - gap_start, rnd, None, set()))
+            for tally in self.tallies.slice(start, stop):
                 if rnd < tally.rnd:
                     continue
                 if rnd > tally.rnd:
                     tally.rnd, tally.values, tally.voters = rnd, None, set()
                 if sender is not None:
                     tally.voters.add(sender)
-                part = None if values is None else slice_run(values, count, tally.slot - slot, tally.count)
-                decision = self._complete(tally, part)
+                tally_values = None if values is None else slice_run(values, count, tally.slot - slot, tally.count)
+                decision = self._try_decide(tally, tally_values)
                 if decision is not None:
                     decisions.append(decision)
         return decisions or None
 
-    def _complete(self, tally: Tally, values: bytes | None) -> Decision | None:
+    def _try_decide(self, tally: Tally, values: bytes | None) -> Decision | None:
         if values is not None:
             if tally.values is None:
                 tally.values = values

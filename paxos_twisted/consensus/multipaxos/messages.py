@@ -1,6 +1,6 @@
-"""The messages of Multi-Paxos. One Accept, Learn or Vote speaks of a run of consecutive slots in one round.
+"""Multi-Paxos messages. Each Accept, Learn or Vote applies to a run of consecutive slots in one round.
 
-`sender` is the node that speaks; the network checks it against the authenticated connection.
+The transport verifies `sender` against the authenticated connection. Section numbers refer to Paxos Made Simple.
 """
 
 from typing import Annotated
@@ -9,151 +9,151 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, FromZero, Reached
+from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, SlotNumber, SlotOrNoSlot
 from paxos_twisted.protocol.command import cut_run
 
 Count = Annotated[int, Meta(ge=1)]
-InRound = Annotated[Round, Meta(ge=-1, le=2**60)]
+RoundNumber = Annotated[Round, Meta(ge=-1, le=2**60)]
 
 
 class Prepare(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """Ask for a promise for every slot from `slot` on. [Paxos Made Simple, 2.2 phase 1a and section 3]"""
+    """A request for a promise that covers all slots from `slot` onward [2.2 phase 1a; section 3]."""
 
     sender: NodeId
-    slot: FromZero
-    """The first slot after the highest consecutively decided one (adu + 1)."""
-    crnd: InRound
+    slot: SlotNumber
+    """The first slot after the sender's decided prefix (`adu + 1`)."""
+    crnd: RoundNumber
 
 
 class Vote(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What an acceptor voted for in the slots `slot` … `slot + count - 1`, in round `vrnd`."""
+    """An acceptor's vote in round `vrnd` for the `count` slots starting at `slot`."""
 
-    slot: FromZero
-    vrnd: InRound
+    slot: SlotNumber
+    vrnd: RoundNumber
     vval: bytes
     count: Count = 1
 
-    def cut(self, at: Slot) -> "tuple[Vote, Vote]":
-        """The votes below slot `at` and from it on."""
-        below, above = cut_run(self.vval, self.count, at - self.slot)
-        head = at - self.slot
-        return Vote(self.slot, self.vrnd, below, head), Vote(at, self.vrnd, above, self.count - head)
+    def split(self, boundary: Slot) -> "tuple[Vote, Vote]":
+        """Split the vote in two, with the second part starting at `boundary`."""
+        below, above = cut_run(self.vval, self.count, boundary - self.slot)
+        head_count = boundary - self.slot
+        return Vote(self.slot, self.vrnd, below, head_count), Vote(boundary, self.vrnd, above, self.count - head_count)
 
 
 class Promise(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
-    """I shall vote in no round below `rnd`; these are my votes so far. [2.2 phase 1b]"""
+    """A promise not to vote in any round below `rnd`, with the sender's earlier votes [2.2 phase 1b]."""
 
     to: NodeId
     sender: NodeId
-    rnd: InRound
+    rnd: RoundNumber
     votes: tuple[Vote, ...]
-    """Every slot >= Prepare.slot that the acceptor voted in, by increasing slot, decided ones too."""
-    first: FromZero = 0
-    """The acceptor remembers its votes from this slot on; those below are truncated, all decided."""
+    """All votes from `Prepare.slot` onward in slot order, including those for decided slots."""
+    first: SlotNumber = 0
+    """The sender's first uncompacted slot. All earlier slots are decided."""
 
 
 class Accept(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """Ask acceptors to vote for a run of values from `slot` on. [2.2 phase 2a]"""
+    """A request to vote for a run of values starting at `slot` [2.2 phase 2a]."""
 
     sender: NodeId
-    slot: FromZero
-    rnd: InRound
+    slot: SlotNumber
+    rnd: RoundNumber
     values: bytes
     """Encoded commands, exactly as they arrived."""
     count: Count = 1
-    adu: Reached = NO_SLOT
-    """Every slot up to here is decided, as `Decided` says."""
+    adu: SlotOrNoSlot = NO_SLOT
+    """The leader's decided prefix, piggybacked to save a `Decided` message."""
 
-    def cut(self, at: Slot) -> "tuple[Accept, Accept]":
-        """The requests for the slots below `at` and from it on."""
-        below, above = cut_run(self.values, self.count, at - self.slot)
-        head = at - self.slot
+    def split(self, boundary: Slot) -> "tuple[Accept, Accept]":
+        """Split the request in two, with the second part starting at `boundary`."""
+        below, above = cut_run(self.values, self.count, boundary - self.slot)
+        head_count = boundary - self.slot
         return (
-            Accept(self.sender, self.slot, self.rnd, below, head, self.adu),
-            Accept(self.sender, at, self.rnd, above, self.count - head, self.adu),
+            Accept(self.sender, self.slot, self.rnd, below, head_count, self.adu),
+            Accept(self.sender, boundary, self.rnd, above, self.count - head_count, self.adu),
         )
 
 
 class Learn(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
-    """I have voted for these slots in round `rnd`. [2.2 phase 2b; 2.3]
+    """A notice that the sender has voted for these slots in round `rnd` [2.2 phase 2b; 2.3].
 
-    On the wire `values` is left out: the round and the slot determine the value, and learners have it from the Accept.
+    `values` is omitted on the wire, because the round and slot identify the values in the Accept.
     """
 
     sender: NodeId
-    slot: FromZero
-    rnd: InRound
+    slot: SlotNumber
+    rnd: RoundNumber
     values: bytes | None = None
     count: Count = 1
 
 
 class Reject(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
-    """A hint, never a vote: your round is too low (`rnd` is promised), or you are behind (`adu` is decided)."""
+    """A rejection with the sender's promised round and `adu`. It is only a hint and never counts as a vote."""
 
     sender: NodeId
-    rnd: InRound
-    adu: Reached
+    rnd: RoundNumber
+    adu: SlotOrNoSlot
 
 
-class AskFollow(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
-    """Would you follow me? No round has grown. [Raft dissertation, 9.6: pre-vote]"""
-
-    sender: NodeId
-    campaign: int
-    """Tells the answers of one campaign from those of another."""
-    adu: Reached
-
-
-class WouldFollow(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
-    """The answer to AskFollow."""
+class PreVote(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
+    """A request for support, sent before the candidate increments its round [Raft dissertation, 9.6]."""
 
     sender: NodeId
-    campaign: int
+    campaign_id: int
+    """An ID that matches replies to this campaign."""
+    adu: SlotOrNoSlot
+
+
+class PreVoteReply(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=False):
+    """The reply to a `PreVote`."""
+
+    sender: NodeId
+    campaign_id: int
     granted: bool
     leader: NodeId
-    """Whom I follow instead; NO_NODE if nobody."""
-    rnd: InRound
-    adu: Reached
+    """The sender's current leader, or `NO_NODE`."""
+    rnd: RoundNumber
+    adu: SlotOrNoSlot
 
 
 class HeartbeatRequest(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
-    """Are you there? And how I am."""
+    """A liveness probe that carries the sender's progress and leadership status."""
 
     sender: NodeId
     stamp: int
     """Sender's engine time (ms), echoed in the reply."""
-    leading: InRound
-    """The round in which the sender leads (phase 1 done), or NO_ROUND."""
-    adu: Reached
-    first: Reached
-    """First slot whose decision the sender can still tell from its log."""
+    leader_rnd: RoundNumber
+    """The round in which the sender is the leader, or `NO_ROUND`."""
+    adu: SlotOrNoSlot
+    first: SlotOrNoSlot
+    """The first slot that the sender can serve from its log."""
     lag_ms: int
-    """Disk progress: age of the sender's oldest unfinished write, 0 when all is written."""
+    """Age of the sender's oldest pending write, or 0 if there is none."""
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
-    """I am here, and I heard you: the link works in both directions."""
+    """A heartbeat acknowledgment, which proves that the link works in both directions."""
 
     sender: NodeId
     stamp: int
-    adu: Reached
-    first: Reached
+    adu: SlotOrNoSlot
+    first: SlotOrNoSlot
     lag_ms: int
 
 
 class Resign(msgspec.Struct, array_like=True, tag=12, frozen=True, gc=False):
-    """I led in `rnd` and no longer do; somebody else should, now."""
+    """A notice that the leader of `rnd` has stepped down, so an election can start immediately."""
 
     sender: NodeId
-    rnd: InRound
+    rnd: RoundNumber
 
 
 class Decided(msgspec.Struct, array_like=True, tag=13, frozen=True, gc=False):
-    """I lead in `rnd`; every slot up to `adu` is decided: where I have proposed in `rnd`, with the value proposed."""
+    """The leader's notice that all slots up to `adu` are decided, with any values that it proposed in `rnd`."""
 
     sender: NodeId
-    rnd: InRound
-    adu: Reached
+    rnd: RoundNumber
+    adu: SlotOrNoSlot
 
 
 Message = (
@@ -162,8 +162,8 @@ Message = (
     | Accept
     | Learn
     | Reject
-    | AskFollow
-    | WouldFollow
+    | PreVote
+    | PreVoteReply
     | HeartbeatRequest
     | HeartbeatReply
     | CatchUpRequest
@@ -174,19 +174,21 @@ Message = (
 
 
 class Decision(msgspec.Struct, frozen=True, gc=False):
-    """The values decided for the slots `slot` … `slot + count - 1`."""
+    """The values decided for the `count` slots starting at `slot`."""
 
     value: bytes
     slot: Slot
     count: int = 1
     rnd: Round = NO_ROUND
-    """The round whose quorum we saw; NO_ROUND when a peer told us."""
+    """The round in which the values were decided, or `NO_ROUND` if they came from catch-up."""
 
-    def cut(self, at: Slot) -> "tuple[Decision, Decision]":
-        """The decisions below slot `at` and from it on."""
-        head = at - self.slot
-        below, above = cut_run(self.value, self.count, head)
-        return Decision(below, self.slot, head, self.rnd), Decision(above, at, self.count - head, self.rnd)
+    def split(self, boundary: Slot) -> "tuple[Decision, Decision]":
+        """Split the decision in two, with the second part starting at `boundary`."""
+        head_count = boundary - self.slot
+        below, above = cut_run(self.value, self.count, head_count)
+        return Decision(below, self.slot, head_count, self.rnd), Decision(
+            above, boundary, self.count - head_count, self.rnd
+        )
 
 
 __all__ = [
@@ -194,7 +196,6 @@ __all__ = [
     "NO_ROUND",
     "NO_SLOT",
     "Accept",
-    "AskFollow",
     "CatchUpReply",
     "CatchUpRequest",
     "Decided",
@@ -203,10 +204,11 @@ __all__ = [
     "HeartbeatRequest",
     "Learn",
     "Message",
+    "PreVote",
+    "PreVoteReply",
     "Prepare",
     "Promise",
     "Reject",
     "Resign",
     "Vote",
-    "WouldFollow",
 ]

@@ -1,4 +1,4 @@
-"""The proposer: phase 1 once per leader change, then phase 2 for run after run. [Paxos Made Simple, 2.2, 3]"""
+"""The proposer, which runs phase 1 once per round and phase 2 for each run [Paxos Made Simple, 2.2, 3]."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -7,23 +7,24 @@ from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos.messages import Accept, Decision, Prepare, Promise, Vote
-from paxos_twisted.consensus.multipaxos.thrifty import joined
+from paxos_twisted.consensus.multipaxos.thrifty import merge_accepts
 from paxos_twisted.consensus.runs import RunMap
 from paxos_twisted.protocol.command import NOOP, slice_run, split_run
 
 
 class Proposer:
-    """One node's proposals: its round, what phase 1 bound it to, and the window of open slots.
+    """One node's current round, the values bound by phase 1, and the window of in-flight slots.
 
-    Used alone: `prepare`, `handle_promise`, `propose`, `take_accepts` and `advance` are the whole interface.
+    For standalone use, only `prepare`, `handle_promise`, `propose`, `take_accepts` and `advance` are needed.
 
     Args:
-        node: the node this proposer runs on. Its rounds are node, node + stride, node + 2 * stride …
-        nodes: number of acceptors; a quorum is any majority of them.
-        adu: every slot up to here is decided.
-        stride: distance of this node's rounds. The lab uses the number of nodes, which is the default. A cluster uses
-            ROUND_STRIDE, which stays the same when the number of nodes changes.
-        alpha: slots that may be open above `adu`. 1: a slot is proposed when the one before it is decided.
+        node: This node's ID. Its rounds are `node + k * stride`.
+        nodes: The number of acceptors. Any majority of them is a quorum.
+        adu: The last slot of the decided prefix.
+        stride: The interval between this node's rounds. The default is `nodes`, as in the course lab. The engine uses
+            `ROUND_STRIDE`, which is independent of the cluster size.
+        alpha: The maximum number of in-flight slots after `adu`. A value of 1 disables pipelining.
+        limits: Byte limits for a run and for the window.
     """
 
     def __init__(
@@ -42,146 +43,154 @@ class Proposer:
         self.alpha = alpha
         self._limits = limits
         self.adu = adu
-        """Every slot <= adu is decided; never goes down."""
+        """The last slot of the decided prefix. It never decreases."""
         self.crnd: Round = node
-        """This proposer's current round; never used by any other node."""
+        """The current round, which no other node ever uses."""
         self.phase1_done = False
-        self.must_reach: Slot = NO_SLOT
-        """An acceptor has truncated its votes up to here: this node must catch up before it may propose."""
+        self.catch_up_target: Slot = NO_SLOT
+        """The slot up to which an acceptor has compacted its votes. This node must reach it before it can lead."""
         self.bound_to: Slot = NO_SLOT
-        """Phase 1 bound every slot up to here."""
+        """The last slot whose value was bound by phase 1."""
         self.noops_bound = 0
-        """How many of the bound slots got a no-op."""
-        self.skips: frozenset[Slot] = frozenset()
-        """Slots left out on purpose, for tests: whoever leads next finds holes. Empty once that has come about."""
+        """The number of bound slots that were filled with no-ops."""
+        self.skipped_slots: frozenset[Slot] = frozenset()
+        """Slots to skip so that the next leader finds gaps, for fault injection. Cleared after use."""
         self._promises: dict[NodeId, Promise] = {}
-        self._bound: deque[Accept] = deque()
+        self._bound_accepts: deque[Accept] = deque()
         self._queue: deque[Batch] = deque()
-        self._queued = 0
-        self._next: Slot = NO_SLOT
-        self.open: RunMap[Accept] = RunMap()
-        """Accepts sent and not known to be decided."""
-        self._open_bytes = 0
+        self._queued_count = 0
+        self._next_slot: Slot = NO_SLOT
+        self.in_flight: RunMap[Accept] = RunMap()
+        """Accepts that were sent but are not yet in the decided prefix."""
+        self._in_flight_bytes = 0
 
     # Phase 1
 
     def increase_crnd(self, above: Round = NO_ROUND) -> None:
-        """Move to this node's lowest round that is higher than its current one and than `above`."""
+        """Advance to this node's lowest round that exceeds both `crnd` and `above`."""
         steps = max((max(above, self.crnd) - self.node) // self.stride + 1, 1)
         self.crnd = self.node + steps * self.stride
-        self.forget_phase1()
+        self.reset_phase1()
 
     def prepare(self) -> Prepare:
-        """Start phase 1 of the current round for every slot above `adu`."""
-        self.forget_phase1()
+        """Start phase 1 of the current round for all slots after `adu`."""
+        self.reset_phase1()
         return Prepare(self.node, self.adu + 1, self.crnd)
 
     def skip_phase1(self) -> None:
-        """Propose in a round below all that `increase_crnd` gives. If no other node does so, nobody can have voted in a
-        lower one: phase 1 would bind nothing."""
+        """Enter phase 2 directly, in a round lower than any that `increase_crnd` produces.
+
+        This is safe if no other node does the same, because there can then be no votes in a lower round.
+        """
         assert self.crnd == self.node
         self.phase1_done = True
         self.bound_to = self.adu
-        self._next = self.adu + 1
+        self._next_slot = self.adu + 1
 
-    def forget_phase1(self) -> None:
-        """Whatever phase 1 gave is void: this node is deposed, or starts again."""
+    def reset_phase1(self) -> None:
+        """Discard the results of phase 1."""
         self.phase1_done = False
         self._promises.clear()
-        self._bound.clear()
+        self._bound_accepts.clear()
 
     def handle_promise(self, promise: Promise) -> list[Accept] | None:
-        """Count a promise. With the quorum, return the accepts that phase 1 binds this proposer to.
+        """Count a promise and, on reaching a quorum, return the Accepts that phase 1 requires.
 
-        Returns None when there is no output: another round, a second promise of the same node, no quorum yet, or a
-        quorum was there before. The list holds each slot from adu + 1 to the highest one voted in, in slot order, with
-        the value of the highest round, or a no-op where nobody voted; it is empty when nobody voted at all.
+        Returns:
+            Accepts for every slot from `adu + 1` to the highest slot with a vote, in order. Each slot has the value of
+            its highest-round vote, or a no-op if it has none. The list is empty if there are no votes. None is returned
+            unless this promise completes the first quorum of the current round.
         """
         if promise.rnd != self.crnd or self.phase1_done or promise.sender in self._promises:
             return None
         if promise.first > self.adu + 1:
-            # The acceptor has truncated slots we do not know: it must not look as if it had not voted there.
-            self.must_reach = max(self.must_reach, promise.first - 1)
+            # The acceptor has compacted slots that this node lacks. They must not be mistaken for empty slots.
+            self.catch_up_target = max(self.catch_up_target, promise.first - 1)
             return None
         self._promises[promise.sender] = promise
         if len(self._promises) < self.quorum_size:
             return None
         self.phase1_done = True
-        accepts = self._bind()
-        self._bound = deque(accepts)
+        accepts = self._bind_values()
+        self._bound_accepts = deque(accepts)
         self._promises.clear()
         self.bound_to = accepts[-1].slot + accepts[-1].count - 1 if accepts else self.adu
-        self._next = self.bound_to + 1
-        self.open.clear()
-        self._open_bytes = 0
+        self._next_slot = self.bound_to + 1
+        self.in_flight.clear()
+        self._in_flight_bytes = 0
         return accepts
 
-    def _bind(self) -> list[Accept]:
-        newest: RunMap[Vote] = RunMap()
+    def _bind_values(self) -> list[Accept]:
+        highest_votes: RunMap[Vote] = RunMap()
         for promise in self._promises.values():
             for vote in promise.votes:
-                self._note(newest, vote)
+                self._merge_vote(highest_votes, vote)
         accepts: list[Accept] = []
         self.noops_bound = 0
-        slot, stop = self.adu + 1, newest.stop
+        slot, stop = self.adu + 1, highest_votes.stop
         while slot < stop:
-            bound = newest.at(slot)
-            if bound is None:
-                end = newest.holes(slot, stop)[0][1]
+            bound_vote = highest_votes.find(slot)
+            if bound_vote is None:
+                end = highest_votes.gaps(slot, stop)[0][1]
                 accepts.append(Accept(self.node, slot, self.crnd, NOOP * (end - slot), end - slot))
                 self.noops_bound += end - slot
             else:
-                end = bound.slot + bound.count
-                accepts.append(Accept(self.node, bound.slot, self.crnd, bound.vval, bound.count))
+                end = bound_vote.slot + bound_vote.count
+                accepts.append(Accept(self.node, bound_vote.slot, self.crnd, bound_vote.vval, bound_vote.count))
             slot = end
         return accepts
 
-    def _note(self, newest: RunMap[Vote], vote: Vote) -> None:
-        """Keep, slot by slot, the vote of the highest round. Slots at or below adu are decided: dropped."""
+    def _merge_vote(self, highest_votes: RunMap[Vote], vote: Vote) -> None:
+        """Keep the highest-round vote for each slot after `adu`."""
         stop = vote.slot + vote.count
         start = max(vote.slot, self.adu + 1)
         if start >= stop:
             return
-        pieces = [(known.slot, known.slot + known.count, known.vrnd) for known in newest.within(start, stop)]
-        pieces += [(a, b, NO_ROUND) for a, b in newest.holes(start, stop)]
-        for a, b, vrnd in pieces:
+        segments = [
+            (existing.slot, existing.slot + existing.count, existing.vrnd)
+            for existing in highest_votes.slice(start, stop)
+        ]
+        segments += [(low, high, NO_ROUND) for low, high in highest_votes.gaps(start, stop)]
+        for low, high, vrnd in segments:
             if vote.vrnd > vrnd:
-                newest.put(Vote(a, vote.vrnd, slice_run(vote.vval, vote.count, a - vote.slot, b - a), b - a))
+                highest_votes.put(
+                    Vote(low, vote.vrnd, slice_run(vote.vval, vote.count, low - vote.slot, high - low), high - low)
+                )
 
     # Phase 2
 
     @property
-    def waiting(self) -> int:
-        """Commands queued or open."""
-        return self._queued + max(self._next - 1 - max(self.adu, self.bound_to), 0)
+    def pending_count(self) -> int:
+        """The number of client commands that are queued or in flight."""
+        return self._queued_count + max(self._next_slot - 1 - max(self.adu, self.bound_to), 0)
 
     def propose(self, batch: Batch) -> None:
-        """Queue client commands; `take_accepts` sends them when phase 1 is done and the window has room."""
+        """Queue client commands. `take_accepts` releases them after phase 1, as the window allows."""
         self._queue.append(batch)
-        self._queued += batch.count
+        self._queued_count += batch.count
 
     def advance(self, adu: Slot) -> None:
-        """Every slot up to `adu` is decided now."""
+        """Advance the decided prefix to `adu` and free its window capacity."""
         if adu <= self.adu:
             return
         self.adu = adu
-        while self.open:
-            accept = self.open.at(self.open.first)
+        while self.in_flight:
+            accept = self.in_flight.find(self.in_flight.first)
             assert accept is not None
             if accept.slot > adu:
                 break
             if accept.slot + accept.count > adu + 1:
-                self.open.within(accept.slot, adu + 1)
-                accept = self.open.get(accept.slot)
+                self.in_flight.slice(accept.slot, adu + 1)
+                accept = self.in_flight.get(accept.slot)
                 assert accept is not None
-            self.open.pop(accept)
-            self._open_bytes -= len(accept.values)
+            self.in_flight.pop(accept)
+            self._in_flight_bytes -= len(accept.values)
 
-    def is_contradicted(self, decisions: Sequence[Decision]) -> bool:
-        """Whether any of these decisions is for another value than the one that is open in its slot."""
+    def conflicts_with(self, decisions: Sequence[Decision]) -> bool:
+        """Return whether any decision differs from the in-flight proposal for its slots."""
         for decision in decisions:
             stop = decision.slot + decision.count
-            for accept in self.open.within(decision.slot, stop):
+            for accept in self.in_flight.slice(decision.slot, stop):
                 if accept.values != slice_run(
                     decision.value, decision.count, accept.slot - decision.slot, accept.count
                 ):
@@ -189,103 +198,105 @@ class Proposer:
         return False
 
     def take_accepts(self) -> list[Accept]:
-        """What may be sent now: first what phase 1 bound, then client commands, within the window, in slot order.
+        """Return the Accepts to send now, in slot order: values bound by phase 1, then client commands.
 
-        Bound slots are sent at once, also those beyond our own window: the window of the leader before us may have
-        been larger, and nothing can be decided above them before they are.
+        With pipelining, bound slots are sent even beyond the window. The previous leader's window may have been larger,
+        and no later slot can be applied before them.
         """
-        if not self.phase1_done or not (self._queue or self._bound):
+        if not self.phase1_done or not (self._queue or self._bound_accepts):
             return []
         accepts: list[Accept] = []
-        # What was decided meanwhile (this node may have known decisions above a hole) need not be proposed again, and
-        # would stay open for ever: `advance` has passed it.
-        while self._bound and self._bound[0].slot <= self.adu:
-            accept = self._bound.popleft()
+        # Drop bound slots that have since been decided. `advance` has already passed them, so they would stay in flight
+        # forever.
+        while self._bound_accepts and self._bound_accepts[0].slot <= self.adu:
+            accept = self._bound_accepts.popleft()
             if accept.slot + accept.count > self.adu + 1:
-                self._bound.appendleft(accept.cut(self.adu + 1)[1])
-        if self._bound and self.alpha > 1:
-            accepts.extend(joined(self._bound, self._limits.run_bytes))
-            self._bound.clear()
-        while self._bound and self._bound[0].slot <= self.adu + self.alpha:
-            accept = self._bound.popleft()
-            room = self.adu + self.alpha + 1 - accept.slot
-            if accept.count > room:
-                accept, rest = accept.cut(accept.slot + room)
-                self._bound.appendleft(rest)
+                self._bound_accepts.appendleft(accept.split(self.adu + 1)[1])
+        if self._bound_accepts and self.alpha > 1:
+            accepts.extend(merge_accepts(self._bound_accepts, self._limits.run_bytes))
+            self._bound_accepts.clear()
+        while self._bound_accepts and self._bound_accepts[0].slot <= self.adu + self.alpha:
+            accept = self._bound_accepts.popleft()
+            free_slots = self.adu + self.alpha + 1 - accept.slot
+            if accept.count > free_slots:
+                accept, rest = accept.split(accept.slot + free_slots)
+                self._bound_accepts.appendleft(rest)
             accepts.append(accept)
-        if not self._bound:
+        if not self._bound_accepts:
             self._take_commands(accepts)
         for accept in accepts:
-            self.open.put(accept)
-            self._open_bytes += len(accept.values)
+            self.in_flight.put(accept)
+            self._in_flight_bytes += len(accept.values)
         return accepts
 
     def _take_commands(self, accepts: list[Accept]) -> None:
-        # What phase 1 has bound counts, too: else each change of the leader could add a window, until a promise, which
-        # lists all open votes, fits no frame.
-        open_bytes = self._open_bytes + sum(len(accept.values) for accept in accepts)
-        self._next = max(self._next, self.adu + 1)
+        # Bound slots count toward the byte limit. Otherwise, each leader change could add a window of undecided votes
+        # until a promise no longer fits in a frame.
+        in_flight_bytes = self._in_flight_bytes + sum(len(accept.values) for accept in accepts)
+        self._next_slot = max(self._next_slot, self.adu + 1)
         while self._queue:
-            room = self.adu + self.alpha + 1 - self._next
-            if self._must_wait(self._queue[0], room):
+            free_slots = self.adu + self.alpha + 1 - self._next_slot
+            if self._must_wait(self._queue[0], free_slots):
                 return
-            if self.skips:
-                room = self._skip(room)
-            if room <= 0 or open_bytes >= self._limits.window_bytes:
+            if self.skipped_slots:
+                free_slots = self._skip_slots(free_slots)
+            if free_slots <= 0 or in_flight_bytes >= self._limits.window_bytes:
                 return
-            run = self._next_run(room)
-            accepts.append(Accept(self.node, self._next, self.crnd, run.body, run.count))
-            self._next += run.count
-            open_bytes += len(run.body)
+            run = self._next_run(free_slots)
+            accepts.append(Accept(self.node, self._next_slot, self.crnd, run.body, run.count))
+            self._next_slot += run.count
+            in_flight_bytes += len(run.body)
 
-    def _skip(self, room: int) -> int:
-        """Go past slots that are to be left out. Returns how many may be proposed behind them in one run."""
-        while self._next in self.skips:
-            self._next += 1
-            room -= 1
-        ahead = [slot - self._next for slot in self.skips if slot > self._next]
-        return min(room, *ahead) if ahead else room
+    def _skip_slots(self, free_slots: int) -> int:
+        """Advance past `skipped_slots` and return the maximum length of the next run."""
+        while self._next_slot in self.skipped_slots:
+            self._next_slot += 1
+            free_slots -= 1
+        distances = [slot - self._next_slot for slot in self.skipped_slots if slot > self._next_slot]
+        return min(free_slots, *distances) if distances else free_slots
 
-    def _next_run(self, room: int) -> Batch:
-        """Join queued batches while they fit one run; cut the last one where the window ends."""
+    def _next_run(self, free_slots: int) -> Batch:
+        """Merge queued batches into one run, splitting the last one at the end of the window."""
         bodies: list[bytes] = []
         size = slots = 0
-        while self._queue and slots < room:
+        while self._queue and slots < free_slots:
             batch = self._queue[0]
-            if bodies and (size + len(batch.body) > self._limits.run_bytes or self._must_wait(batch, room - slots)):
+            if bodies and (
+                size + len(batch.body) > self._limits.run_bytes or self._must_wait(batch, free_slots - slots)
+            ):
                 break
             self._queue.popleft()
-            if batch.count > room - slots:
-                self._queue_in_parts(batch, room - slots)
+            if batch.count > free_slots - slots:
+                self._split_and_requeue(batch, free_slots - slots)
                 batch = self._queue.popleft()
             bodies.append(batch.body)
             size += len(batch.body)
             slots += batch.count
-        self._queued -= slots
+        self._queued_count -= slots
         return Batch(bodies[0] if len(bodies) == 1 else b"".join(bodies), slots)
 
-    def _must_wait(self, batch: Batch, room: int) -> bool:
-        return batch.is_whole and room < batch.count <= self.alpha
+    def _must_wait(self, batch: Batch, free_slots: int) -> bool:
+        return batch.avoid_split and free_slots < batch.count <= self.alpha
 
-    def _queue_in_parts(self, batch: Batch, first: int) -> None:
-        """Put a batch back as parts of `first`, alpha, alpha … commands: each then fits the window whole."""
+    def _split_and_requeue(self, batch: Batch, first_count: int) -> None:
+        """Requeue a batch as one part of `first_count` commands followed by parts of up to `alpha`."""
         commands = split_run(batch.body, batch.count)
-        starts = [0, *range(first, batch.count, self.alpha)]
+        starts = [0, *range(first_count, batch.count, self.alpha)]
         stops = [*starts[1:], batch.count]
         for start, stop in zip(reversed(starts), reversed(stops), strict=True):
             self._queue.appendleft(Batch(b"".join(commands[start:stop]), stop - start))
 
     def depose(self) -> tuple[list[Batch], list[Batch]]:
-        """Stop leading: forget phase 1, and hand back the commands (never proposed, proposed and open)."""
-        if self.skips and self._next > min(self.skips):
-            self.skips = frozenset()
-        never = list(self._queue)
-        # What phase 1 bound was not asked for by clients of ours: nobody here waits for it.
-        opened = [Batch(accept.values, accept.count) for accept in self.open if accept.slot > self.bound_to]
+        """Stop proposing, and return the client batches as `(unsent, in_flight)`."""
+        if self.skipped_slots and self._next_slot > min(self.skipped_slots):
+            self.skipped_slots = frozenset()
+        unsent = list(self._queue)
+        # Exclude the slots bound by phase 1, since no local client is waiting for them.
+        in_flight = [Batch(accept.values, accept.count) for accept in self.in_flight if accept.slot > self.bound_to]
         self._queue.clear()
-        self._queued = 0
-        self.open.clear()
-        self._open_bytes = 0
-        self._next = self.adu + 1
-        self.forget_phase1()
-        return never, opened
+        self._queued_count = 0
+        self.in_flight.clear()
+        self._in_flight_bytes = 0
+        self._next_slot = self.adu + 1
+        self.reset_phase1()
+        return unsent, in_flight

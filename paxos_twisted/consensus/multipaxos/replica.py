@@ -1,6 +1,6 @@
-"""The Multi-Paxos engine: one node's votes, what it learns and gives out; `leading` is the part that leads.
+"""The Multi-Paxos engine, which combines the acceptor, learner, proposer and leader role.
 
-`docs/engines.md` has the picture, `docs/protocol-rules.md` the rules that comments cite.
+The rules cited in comments are listed in `docs/protocol-rules.md`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -9,15 +9,14 @@ from typing import Any, assert_never
 
 from paxos_twisted.common.limits import ALPHA_MAX, ROUND_STRIDE
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
-from paxos_twisted.consensus.base_replica import LogMember
+from paxos_twisted.consensus.base_replica import LogReplica
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
 from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, LinkState, Output
-from paxos_twisted.consensus.events import Healed, Restored, Suspected
-from paxos_twisted.consensus.multipaxos.leader import FOLLOWER, LEADER, Leading
+from paxos_twisted.consensus.events import RecordRepaired, Restored, Suspected
+from paxos_twisted.consensus.multipaxos.leader import FOLLOWER, LEADER, LeaderRole
 from paxos_twisted.consensus.multipaxos.learner import Learner
 from paxos_twisted.consensus.multipaxos.messages import (
     Accept,
-    AskFollow,
     Decided,
     Decision,
     HeartbeatReply,
@@ -25,43 +24,47 @@ from paxos_twisted.consensus.multipaxos.messages import (
     Learn,
     Message,
     Prepare,
+    PreVote,
+    PreVoteReply,
     Promise,
     Reject,
     Resign,
-    WouldFollow,
 )
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.consensus.multipaxos.restore import restore
 from paxos_twisted.consensus.outbox import Outbox
-from paxos_twisted.consensus.read_index import Lead
-from paxos_twisted.consensus.records import Chosen, Header, LogRecord, Promised, Voted
+from paxos_twisted.consensus.read_index import LeaderClaim
+from paxos_twisted.consensus.records import DecisionRecord, LogRecord, PromiseRecord, RecordHeader, VoteRecord
 from paxos_twisted.consensus.runs import RunMap
 from paxos_twisted.consensus.settings import Settings
-from paxos_twisted.protocol.command import is_run
+from paxos_twisted.protocol.command import is_valid_run
 
-ACCEPTS_PUT_OFF_MAX = 4
-"""Accepts of a leader that are voted for before the first of them is looked at any further."""
+DEFERRED_ACCEPTS_MAX = 4
+"""Maximum number of Accepts that a follower has voted for but not yet passed to its learner."""
 
-FULL_MS = 10**9
-"""How far behind a full disk is."""
+FULL_DISK_LAG_MS = 10**9
+"""The lag reported for a full disk, which is effectively infinite."""
 
 
-class MultiPaxos(LogMember):
-    """One replica of Multi-Paxos. See `paxos_twisted.consensus.engine.Engine` for the contract.
+class MultiPaxos(LogReplica):
+    """A Multi-Paxos replica, which implements `Engine`.
 
     Args:
-        node: this node.
-        members: all nodes, this one included.
-        settings: the cluster's settings.
-        rng: jitter of back-offs; nothing else is random.
-        entries, lost, snapshot, applied: what the storage recovered, see `paxos_twisted.consensus.multipaxos.restore`.
+        node: This node's ID.
+        members: The IDs of all members, including this node.
+        settings: The cluster's engine settings.
+        rng: The engine's only source of randomness.
+        entries: The readable log records, in order.
+        lost: The headers of corrupt records.
+        snapshot: The slot of the durable snapshot, or `NO_SLOT`.
+        applied: The same as `snapshot`, or `NO_SLOT` if the snapshot is unreadable.
     """
 
     name = "multipaxos"
     message_type: Any = Message
     adu: Slot = NO_SLOT
-    """Every slot <= adu is decided, known, and given out to be applied; never goes down."""
-    log_first: Slot = 0
+    """The last slot of the decided prefix that has been delivered to the driver. It never decreases."""
+    first_log_slot: Slot = 0
     runs: RunMap[DecidedRun]
 
     def __init__(
@@ -71,246 +74,250 @@ class MultiPaxos(LogMember):
         settings: Settings,
         rng: Random,
         entries: Sequence[LogRecord] = (),
-        lost: Sequence[Header] = (),
+        lost: Sequence[RecordHeader] = (),
         snapshot: Slot = NO_SLOT,
         applied: Slot = NO_SLOT,
     ) -> None:
         super().__init__(node, members, settings, Outbox())
         restored = restore(node, entries, lost, snapshot, applied)
-        self.adu = self.marked = restored.adu
+        self.adu = self.recorded_adu = restored.adu
         self.acceptor = restored.acceptor
         self.learner = Learner(node, len(self.members))
         alpha = min(settings.alpha, ALPHA_MAX)
         self.proposer = Proposer(
             node, len(self.members), restored.adu, stride=ROUND_STRIDE, alpha=alpha, limits=self.limits
         )
-        self.leading = Leading(self, rng)
+        self.leader_role = LeaderRole(self, rng)
         self.runs = RunMap()
-        self.log_first = applied + 1
-        self.put_off: list[Accept] = []
-        """Voted for, or our own, and not looked at any further yet: see `_catch_up_with_accepts`."""
-        self._ahead: RunMap[Decision] = RunMap()  # decided, above a hole
-        self._ahead_bytes = 0  # of votes above `adu`, at most
-        self._heard = (NO_ROUND, NO_SLOT)  # (round, adu) that the leader of the highest round has told of
+        self.first_log_slot = applied + 1
+        self.deferred_accepts: list[Accept] = []
+        """Accepts whose remaining processing waits until the latency-critical output has been taken."""
+        self._buffered_decisions: RunMap[Decision] = RunMap()  # Decided slots after a gap.
+        self._unapplied_bytes_bound = 0  # A cheap upper bound on `unapplied_bytes`.
+        self._leader_progress = (NO_ROUND, NO_SLOT)  # The highest (round, adu) reported by a leader.
         if restored.decided:
-            self.log_first = restored.decided[0].slot
+            self.first_log_slot = restored.decided[0].slot
             for run in restored.decided:
                 self.runs.put(run)
-                self.outbox.out.decided.append(run)
+                self.outbox.output.decided.append(run)
         self.learner.skip_to(self.adu + 1)
 
-    # What others may ask
+    # Properties
 
     @property
     def role(self) -> str:
-        """follower, candidate or leader."""
-        return self.leading.role
+        """One of "follower", "candidate" or "leader"."""
+        return self.leader_role.role
 
     @property
     def leader(self) -> NodeId:
-        """The node that takes commands, as far as this one knows; NO_NODE when none does."""
-        return self.leading.leader
+        """The current leader, or `NO_NODE` if none is known."""
+        return self.leader_role.leader
 
     @property
-    def takes_commands(self) -> bool:
-        """Commands given to `on_propose` now are proposed, or wait for the end of phase 1."""
-        return self.leading.role != FOLLOWER
+    def accepts_proposals(self) -> bool:
+        """Whether this node accepts proposals. A candidate queues them until phase 1 completes."""
+        return self.leader_role.role != FOLLOWER
 
     @property
-    def waiting(self) -> int:
-        """Commands queued or open here."""
-        return self.proposer.waiting
+    def pending_count(self) -> int:
+        """The number of client commands that are queued or in flight."""
+        return self.proposer.pending_count
 
     @property
     def round(self) -> Round:
-        """The round this node leads in; else the highest one that it has promised or in which it hears a leader."""
-        if self.leading.role == LEADER:
+        """The round that this node leads, or else the highest round that it has promised or followed."""
+        if self.leader_role.role == LEADER:
             return self.proposer.crnd
-        return max(self.acceptor.rnd, self.leading.sticky.leader_rnd)
+        return max(self.acceptor.rnd, self.leader_role.election.leader_rnd)
 
     @property
-    def lead(self) -> Lead | None:
-        """As in the contract. What phase 1 has bound may have been decided, and answered, by the leader before."""
-        if self.leading.role != LEADER:
+    def leader_claim(self) -> LeaderClaim | None:
+        """The leader's ReadIndex claim. It includes bound slots, which a previous leader may have acknowledged."""
+        if self.leader_role.role != LEADER:
             return None
         slot = max(self.adu, self.proposer.bound_to)
-        return Lead(self.proposer.crnd, slot, self.others, self.quorum_size - 1)
+        return LeaderClaim(self.proposer.crnd, slot, self.peers, self.quorum_size - 1)
 
     @property
-    def lack(self) -> str:
-        """As in the contract."""
-        if self.acceptor.silent:
-            return "some of this node's votes cannot be read, and the others have not told it what was decided there"
-        return self.readiness.lack
+    def not_ready_reason(self) -> str:
+        """The reason this node has not caught up, or "" if it has."""
+        if self.acceptor.corrupt_slots:
+            return "this node has corrupt votes and has not yet learned the decided values from its peers"
+        return self.readiness.not_ready_reason
 
     @property
-    def ahead_bytes(self) -> int:
-        """Of commands that are kept here above what can be applied."""
-        return sum(len(vote.vval) for vote in self.acceptor.votes.above(self.adu))
+    def unapplied_bytes(self) -> int:
+        """The total size of the votes for slots after `adu`."""
+        return sum(len(vote.vval) for vote in self.acceptor.votes.runs_after(self.adu))
 
     @property
     def disk_lag_ms(self) -> int:
-        """Age of the oldest unfinished write, in engine time."""
-        return FULL_MS if self.disk is DiskState.FULL else self.outbox.lag_ms(self.now_ms)
+        """Age of the oldest pending write, or `FULL_DISK_LAG_MS` if the disk is full."""
+        return FULL_DISK_LAG_MS if self.disk is DiskState.FULL else self.outbox.lag_ms(self.now_ms)
 
     # Inputs
 
     def on_message(self, src: NodeId, message: Message) -> None:
-        """Take a message from peer `src`; `message.sender` was checked against the connection."""
-        if type(message) is Accept and self.leading.role == FOLLOWER:
+        """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
+        if type(message) is Accept and self.leader_role.role == FOLLOWER:
             self._on_accept(message)
             return
-        self._catch_up_with_accepts()
+        self._process_deferred_accepts()
         match message:
             case Accept():
                 self._on_accept(message)
             case Learn():
                 self._on_learn(message)
             case Decided():
-                self.leading.defer_to(message.rnd)
+                self.leader_role.yield_to_round(message.rnd)
                 self._on_decided(message.rnd, message.adu)
             case HeartbeatRequest():
                 self._on_heartbeat_request(message)
             case HeartbeatReply():
-                self.catch_up.note(message.sender, message.adu, message.first)
+                self.catch_up.record_peer_progress(message.sender, message.adu, message.first)
                 self.peer_lag_ms[message.sender] = message.lag_ms
-                self.on_sign_of_life(message.sender)
+                self.on_peer_alive(message.sender)
             case Prepare():
-                self.leading.on_prepare(message)
+                self.leader_role.on_prepare(message)
             case Promise():
-                self.leading.on_promise(message)
+                self.leader_role.on_promise(message)
             case Reject():
-                self.leading.on_reject(message)
-            case AskFollow():
-                self.leading.on_ask_follow(message)
-            case WouldFollow():
-                self.leading.on_would_follow(message)
+                self.leader_role.on_reject(message)
+            case PreVote():
+                self.leader_role.on_pre_vote(message)
+            case PreVoteReply():
+                self.leader_role.on_pre_vote_reply(message)
             case CatchUpRequest():
                 self.on_catch_up_request(message)
             case CatchUpReply():
                 self._on_catch_up_reply(message)
             case Resign():
-                self.leading.on_resign(message)
+                self.leader_role.on_resign(message)
             case _:
                 assert_never(message)
 
     def on_propose(self, batch: Batch) -> None:
-        """Queue commands if this node leads or is about to; else hand them back."""
+        """Queue a batch if this node is a leader or candidate with capacity, and reject it otherwise."""
         if (
-            self.leading.role != FOLLOWER
+            self.leader_role.role != FOLLOWER
             and self.disk is not DiskState.FULL
-            and self.proposer.waiting + batch.count <= self.limits.proposals
+            and self.proposer.pending_count + batch.count <= self.limits.proposals
         ):
             self.proposer.propose(batch)
-            self.leading.pump()
+            self.leader_role.propose_queued()
         else:
-            self.refuse(batch)
+            self.reject_batch(batch)
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The transport saw the connection to `node` change."""
-        self._catch_up_with_accepts()
+        """Handle a change in the connection to `node`."""
+        self._process_deferred_accepts()
         super().on_link(node, state)
-        self.leading.on_link(node, state)
+        self.leader_role.on_link(node, state)
 
     def on_disk(self, state: DiskState) -> None:
-        """A full disk: vote for nothing, propose nothing, and lead only if nobody else could; then reads go on."""
-        self._catch_up_with_accepts()
+        """Update the disk state.
+
+        A node with a full disk neither votes nor proposes. It remains the leader, to serve reads, only if its peers
+        cannot replace it.
+        """
+        self._process_deferred_accepts()
         if state is not self.disk:
             self.disk = state
-            self.leading.on_disk()
+            self.leader_role.on_disk()
 
-    def begin_under(self, leader: NodeId) -> None:
-        """The log is new, and `leader` needs no election."""
-        self.leading.begin_under(leader)
+    def set_initial_leader(self, leader: NodeId) -> None:
+        """Designate the first leader of a new log, which needs no election."""
+        self.leader_role.set_initial_leader(leader)
 
     def resign(self, cause: str) -> None:
-        """Give up leadership, if held, and do not seek it for two detector delays."""
-        self._catch_up_with_accepts()
-        self.leading.resign(cause)
+        """Step down and do not campaign for two failure detector timeouts."""
+        self._process_deferred_accepts()
+        self.leader_role.resign(cause)
 
     def on_snapshot(self, slot: Slot) -> None:
-        """A durable snapshot covers every slot up to `slot`: forget votes and decisions that are far enough behind."""
-        self._catch_up_with_accepts()
-        first = self.first_to_keep(slot)
+        """Compact the votes and decisions that the durable snapshot at `slot` covers, except for a short tail."""
+        self._process_deferred_accepts()
+        first = self.first_retained_slot(slot)
         self.runs.drop_below(first)
-        self.log_first = max(self.log_first, first)
+        self.first_log_slot = max(self.first_log_slot, first)
         self._truncate(first)
 
     def on_installed(self, slot: Slot) -> None:
-        """The state of a peer after `slot` was installed here and is durable."""
-        self._catch_up_with_accepts()
+        """Resume from a peer's durable snapshot at `slot`."""
+        self._process_deferred_accepts()
         if slot > self.adu:
-            if self.leading.role != FOLLOWER:
-                self.leading.step_down("round")  # what is open here will not be applied slot by slot: hand it back
+            if self.leader_role.role != FOLLOWER:
+                # Return the in-flight commands, whose slots will not be applied individually.
+                self.leader_role.step_down("round")
             self.adu = slot
             self.runs.clear()
-            self.log_first = slot + 1
+            self.first_log_slot = slot + 1
             self.learner.skip_to(slot + 1)
-            self._ahead.drop_below(slot + 1)
-            self._absorb_ahead()
+            self._buffered_decisions.drop_below(slot + 1)
+            self._deliver_buffered()
             self.proposer.advance(self.adu)
         self._truncate(slot + 1)
 
     def _truncate(self, first: Slot) -> None:
-        """Forget the votes below slot `first`, and the records about them, but for what must survive."""
+        """Compact the votes and records below `first`, preserving the promised round."""
         self.acceptor.truncate(first)
         if first > 0:
-            self.outbox.persist(Promised(self.acceptor.rnd))
+            self.outbox.persist(PromiseRecord(self.acceptor.rnd))
             self.truncate_below(first)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
-        self._catch_up_with_accepts()
+        """Advance the clock and run the heartbeat, election and catch-up timers."""
+        self._process_deferred_accepts()
         if not self.has_started:
-            self.leading.start()
-        self.pass_time(now_ms)
-        is_beat = self.is_beat()
-        if (
-            self.leading.spares.is_due(self.adu) or is_beat
-        ):  # heartbeats would tell them that there is more than they have
-            self.leading.tell_spares()
-        if is_beat:
-            self.outbox.send(self.others, self.heartbeat())
-        self.leading.on_tick()
-        self.ask_if_behind()
-        self._ahead_bytes = self.ahead_bytes
-        self.look_where_others_are(self.failure_detector.connected(), self.quorum_size - 1)
-        self.mark_if_idle()
+            self.leader_role.start()
+        self.advance_time(now_ms)
+        is_heartbeat_due = self.poll_heartbeat_timer()
+        # Flush before a heartbeat, which would otherwise make the deferred peers think that they are lagging.
+        if self.leader_role.thrifty_sender.poll_flush(self.adu) or is_heartbeat_due:
+            self.leader_role.flush_thrifty()
+        if is_heartbeat_due:
+            self.outbox.send(self.peers, self.make_heartbeat())
+        self.leader_role.on_tick()
+        self.catch_up_if_behind()
+        self._unapplied_bytes_bound = self.unapplied_bytes
+        self.update_readiness(self.failure_detector.connected(), self.quorum_size - 1)
+        self.persist_adu_if_idle()
 
-    def take_output(self, *, at_once: bool = False) -> Output:
-        """Drain. At once: Accepts and votes, and what they have led to."""
-        if not at_once:
-            self._catch_up_with_accepts()
-        self.outbox.hear_self()
-        out = self.outbox.take(self.now_ms)
-        out.is_partial = bool(self.put_off)
-        return out
+    def take_output(self, *, urgent_only: bool = False) -> Output:
+        """Return and clear the pending output. With `urgent_only`, leave deferred Accepts for the next call."""
+        if not urgent_only:
+            self._process_deferred_accepts()
+        self.outbox.run_durable_callbacks()
+        output = self.outbox.take(self.now_ms)
+        output.is_partial = bool(self.deferred_accepts)
+        return output
 
     def status(self) -> dict[str, Any]:
-        """Role, rounds, what is open and how the others are, for /status."""
+        """Return the engine's `/status` fields."""
         return {
             "role": self.role,
             "round": self.round,
             "promised_round": self.acceptor.rnd,
             **super().status(),
             "log": {
-                "first_slot": self.log_first,
-                "buffered_slots": sum(run.count for run in self._ahead),
-                "open_runs": len(self.proposer.open),
+                "first_slot": self.first_log_slot,
+                "buffered_slots": sum(run.count for run in self._buffered_decisions),
+                "in_flight_runs": len(self.proposer.in_flight),
             },
-            "silent_slots": [[start, stop] for start, stop in self.acceptor.silent],
+            "corrupt_slots": [[start, stop] for start, stop in self.acceptor.corrupt_slots],
         }
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert the invariants that hold between inputs."""
         assert self.proposer.adu == self.adu
-        assert self.log_first <= self.adu + 1
-        assert self.runs.covers(self.log_first, self.adu + 1)
-        assert not self._ahead or self._ahead.first > self.adu + 1
+        assert self.first_log_slot <= self.adu + 1
+        assert self.runs.covers(self.first_log_slot, self.adu + 1)
+        assert not self._buffered_decisions or self._buffered_decisions.first > self.adu + 1
         assert self.learner.decided.missing(0, self.adu + 1) == []
         assert not self.learner.tallies or self.learner.tallies.first > self.adu
         assert self.acceptor.first <= max(self.adu, self.acceptor.first - 1) + 1
-        self.leading.check_invariants()
+        self.leader_role.check_invariants()
 
     # Votes
 
@@ -319,50 +326,50 @@ class MultiPaxos(LogMember):
         if (
             self.disk is DiskState.FULL
             or stop > self.adu + 2 * ALPHA_MAX
-            or self._ahead_bytes > self.limits.ahead_bytes
+            or self._unapplied_bytes_bound > self.limits.unapplied_bytes
         ):
             return
-        acceptor, outbox, is_own = self.acceptor, self.outbox, accept.sender == self.node
-        if not is_own and accept.rnd >= acceptor.rnd and not is_run(accept.values, accept.count):
-            return  # a damaged run must not be voted for: it would stop every node that applies it
+        acceptor, outbox, is_local = self.acceptor, self.outbox, accept.sender == self.node
+        if not is_local and accept.rnd >= acceptor.rnd and not is_valid_run(accept.values, accept.count):
+            return  # Never vote for a malformed run, which would crash every node that applied it.
         learn = acceptor.handle_accept(accept)
         if learn is None and accept.rnd < acceptor.rnd:
             outbox.send((accept.sender,), Reject(self.node, acceptor.rnd, self.adu))
             return
-        if not is_own:
-            self.leading.defer_to(accept.rnd)
-            self.leading.follow(accept.sender, accept.rnd)
+        if not is_local:
+            self.leader_role.yield_to_round(accept.rnd)
+            self.leader_role.follow(accept.sender, accept.rnd)
         if learn is not None:
-            if acceptor.fresh:
-                for vote in acceptor.fresh:
-                    self._ahead_bytes += len(vote.vval)
-                    outbox.persist(Voted(vote.vrnd, vote.slot, vote.count, vote.vval, self.adu))
-                self.marked = self.adu
-                acceptor.fresh.clear()
-                if self._ahead_bytes > self.limits.ahead_bytes:
-                    self._ahead_bytes = self.ahead_bytes
-            if is_own:
+            if acceptor.unwritten_votes:
+                for vote in acceptor.unwritten_votes:
+                    self._unapplied_bytes_bound += len(vote.vval)
+                    outbox.persist(VoteRecord(vote.vrnd, vote.slot, vote.count, vote.vval, self.adu))
+                self.recorded_adu = self.adu
+                acceptor.unwritten_votes.clear()
+                if self._unapplied_bytes_bound > self.limits.unapplied_bytes:
+                    self._unapplied_bytes_bound = self.unapplied_bytes
+            if is_local:
                 outbox.when_durable(self._on_learn, learn)
             else:
                 outbox.send_after((accept.sender,), Learn(self.node, learn.slot, learn.rnd, None, learn.count))
-        if not is_own:
-            self.put_off.append(accept)
-            if len(self.put_off) > ACCEPTS_PUT_OFF_MAX:
-                self._catch_up_with_accepts()
+        if not is_local:
+            self.deferred_accepts.append(accept)
+            if len(self.deferred_accepts) > DEFERRED_ACCEPTS_MAX:
+                self._process_deferred_accepts()
 
-    def _catch_up_with_accepts(self) -> None:
-        """Do what was put off until our own Accepts, and our votes for those of others, were on their way."""
-        while self.put_off:
-            accepts, self.put_off = self.put_off, []
+    def _process_deferred_accepts(self) -> None:
+        """Cast the deferred local votes and pass the deferred Accepts to the learner."""
+        while self.deferred_accepts:
+            accepts, self.deferred_accepts = self.deferred_accepts, []
             for accept in accepts:
                 if accept.sender == self.node:
                     self._on_accept(accept)
-                self._learn_of(accept)
+                self._learn_from_accept(accept)
 
     # Decisions
 
-    def _learn_of(self, accept: Accept) -> None:
-        """Remember what is proposed, and hear what the Accept says of earlier slots."""
+    def _learn_from_accept(self, accept: Accept) -> None:
+        """Give the learner an Accept's values and its piggybacked `adu`."""
         stop = accept.slot + accept.count
         if self.disk is DiskState.FULL:
             return
@@ -371,115 +378,120 @@ class MultiPaxos(LogMember):
         if stop > self.adu + 1:
             decisions = self.learner.handle_accept(accept)
             if decisions is not None:
-                self._decided(decisions)
-        rnd, adu = self._heard
-        if accept.rnd == rnd and accept.slot <= adu and stop > self.adu + 1:  # told before the Accept came
+                self._handle_decisions(decisions)
+        rnd, adu = self._leader_progress
+        # The decision arrived before the Accept.
+        if accept.rnd == rnd and accept.slot <= adu and stop > self.adu + 1:
             self._on_decided(rnd, adu)
 
     def _on_decided(self, rnd: Round, adu: Slot) -> None:
-        """The leader of `rnd` tells how far everything is decided."""
+        """Handle a report from the leader of `rnd` that all slots up to `adu` are decided."""
         if self.disk is DiskState.FULL:
             return
-        self._heard = max(self._heard, (rnd, adu))
+        self._leader_progress = max(self._leader_progress, (rnd, adu))
         if adu > self.adu:
-            decisions = self.learner.handle_leader(rnd, adu)
+            decisions = self.learner.handle_leader_adu(rnd, adu)
             if decisions is not None:
-                self._decided(decisions)
+                self._handle_decisions(decisions)
 
     def _on_learn(self, learn: Learn) -> None:
-        self.leading.defer_to(learn.rnd)  # a vote in a higher round than ours: somebody else has been elected
-        spares = self.leading.spares
-        if learn.slot == spares.asked and learn.sender != self.node:
-            spares.on_vote(learn.sender)
+        self.leader_role.yield_to_round(learn.rnd)  # A vote in a higher round implies another leader.
+        thrifty_sender = self.leader_role.thrifty_sender
+        if learn.slot == thrifty_sender.probe_slot and learn.sender != self.node:
+            thrifty_sender.on_vote(learn.sender)
         stop = learn.slot + learn.count
-        # The start counts, not the end: a run that begins at adu + 1 must be heard however long it is.
+        # Limit the start of the run, not its end. A run at adu + 1 must be handled regardless of its length.
         if learn.slot > self.adu + self.limits.decisions_buffered or stop <= self.adu + 1:
             return
         if self.disk is DiskState.FULL and learn.sender != self.node:
             return
         decisions = self.learner.handle_learn(learn)
         if decisions is not None:
-            self._decided(decisions)
+            self._handle_decisions(decisions)
 
     def _on_catch_up_reply(self, reply: CatchUpReply) -> None:
-        self.catch_up.note(reply.sender, reply.adu)
+        self.catch_up.record_peer_progress(reply.sender, reply.adu)
         if self.disk is DiskState.FULL or not reply.count or reply.slot > self.adu + 1:
             return
-        if not is_run(reply.values, reply.count):
+        if not is_valid_run(reply.values, reply.count):
             return
         decisions = self.learner.handle_decided(reply.slot, reply.count, reply.values)
         if decisions is not None:
-            if self.leading.role == LEADER and self.proposer.is_contradicted(decisions):
-                self.leading.step_down("round")  # now, while its clients can still be told that the outcome is unknown
-            self._decided(decisions)
-        self.ask_for_more()
+            if self.leader_role.role == LEADER and self.proposer.conflicts_with(decisions):
+                # Step down first, so that clients learn that their outcome is unknown.
+                self.leader_role.step_down("round")
+            self._handle_decisions(decisions)
+        self.continue_catch_up()
 
-    def _decided(self, decisions: Iterable[Decision]) -> None:
-        """Give decided runs out in slot order; keep those above a hole."""
+    def _handle_decisions(self, decisions: Iterable[Decision]) -> None:
+        """Deliver decisions in slot order, buffering those that follow a gap."""
         adu_before = self.adu
         for decision in decisions:
             if decision.slot == self.adu + 1:
-                self._apply(decision)
+                self._deliver(decision)
             else:
-                self._ahead.put(decision)
-        self._absorb_ahead()
+                self._buffered_decisions.put(decision)
+        self._deliver_buffered()
         self.proposer.advance(self.adu)
-        if self.leading.role == LEADER:
-            self.leading.on_decided(adu_before)
+        if self.leader_role.role == LEADER:
+            self.leader_role.on_decided(adu_before)
 
-    def _absorb_ahead(self) -> None:
-        while self._ahead and self._ahead.first == self.adu + 1:
-            decision = self._ahead.get(self.adu + 1)
+    def _deliver_buffered(self) -> None:
+        while self._buffered_decisions and self._buffered_decisions.first == self.adu + 1:
+            decision = self._buffered_decisions.get(self.adu + 1)
             assert decision is not None
-            self._ahead.pop(decision)
-            self._apply(decision)
+            self._buffered_decisions.pop(decision)
+            self._deliver(decision)
 
-    def _apply(self, decision: Decision) -> None:
+    def _deliver(self, decision: Decision) -> None:
         slot, count = decision.slot, decision.count
         run = DecidedRun(slot, count, decision.value)
         self.runs.put(run)
-        self.outbox.out.decided.append(run)
-        # The log must hold the decided value. Our vote is it if it was cast in the round that decided, or later.
-        if decision.rnd == NO_ROUND or not self.acceptor.voted_since(slot, count, decision.rnd):
-            self.outbox.persist(Chosen(slot, count, decision.value))
+        self.outbox.output.decided.append(run)
+        # The log must contain the decided value. A local vote from the deciding round or later already does.
+        if decision.rnd == NO_ROUND or not self.acceptor.has_voted_since(slot, count, decision.rnd):
+            self.outbox.persist(DecisionRecord(slot, count, decision.value))
         self.adu = slot + count - 1
-        if self.acceptor.silent:
-            self.acceptor.forget_loss(slot, slot + count)
-            if not self.acceptor.silent:
-                self.outbox.out.events.append(Healed(self.adu))
+        if self.acceptor.corrupt_slots:
+            self.acceptor.mark_repaired(slot, slot + count)
+            if not self.acceptor.corrupt_slots:
+                self.outbox.output.events.append(RecordRepaired(self.adu))
 
-    # How the others are
+    # Heartbeats
 
-    def heartbeat(self) -> HeartbeatRequest:
-        """Are you there? This is how far I am."""
-        leading = self.proposer.crnd if self.leading.role == LEADER else NO_ROUND
-        return HeartbeatRequest(self.node, self.now_ms, leading, self.adu, self.log_first, self.disk_lag_ms)
+    def make_heartbeat(self) -> HeartbeatRequest:
+        """Build a heartbeat with this node's progress and leadership status."""
+        leader_rnd = self.proposer.crnd if self.leader_role.role == LEADER else NO_ROUND
+        return HeartbeatRequest(self.node, self.now_ms, leader_rnd, self.adu, self.first_log_slot, self.disk_lag_ms)
 
     def _on_heartbeat_request(self, request: HeartbeatRequest) -> None:
-        self.catch_up.note(request.sender, request.adu, request.first)
+        self.catch_up.record_peer_progress(request.sender, request.adu, request.first)
         self.peer_lag_ms[request.sender] = request.lag_ms
-        reply = HeartbeatReply(self.node, request.stamp, self.adu, self.log_first, self.disk_lag_ms)
+        reply = HeartbeatReply(self.node, request.stamp, self.adu, self.first_log_slot, self.disk_lag_ms)
         self.outbox.send((request.sender,), reply)
-        if request.leading == NO_ROUND:
+        if request.leader_rnd == NO_ROUND:
             return
-        if request.leading >= self.acceptor.rnd:
-            self.leading.defer_to(request.leading)
-            self.leading.follow(request.sender, request.leading)
-            self._on_decided(request.leading, request.adu)
+        if request.leader_rnd >= self.acceptor.rnd:
+            self.leader_role.yield_to_round(request.leader_rnd)
+            self.leader_role.follow(request.sender, request.leader_rnd)
+            self._on_decided(request.leader_rnd, request.adu)
         else:
-            # 1. We promised ourselves a higher round, and our phase 1 failed. 2. The others follow this leader and
-            # would not follow us. 3. We can vote in no round of its. Without this word nothing would ever change.
+            # This node promised a higher round that never elected a leader. It can neither vote for this leader nor win
+            # an election, so it would be stuck unless it makes the leader move to a higher round.
             self.outbox.send((request.sender,), Reject(self.node, self.acceptor.rnd, self.adu))
 
     def on_suspected(self, suspicion: Suspected) -> None:
-        """Whoever has truncated what we lack may be gone, and the others know enough; if not, phase 1 will say so."""
-        self.proposer.must_reach = NO_SLOT
+        """Handle a suspected peer and clear the catch-up target, which that peer may have set.
+
+        If the remaining peers have compacted the same slots, the next phase 1 sets the target again.
+        """
+        self.proposer.catch_up_target = NO_SLOT
         super().on_suspected(suspicion)
-        if self.leading.monarch is not None:
-            self.leading.monarch.suspect(suspicion.node)
+        if self.leader_role.monarchical is not None:
+            self.leader_role.monarchical.suspect(suspicion.node)
 
     def on_restored(self, restored: Restored) -> None:
-        """A suspected node is heard again."""
+        """Handle a peer that is no longer suspected."""
         super().on_restored(restored)
-        if self.leading.monarch is not None:
-            self.leading.monarch.restore(restored.node)
+        if self.leader_role.monarchical is not None:
+            self.leader_role.monarchical.restore(restored.node)

@@ -1,15 +1,19 @@
-"""Who gets an Accept at once, and who a moment later: the spares.
+"""Thrifty replication: Accepts go to the fastest quorum first, and to the other peers in batches.
 
-    take ─────────────────────────────────────────── take, five ticks later at the most ────
-      run 1 ─> everybody                               runs 3 … 9, as one ─> spares
-      run 2 ─> everybody  (nobody has answered yet)    run 10 ─> everybody
-      run 3, 4, … 9 ─> those who answered run 1 first
+::
 
-A quorum decides; what the others do for the same run costs them a wake-up, a commit and an answer, and decides nothing.
-Under load they therefore get the runs of some ticks in one piece; then it starts anew with everybody. A slow disk, a
-lost link or a slow way costs a tick or two (`is_due`). Where commands are rare, or answers take longer than a tick, all
-nodes get everything at once. Safety does not depend on who is asked. [Moraru et al., There Is More Consensus in
-Egalitarian Parliaments, SOSP 2013, calls it "thrifty"; there the others are asked only when somebody is silent]
+    flush ─────────────────────────────────────── flush, at most five ticks later ────
+      run 1 ─> all peers                            runs 3-9, merged ─> deferred peers
+      run 2 ─> all peers (no replies yet)           run 10 ─> all peers
+      runs 3-9 ─> the first to reply to run 1
+
+Votes beyond a quorum do not speed up a decision, but each costs a wakeup, a disk commit and a reply. Batching reduces
+that cost under load. A slow or failed quorum member delays decisions by only a tick or two. At low load, or when
+replies take longer than a tick, all peers receive every Accept immediately. Safety does not depend on the choice of
+receivers.
+
+The term comes from Moraru et al., "There Is More Consensus in Egalitarian Parliaments" (SOSP 2013), where the other
+peers are contacted only after a timeout.
 """
 
 from collections.abc import Iterable, Iterator
@@ -18,83 +22,87 @@ from typing import Final
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept
 
-TICKS_MAX: Final = 5
-"""The spares are told after so many ticks at the most …"""
+FLUSH_TICKS_MAX: Final = 5
+"""Maximum number of ticks between flushes."""
 
-HELD_BYTES_MAX: Final = 128 * 1024
-"""… or commands: what they get at once must not keep them busy for long, nor make them look as if they lagged."""
+BUFFERED_BYTES_MAX: Final = 128 * 1024
+"""Buffer size that forces a flush. Larger batches would stall the deferred peers or make them appear to lag."""
 
 
-class Spares:
-    """The receivers of one leader's Accepts.
+class ThriftySender:
+    """Selector of the immediate receivers of a leader's Accepts, with a buffer for the other peers.
 
     Args:
-        others: all nodes but the leader.
-        needed: how many of them make a quorum with the leader.
+        peers: All members except the leader.
+        required_peers: The number of peers that receive every Accept immediately.
+        run_bytes: The size limit of a merged Accept.
     """
 
-    def __init__(self, others: tuple[NodeId, ...], needed: int, run_bytes: int) -> None:
-        self.others = others
-        self.needed = needed
-        self.receivers = others
-        """Who gets the next Accept at once."""
-        self.asked: Slot = NO_SLOT
-        """First slot of the run whose answers tell who is quick; NO_SLOT while there is none."""
-        self._ticks = 0  # since the spares were told last
-        self._newest: Slot = NO_SLOT  # proposed
-        self._newest_at_tick: Slot = NO_SLOT  # the same at the last tick
-        self._quick: list[NodeId] = []
-        self._held: list[Accept] = []
-        self._held_bytes = 0
+    def __init__(self, peers: tuple[NodeId, ...], required_peers: int, run_bytes: int) -> None:
+        self.peers = peers
+        self.required_peers = required_peers
+        self.receivers = peers
+        """The peers that receive the next Accept immediately."""
+        self.probe_slot: Slot = NO_SLOT
+        """The first slot of the run whose replies select the fastest peers, or `NO_SLOT`."""
+        self._ticks_since_flush = 0
+        self._last_proposed: Slot = NO_SLOT
+        self._last_proposed_at_tick: Slot = NO_SLOT
+        self._fastest_peers: list[NodeId] = []
+        self._buffered: list[Accept] = []
+        self._buffered_bytes = 0
         self._run_bytes = run_bytes
 
     def propose(self, accept: Accept) -> bool:
-        """`accept` goes to `receivers` now. Returns whether the spares should be told at once, see `take`."""
-        self._newest = accept.slot + accept.count - 1
-        if self.receivers is not self.others:
-            self._held.append(accept)
-            self._held_bytes += len(accept.values)
-            return self._held_bytes >= HELD_BYTES_MAX
-        if self.asked == NO_SLOT:
-            self.asked = accept.slot
+        """Record an Accept that is being sent to `receivers`, and return whether the buffer must be flushed."""
+        self._last_proposed = accept.slot + accept.count - 1
+        if self.receivers is not self.peers:
+            self._buffered.append(accept)
+            self._buffered_bytes += len(accept.values)
+            return self._buffered_bytes >= BUFFERED_BYTES_MAX
+        if self.probe_slot == NO_SLOT:
+            self.probe_slot = accept.slot
         return False
 
     def on_vote(self, node: NodeId) -> None:
-        """`node` has voted for the run that begins at `asked`."""
-        if node not in self._quick:
-            self._quick.append(node)
-            if len(self._quick) == self.needed < len(self.others):
-                self.receivers = tuple(self._quick)
-                self.asked = NO_SLOT
+        """Record a vote for the run at `probe_slot`, and narrow `receivers` once enough peers have voted."""
+        if node not in self._fastest_peers:
+            self._fastest_peers.append(node)
+            if len(self._fastest_peers) == self.required_peers < len(self.peers):
+                self.receivers = tuple(self._fastest_peers)
+                self.probe_slot = NO_SLOT
 
-    def is_due(self, adu: Slot) -> bool:
-        """To be asked at each tick: whether the spares should be told now.
+    def poll_flush(self, adu: Slot) -> bool:
+        """Count a tick and return whether a flush is due.
 
-        They are when it was long ago, when something is open since the last tick (whoever was asked hangs, or is far
-        away), and when nothing has been proposed since: then they are not behind for longer than they must.
+        A flush is due after `FLUSH_TICKS_MAX` ticks, when a slot has been undecided since the previous tick, or when
+        nothing was proposed since the previous tick.
         """
-        before, self._newest_at_tick = self._newest_at_tick, self._newest
-        self._ticks += 1
-        return self._ticks >= TICKS_MAX or adu < before or before == self._newest
+        previous, self._last_proposed_at_tick = self._last_proposed_at_tick, self._last_proposed
+        self._ticks_since_flush += 1
+        return self._ticks_since_flush >= FLUSH_TICKS_MAX or adu < previous or previous == self._last_proposed
 
-    def take(self, adu: Slot) -> tuple[tuple[NodeId, ...], list[Accept]]:
-        """(the spares, what they have not got, in fewer runs); from now on everybody gets everything again.
+    def flush(self, adu: Slot) -> tuple[tuple[NodeId, ...], list[Accept]]:
+        """Return the deferred peers and their merged Accepts, and resume sending to all peers.
 
-        What is decided, up to `adu`, is not joined with what is open: it would have to be cut there at once.
+        Runs are not merged across `adu`, because the receiver would immediately have to split them there.
         """
-        spares = tuple(node for node in self.others if node not in self.receivers)
-        decided = [accept for accept in self._held if accept.slot <= adu]
-        accepts = [*joined(decided, self._run_bytes), *joined(self._held[len(decided) :], self._run_bytes)]
-        self._held.clear()
-        self._held_bytes = self._ticks = 0
-        self.receivers = self.others
-        self.asked = NO_SLOT
-        self._quick.clear()
-        return spares, accepts
+        deferred_peers = tuple(node for node in self.peers if node not in self.receivers)
+        decided = [accept for accept in self._buffered if accept.slot <= adu]
+        accepts = [
+            *merge_accepts(decided, self._run_bytes),
+            *merge_accepts(self._buffered[len(decided) :], self._run_bytes),
+        ]
+        self._buffered.clear()
+        self._buffered_bytes = self._ticks_since_flush = 0
+        self.receivers = self.peers
+        self.probe_slot = NO_SLOT
+        self._fastest_peers.clear()
+        return deferred_peers, accepts
 
 
-def joined(accepts: Iterable[Accept], run_bytes: int) -> Iterator[Accept]:
-    """The same proposals of one round in fewer runs, each of `run_bytes` at most (or a single proposal)."""
+def merge_accepts(accepts: Iterable[Accept], run_bytes: int) -> Iterator[Accept]:
+    """Merge adjacent Accepts of one round into runs of at most `run_bytes`. Oversized ones are left intact."""
     bodies: list[bytes] = []
     first: Accept | None = None
     size = count = 0

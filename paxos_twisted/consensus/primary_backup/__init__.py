@@ -1,4 +1,4 @@
-"""Primary-backup replication: views that a majority decides, and a primary whose backups all hold what it commits."""
+"""Primary-backup replication: a majority decides each view, and a commit requires every member of the view."""
 
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.settings import Settings

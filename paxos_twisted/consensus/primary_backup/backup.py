@@ -1,4 +1,4 @@
-"""This node as backup: it enters the view of a primary, holds its updates, and fetches what it has missed."""
+"""The backup role: entering views, storing updates and applying catch-up replies."""
 
 from typing import TYPE_CHECKING
 
@@ -6,133 +6,139 @@ from paxos_twisted.common.limits import ALPHA_MAX
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.events import LineDiverged
-from paxos_twisted.consensus.primary_backup.log import Entry
+from paxos_twisted.consensus.events import SplitBrainDetected
+from paxos_twisted.consensus.primary_backup.log import LogEntry
 from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, Deposed, NewView, Update
-from paxos_twisted.consensus.primary_backup.view import is_sound
-from paxos_twisted.consensus.records import Chosen
-from paxos_twisted.protocol.command import is_run
+from paxos_twisted.consensus.primary_backup.view import is_valid_membership
+from paxos_twisted.consensus.records import DecisionRecord
+from paxos_twisted.protocol.command import is_valid_run
 
 if TYPE_CHECKING:
     from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 
 
-class Backup:
-    """The part of one replica that obeys a primary."""
+class BackupRole:
+    """The component that handles messages from the primary."""
 
     def __init__(self, replica: "PrimaryBackup") -> None:
         self.replica = replica
         self.outbox = replica.outbox
         self.log = replica.log
-        self._commit_known = NO_SLOT  # told by a primary; may be beyond what is here
+        self._primary_commit = NO_SLOT  # May be beyond the end of the local log.
 
-    def on_new_view(self, new: NewView) -> None:
-        """A primary has opened a view."""
-        replica, view = self.replica, new.view
+    def on_new_view(self, new_view: NewView) -> None:
+        """Enter and acknowledge the view that a primary has announced, unless it is stale."""
+        replica, view = self.replica, new_view.view
         if replica.is_diverged or replica.disk is DiskState.FULL:
             return
-        if view.primary != new.sender or not is_sound(view.members) or new.start > new.stop:
+        if view.primary != new_view.sender or not is_valid_membership(view.members) or new_view.start > new_view.stop:
             return
-        if view.epoch < max(replica.view.epoch, replica.entered.epoch):
-            self.outbox.send((new.sender,), Deposed(replica.node, replica.view))
+        if view.number < max(replica.view.number, replica.entered_view.number):
+            self.outbox.send((new_view.sender,), Deposed(replica.node, replica.view))
             return
         replica.on_view(view)
-        if view.epoch > replica.entered.epoch or not replica.entered.members:
-            if self._has_diverged(new):
+        if view.number > replica.entered_view.number or not replica.entered_view.members:
+            if self._has_diverged(new_view):
                 return
-            replica.enter(view, new.stop)
-            # A member holds every slot that was committed before; what it holds there is what was committed.
-            if replica.node in view.members and self.log.end >= new.start - 1:
-                replica.commit(new.start - 1)
-        replica.catch_up.note(new.sender, new.start - 1)
-        replica.follow(new.sender, view.epoch)
-        self._acknowledge(new.sender)
+            replica.enter_view(view, new_view.stop)
+            # A member of the view already stores the committed values of all earlier slots.
+            if replica.node in view.members and self.log.end >= new_view.start - 1:
+                replica.commit(new_view.start - 1)
+        replica.catch_up.record_peer_progress(new_view.sender, new_view.start - 1)
+        replica.follow(new_view.sender, view.number)
+        self._acknowledge(new_view.sender)
 
-    def _has_diverged(self, new: NewView) -> bool:
-        """Mode no-partitions: whether this node has committed slots that the line of the new primary has without it.
+    def _has_diverged(self, new_view: NewView) -> bool:
+        """Detect a split brain in no-partitions mode, and stop participating if there was one.
 
-        The first epoch of that line which this node did not enter began without the slots from its `stop` on. What we
-        committed there, was committed by another primary at the same time.
+        The first view in the primary's lineage that this node did not enter started without the slots from its `stop`
+        onward. If this node committed any of them, two primaries were active at once.
         """
         replica = self.replica
-        if replica.views.needs_majority:
+        if replica.view_service.needs_majority:
             return False
-        stop = next((stop for epoch, stop in new.lineage if epoch > replica.entered.epoch), new.stop)
+        stop = next(
+            (stop for view_number, stop in new_view.lineage if view_number > replica.entered_view.number), new_view.stop
+        )
         if self.log.adu < stop:
             return False
         replica.is_diverged = True
-        replica.lose_leader("round")
-        self.outbox.out.events.append(LineDiverged(new.sender, stop, self.log.adu))
+        replica.clear_primary("round")
+        self.outbox.output.events.append(SplitBrainDetected(new_view.sender, stop, self.log.adu))
         return True
 
     def on_update(self, update: Update) -> None:
-        """Hold what the primary says, and tell it so."""
-        replica, epoch = self.replica, self.replica.entered.epoch
-        if update.epoch < replica.view.epoch:
+        """Store an update from the current primary and acknowledge it."""
+        replica, view_number = self.replica, self.replica.entered_view.number
+        if update.view_number < replica.view.number:
             self.outbox.send((update.sender,), Deposed(replica.node, replica.view))
             return
         stop = update.slot + update.count
         if (
-            update.epoch != epoch  # the primary tells its view again when it hears that we have not entered it
-            or update.sender != replica.entered.primary
+            update.view_number != view_number  # The primary resends NewView to nodes that have not entered its view.
+            or update.sender != replica.entered_view.primary
             or replica.is_diverged
             or replica.disk is DiskState.FULL
             or stop > self.log.adu + 2 * ALPHA_MAX
-            or not is_run(update.values, update.count)
+            or not is_valid_run(update.values, update.count)
         ):
             return
-        replica.leadership.hear(update.sender, replica.now_ms)
+        replica.primary_tracker.record_contact(update.sender, replica.now_ms)
         if stop > self.log.adu + 1:
-            entry = Entry(update.slot, epoch, update.values, update.count)
+            entry = LogEntry(update.slot, view_number, update.values, update.count)
             if entry.slot <= self.log.adu:
-                entry = entry.cut(self.log.adu + 1)[1]
+                entry = entry.split(self.log.adu + 1)[1]
             if self.log.put(entry):
-                replica.persist_held(entry)
+                replica.persist_entry(entry)
         self._commit_to(update.commit)
         self._acknowledge(update.sender)
 
     def on_commit(self, commit: Commit) -> None:
-        """More is committed."""
+        """Advance the commit point as reported by the current primary."""
         replica = self.replica
         if (
-            commit.epoch == replica.entered.epoch
-            and commit.sender == replica.entered.primary
+            commit.view_number == replica.entered_view.number
+            and commit.sender == replica.entered_view.primary
             and not replica.is_diverged
         ):
-            replica.leadership.hear(commit.sender, replica.now_ms)
+            replica.primary_tracker.record_contact(commit.sender, replica.now_ms)
             self._commit_to(commit.slot)
 
-    def go_on(self) -> None:
-        """More is here, by another way: so more may be committed."""
-        self._commit_to(self._commit_known)
-        self._acknowledge(self.replica.entered.primary)
+    def on_log_extended(self) -> None:
+        """Recheck the commit point and acknowledge, after catch-up or a snapshot has extended the log."""
+        self._commit_to(self._primary_commit)
+        self._acknowledge(self.replica.entered_view.primary)
 
     def _commit_to(self, commit: Slot) -> None:
-        """A primary says that every slot up to `commit` is committed. What is here of its epoch is what it means."""
-        self._commit_known = max(self._commit_known, commit)
-        target = min(self._commit_known, self.log.good(self.replica.entered.epoch))
+        """Commit up to the primary's commit point, as far as the local entries are from the current view."""
+        self._primary_commit = max(self._primary_commit, commit)
+        target = min(self._primary_commit, self.log.last_matching_slot(self.replica.entered_view.number))
         if target > self.log.adu:
             self.replica.commit(target)
 
     def _acknowledge(self, primary: NodeId) -> None:
-        """Tell how much is here, once it is durable."""
-        replica, epoch = self.replica, self.replica.entered.epoch
-        if primary not in (replica.node, NO_NODE) and epoch == replica.view.epoch:
-            self.outbox.send_after((primary,), Ack(replica.node, epoch, self.log.good(epoch)))
+        """Acknowledge the matching prefix once it is durable."""
+        replica, view_number = self.replica, self.replica.entered_view.number
+        if primary not in (replica.node, NO_NODE) and view_number == replica.view.number:
+            self.outbox.send_after((primary,), Ack(replica.node, view_number, self.log.last_matching_slot(view_number)))
 
     def on_catch_up_reply(self, reply: CatchUpReply) -> None:
-        """Somebody tells what was committed."""
+        """Store and deliver committed values from a peer, then request more if needed."""
         replica = self.replica
         if replica.is_diverged or replica.primary is not None or replica.disk is DiskState.FULL:
             return
-        replica.catch_up.note(reply.sender, reply.adu)
-        if reply.sender not in replica.sources() or not reply.count or not is_run(reply.values, reply.count):
+        replica.catch_up.record_peer_progress(reply.sender, reply.adu)
+        if (
+            reply.sender not in replica.catch_up_sources()
+            or not reply.count
+            or not is_valid_run(reply.values, reply.count)
+        ):
             return
-        was_damaged = bool(self.log.damaged)
+        was_corrupt = bool(self.log.corrupt_slots)
         run = self.log.learn(reply.slot, reply.count, reply.values)
         if run is not None:
-            self.outbox.persist(Chosen(run.slot, run.count, run.body))
-            self.outbox.out.decided.append(run)
-            replica.note_healed(was_damaged)
-            self.go_on()
-        replica.ask_for_more()
+            self.outbox.persist(DecisionRecord(run.slot, run.count, run.body))
+            self.outbox.output.decided.append(run)
+            replica.report_if_repaired(was_corrupt)
+            self.on_log_extended()
+        replica.continue_catch_up()

@@ -1,7 +1,4 @@
-"""The messages of primary-backup replication. `docs/engines.md` has the picture.
-
-`sender` is the node that speaks; the network checks it against the authenticated connection.
-"""
+"""Primary-backup messages. The transport verifies `sender` against the authenticated connection."""
 
 from typing import Annotated
 
@@ -9,160 +6,159 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, FromZero, Reached
+from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, SlotNumber, SlotOrNoSlot
 from paxos_twisted.consensus.multipaxos.messages import Count
 from paxos_twisted.consensus.multipaxos.messages import Message as ViewMessage
-from paxos_twisted.consensus.primary_backup.view import FromOne, View
+from paxos_twisted.consensus.primary_backup.view import View, WireViewNumber
 
 LINEAGE_MAX = 32
-"""Past epochs that a new view tells of."""
+"""Maximum number of views listed in `NewView.lineage`."""
 
 
-class ViewPart(msgspec.Struct, array_like=True, tag=70, frozen=True, gc=False):
-    """A message of the part that decides views. It is Multi-Paxos, unchanged."""
+class ViewLogMessage(msgspec.Struct, array_like=True, tag=70, frozen=True, gc=False):
+    """An envelope for a message of the embedded Multi-Paxos instance that decides views."""
 
     sender: NodeId
     message: ViewMessage
 
 
-class Canvass(msgspec.Struct, array_like=True, tag=71, frozen=True, gc=False):
-    """May I ask for another view? Nothing has changed yet. [Raft dissertation, 9.6: pre-vote]
+class ViewPreVote(msgspec.Struct, array_like=True, tag=71, frozen=True, gc=False):
+    """A request for support, sent before proposing a view change [Raft dissertation, 9.6].
 
-    Only who hears a majority answer may go on, so a deaf node, which thinks that all others are gone, changes nothing.
+    The sender needs replies from a majority, so a node behind an inbound partition cannot disrupt the view.
     """
 
     sender: NodeId
-    campaign: int
-    """Tells the answers to one question from those to another."""
-    epoch: FromOne
-    """The view that is to be replaced."""
-    takes_over: bool
-    """True: the sender wants to be primary. False: it is, and wants other backups."""
+    campaign_id: int
+    """An ID that matches replies to this request."""
+    view_number: WireViewNumber
+    """The view to replace."""
+    is_takeover: bool
+    """True if the sender wants to become the primary, and False if it is the primary and is changing its backups."""
 
 
-class Support(msgspec.Struct, array_like=True, tag=72, frozen=True, gc=False):
-    """The answer to Canvass."""
+class ViewPreVoteReply(msgspec.Struct, array_like=True, tag=72, frozen=True, gc=False):
+    """The reply to a `ViewPreVote`."""
 
     sender: NodeId
-    campaign: int
+    campaign_id: int
     granted: bool
-    """False: I hear the primary, or I know of a later view."""
+    """False if the sender knows of a later view, or if a takeover would depose a live primary."""
 
 
-class ViewWanted(msgspec.Struct, array_like=True, tag=73, frozen=True, gc=False):
-    """To the leader of the view log: propose this change of the view."""
+class ViewChangeRequest(msgspec.Struct, array_like=True, tag=73, frozen=True, gc=False):
+    """A request that the view log's leader propose an encoded `ViewChange`."""
 
     sender: NodeId
     change: Annotated[bytes, Meta(max_length=1024)]
 
 
-class ViewTold(msgspec.Struct, array_like=True, tag=74, frozen=True, gc=False):
-    """The view log up to `slot` is truncated here. This is what it has led to."""
+class ViewSnapshot(msgspec.Struct, array_like=True, tag=74, frozen=True, gc=False):
+    """The view as of `slot`, sent in place of compacted view log entries."""
 
     sender: NodeId
-    slot: FromZero
+    slot: SlotNumber
     view: View
 
 
 class ViewDecided(msgspec.Struct, array_like=True, tag=84, frozen=True, gc=False):
-    """From the leader of the view log, the moment it knows: this view is decided. Multi-Paxos tells it too, but up to a
-    tick later, and clients are waiting."""
+    """An immediate notice of a decided view, which Multi-Paxos itself would announce up to a tick later."""
 
     sender: NodeId
     view: View
 
 
 class NewView(msgspec.Struct, array_like=True, tag=75, frozen=True, gc=False):
-    """I am the primary of this view. To its backups, and to those that could join it."""
+    """The primary's announcement of its view, sent to both backups and nodes that may join."""
 
     sender: NodeId
     view: View
-    start: FromZero
-    """Every slot below is committed. Whoever is a member of the view holds them."""
-    stop: FromZero
-    """I held the slots below when the view began. What others hold from here on, from lower epochs, is void."""
-    lineage: Annotated[tuple[tuple[FromOne, FromZero], ...], Meta(max_length=LINEAGE_MAX)] = ()
-    """(epoch, stop) of the last epochs, this one last. Mode no-partitions finds with it that two primaries served."""
+    start: SlotNumber
+    """The end (exclusive) of the committed prefix, which every member of the view stores."""
+    stop: SlotNumber
+    """The end (exclusive) of the primary's log when the view began. Older entries beyond it are discarded."""
+    lineage: Annotated[tuple[tuple[WireViewNumber, SlotNumber], ...], Meta(max_length=LINEAGE_MAX)] = ()
+    """The `(view number, stop)` of recent views, oldest first. No-partitions mode uses it to detect a split brain."""
 
 
 class Update(msgspec.Struct, array_like=True, tag=76, frozen=True, gc=False):
-    """Store these commands, in these slots."""
+    """The primary's request to store commands in the slots starting at `slot`."""
 
     sender: NodeId
-    epoch: FromOne
-    slot: FromZero
+    view_number: WireViewNumber
+    slot: SlotNumber
     values: bytes
     """Encoded commands, exactly as they arrived."""
-    commit: Reached
-    """Every slot up to here is committed."""
+    commit: SlotOrNoSlot
+    """The last slot of the primary's committed prefix."""
     count: Count = 1
 
 
 class Ack(msgspec.Struct, array_like=True, tag=77, frozen=True, gc=False):
-    """I have every slot up to `slot` durably: committed ones, and those of this epoch."""
+    """An acknowledgment that every slot up to `slot` is durable, and either committed or from this view."""
 
     sender: NodeId
-    epoch: FromOne
-    slot: Reached
+    view_number: WireViewNumber
+    slot: SlotOrNoSlot
 
 
 class Deposed(msgspec.Struct, array_like=True, tag=78, frozen=True, gc=False):
-    """You speak for an epoch that is over: this is the view I know."""
+    """A rejection of a stale primary, with the later view that the sender knows of."""
 
     sender: NodeId
     view: View
 
 
 class Commit(msgspec.Struct, array_like=True, tag=79, frozen=True, gc=False):
-    """Every slot up to `slot` is committed. Sent when no Update carries it."""
+    """A notice that all slots up to `slot` are committed, sent when no `Update` carries it."""
 
     sender: NodeId
-    epoch: FromOne
-    slot: Reached
+    view_number: WireViewNumber
+    slot: SlotOrNoSlot
 
 
-class Standing(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
-    """Are you there? And how I am. Or the answer to it, which proves that the link works in both directions."""
+class Heartbeat(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
+    """A liveness probe or its reply, with the sender's status. A reply proves that the link works both ways."""
 
     sender: NodeId
-    is_answer: bool
-    epoch: FromOne
-    """The highest view that the sender knows."""
-    entered: FromOne
-    """The view whose updates it takes."""
-    serving: bool
-    """It is the primary of `epoch` and takes commands."""
-    able: bool
-    """It could be a member of a view: its disk is not full, nothing that it held has rotted, and it is not leaving."""
-    adu: Reached
-    first: FromZero
-    """First slot that the sender can still tell from its log."""
+    is_reply: bool
+    view_number: WireViewNumber
+    """The highest view that the sender knows of."""
+    entered_view_number: WireViewNumber
+    """The view whose updates the sender accepts."""
+    is_serving: bool
+    """Whether the sender is the active primary of `view_number`."""
+    is_eligible: bool
+    """Whether the sender can be in a view. See `PrimaryBackup.is_eligible`."""
+    adu: SlotOrNoSlot
+    first: SlotNumber
+    """The first slot that the sender can serve from its log."""
     lag_ms: int
-    """Disk progress: age of the sender's oldest unfinished write, 0 when all is written."""
+    """Age of the sender's oldest pending write, or 0 if there is none."""
 
 
 class Resign(msgspec.Struct, array_like=True, tag=81, frozen=True, gc=False):
-    """I was the primary of `epoch` and no longer serve; the head of the queue should, now."""
+    """A notice that the primary has stepped down, so its successor can take over immediately."""
 
     sender: NodeId
-    epoch: FromOne
+    view_number: WireViewNumber
     is_leaving: bool
-    """The process ends: the next view should do without it."""
+    """Whether the sender is shutting down and should be left out of the next view."""
 
 
 Message = (
-    ViewPart
-    | Canvass
-    | Support
-    | ViewWanted
-    | ViewTold
+    ViewLogMessage
+    | ViewPreVote
+    | ViewPreVoteReply
+    | ViewChangeRequest
+    | ViewSnapshot
     | ViewDecided
     | NewView
     | Update
     | Ack
     | Deposed
     | Commit
-    | Standing
+    | Heartbeat
     | Resign
     | CatchUpRequest
     | CatchUpReply

@@ -1,95 +1,100 @@
-"""What the other nodes have said of themselves, and who of them could be in a view. Times are engine time."""
+"""Peer status tracking and the selection of view members. Times are in engine time."""
 
 from collections.abc import Iterable
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.detectors.failure import FailureDetector
-from paxos_twisted.consensus.primary_backup.messages import Standing
-from paxos_twisted.consensus.primary_backup.progress import Primary
-from paxos_twisted.consensus.primary_backup.view import Epoch, View
+from paxos_twisted.consensus.primary_backup.messages import Heartbeat
+from paxos_twisted.consensus.primary_backup.progress import PrimaryState
+from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
 
 
-class Peer:
-    """What another node said of itself last."""
+class PeerStatus:
+    """The last status that a peer reported."""
 
-    __slots__ = ("able", "adu", "ceded", "epoch", "is_known", "serving")
+    __slots__ = ("adu", "has_reported", "is_eligible", "is_serving", "resigned_view_number", "view_number")
 
     def __init__(self) -> None:
-        self.is_known = False
-        """It was heard since this node started."""
-        self.epoch: Epoch = 0
-        self.serving = False
-        self.able = True
+        self.has_reported = False
+        """Whether the peer has sent a heartbeat since this node started."""
+        self.view_number: ViewNumber = 0
+        self.is_serving = False
+        self.is_eligible = True
         self.adu: Slot = NO_SLOT
-        self.ceded: Epoch = 0
-        """It gave up this epoch by itself: it is not the one to open the next."""
+        self.resigned_view_number: ViewNumber = 0
+        """The view in which the peer resigned as primary. It is passed over for the next one."""
 
 
-class Peers:
-    """All other nodes, by id in `of`."""
+class PeerTracker:
+    """The status of all peers."""
 
-    def __init__(self, node: NodeId, others: Iterable[NodeId], failure_detector: FailureDetector) -> None:
+    def __init__(self, node: NodeId, peers: Iterable[NodeId], failure_detector: FailureDetector) -> None:
         self.node = node
-        self.of = {other: Peer() for other in others}
+        self.by_id = {peer: PeerStatus() for peer in peers}
         self.failure_detector = failure_detector
 
-    def on_standing(self, standing: Standing) -> None:
-        """A node has told how it stands."""
-        peer = self.of[standing.sender]
-        peer.is_known = True
-        peer.epoch = standing.epoch
-        peer.serving, peer.able = standing.serving, standing.able
-        peer.adu = standing.adu
+    def on_heartbeat(self, heartbeat: Heartbeat) -> None:
+        """Update a peer's status from its heartbeat."""
+        peer = self.by_id[heartbeat.sender]
+        peer.has_reported = True
+        peer.view_number = heartbeat.view_number
+        peer.is_serving, peer.is_eligible = heartbeat.is_serving, heartbeat.is_eligible
+        peer.adu = heartbeat.adu
 
-    def is_there(self, node: NodeId) -> bool:
-        """Whether it is heard, and could be a member of a view."""
-        return node in self.failure_detector.connected() and self.of[node].able
+    def is_available(self, node: NodeId) -> bool:
+        """Return whether `node` is unsuspected and eligible to be in a view."""
+        return node in self.failure_detector.connected() and self.by_id[node].is_eligible
 
-    # Who follows a primary that is gone
+    # Succession
 
     def rank(self, view: View) -> int:
-        """How many are before this node in the queue, the primary included, that could be primary instead."""
+        """Count the members ahead of this node in `view` that are available and have not resigned."""
         rank = 0
         for node in view.members:
             if node == self.node:
                 break
-            rank += self.is_there(node) and self.of[node].ceded < view.epoch
+            rank += self.is_available(node) and self.by_id[node].resigned_view_number < view.number
         return rank
 
-    def successors(self, view: View) -> tuple[NodeId, ...]:
-        """This node as primary, and whoever of the view is there; who has just resigned comes last."""
-        there = [node for node in view.members if node != self.node and self.is_there(node)]
-        there.sort(key=lambda node: self.of[node].ceded >= view.epoch)
-        return (self.node, *there)
+    def takeover_members(self, view: View) -> tuple[NodeId, ...]:
+        """Return the members for a takeover: this node, then the available members, with a resigned primary last."""
+        available = [node for node in view.members if node != self.node and self.is_available(node)]
+        available.sort(key=lambda node: self.by_id[node].resigned_view_number >= view.number)
+        return (self.node, *available)
 
-    def know_no_later(self, view: View) -> bool:
-        """Whether all members were heard since this node started, and none knows a later view."""
-        others = [self.of[node] for node in view.members if node != self.node]
-        return all(peer.is_known and peer.epoch <= view.epoch for peer in others)
+    def is_view_confirmed_latest(self, view: View) -> bool:
+        """Return whether all other members of `view` have reported since startup and none knows of a later view."""
+        peers = [self.by_id[node] for node in view.members if node != self.node]
+        return all(peer.has_reported and peer.view_number <= view.number for peer in peers)
 
-    # Whom a primary wants
+    # Backup selection
 
-    def wanted_by(self, primary: Primary, committed: Slot, now_ms: int, patience_ms: int) -> tuple[NodeId, ...]:
-        """The view as it should be: who is there and keeps up; and behind them who holds every slot up to `committed`.
+    def select_members(
+        self, primary: PrimaryState, committed: Slot, now_ms: int, timeout_ms: int
+    ) -> tuple[NodeId, ...]:
+        """Return the desired view members: this node, its healthy backups, then the nodes ready to join.
 
         Args:
-            patience_ms: so long a node may owe answers, if others are faster.
+            primary: The primary's replication state.
+            committed: The slot that a joining node must have acknowledged.
+            now_ms: The engine time.
+            timeout_ms: The time for which the slowest node may delay commits.
         """
-        stay = [node for node in primary.view.queue if self.keeps_up(primary, node, now_ms, patience_ms)]
-        join = [
+        retained = [node for node in primary.view.backups if self.is_keeping_up(primary, node, now_ms, timeout_ms)]
+        joining = [
             node
             for node in sorted(primary.joining)
             if node not in primary.view.members
             and primary.followers[node].acked >= committed
-            and self.keeps_up(primary, node, now_ms, patience_ms)
+            and self.is_keeping_up(primary, node, now_ms, timeout_ms)
         ]
-        return (self.node, *stay, *join)
+        return (self.node, *retained, *joining)
 
-    def keeps_up(self, primary: Primary, node: NodeId, now_ms: int, patience_ms: int) -> bool:
-        """Whether it is there, and does not hold up the others for longer than `patience_ms`."""
-        if not self.is_there(node):
+    def is_keeping_up(self, primary: PrimaryState, node: NodeId, now_ms: int, timeout_ms: int) -> bool:
+        """Return whether `node` is available and has not been delaying commits for longer than `timeout_ms`."""
+        if not self.is_available(node):
             return False
-        owing_since_ms = primary.followers[node].owing_since_ms
-        if owing_since_ms is None or now_ms - owing_since_ms <= patience_ms:
+        unacked_since_ms = primary.followers[node].unacked_since_ms
+        if unacked_since_ms is None or now_ms - unacked_since_ms <= timeout_ms:
             return True
-        return primary.slowest() != node  # others are no better
+        return primary.slowest_node() != node  # Only the slowest node is blamed.

@@ -1,96 +1,96 @@
-"""When a node asks for another view, and the question it asks first. Times are engine time in milliseconds."""
+"""Pre-vote tracking and rejoin backoff for view changes. Times are in engine time."""
 
 from random import Random
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.primary_backup.messages import Canvass, Support
-from paxos_twisted.consensus.primary_backup.view import Epoch
+from paxos_twisted.consensus.primary_backup.messages import ViewPreVote, ViewPreVoteReply
+from paxos_twisted.consensus.primary_backup.view import ViewNumber
 
 RETRY_MS = 20
-"""First back-off after a canvass without success; doubles up to the detector's delay, with jitter."""
+"""Initial backoff after a failed pre-vote. It doubles, with jitter, up to the failure detector's timeout."""
 
-RETURN_MS_MAX = 10_000
-"""A node that keeps leaving the view is taken back after this long at the latest."""
+REJOIN_BACKOFF_MS_MAX = 10_000
+"""Maximum time before a flapping node may rejoin the view."""
 
-CALM_MS = 30_000
-"""Who was in the view for so long has not left it too often."""
+REJOIN_BACKOFF_RESET_MS = 30_000
+"""Time since a node's last removal after which its backoff is reset."""
 
 
-class Succession:
-    """One canvass at a time."""
+class PreVoteTracker:
+    """The state of this node's current pre-vote."""
 
     def __init__(self, node: NodeId, quorum_size: int, rng: Random) -> None:
         self.node = node
         self.quorum_size = quorum_size
         self._rng = rng
-        self._campaign = rng.getrandbits(31)  # an answer to a question before a restart must not count
+        self._campaign_id = rng.getrandbits(31)  # Random, so that replies from before a restart do not match.
         self._granted: set[NodeId] = set()
         self._deadline_ms: int | None = None
         self._failures = 0
-        self.next_ms = 0
-        """Ask nobody before."""
+        self.next_attempt_ms = 0
+        """The earliest time for the next pre-vote."""
 
     @property
-    def is_asking(self) -> bool:
-        """A question is under way."""
+    def is_pending(self) -> bool:
+        """Whether a pre-vote is in progress."""
         return self._deadline_ms is not None
 
-    def ask(self, epoch: Epoch, takes_over: bool, now_ms: int, patience_ms: int) -> Canvass:
-        """Begin. The answers have `patience_ms`."""
-        self._campaign += 1
+    def start(self, view_number: ViewNumber, is_takeover: bool, now_ms: int, timeout_ms: int) -> ViewPreVote:
+        """Start a pre-vote that expires after `timeout_ms`, and return the request to broadcast."""
+        self._campaign_id += 1
         self._granted = {self.node}
-        self._deadline_ms = now_ms + patience_ms
-        return Canvass(self.node, self._campaign, epoch, takes_over)
+        self._deadline_ms = now_ms + timeout_ms
+        return ViewPreVote(self.node, self._campaign_id, view_number, is_takeover)
 
-    def is_won(self, answer: Support | None = None) -> bool:
-        """Count an answer. True exactly once a canvass, when a majority agrees."""
+    def record_vote(self, reply: ViewPreVoteReply | None = None) -> bool:
+        """Count `reply`, if given, and return True once per pre-vote when a majority has granted it."""
         if self._deadline_ms is None:
             return False
-        if answer is not None and answer.campaign == self._campaign and answer.granted:
-            self._granted.add(answer.sender)
+        if reply is not None and reply.campaign_id == self._campaign_id and reply.granted:
+            self._granted.add(reply.sender)
         if len(self._granted) < self.quorum_size:
             return False
         self._deadline_ms = None
         return True
 
-    def is_over(self, now_ms: int) -> bool:
-        """Whether the answers have had their time."""
+    def is_expired(self, now_ms: int) -> bool:
+        """Return whether the pending pre-vote has timed out."""
         return self._deadline_ms is not None and now_ms >= self._deadline_ms
 
-    def fail(self, now_ms: int, ceiling_ms: int) -> None:
-        """It came to nothing: try again after a back-off with jitter."""
+    def back_off(self, now_ms: int, ceiling_ms: int) -> None:
+        """Abandon the pre-vote and schedule a retry with exponential backoff and jitter."""
         self._deadline_ms = None
         backoff = min(RETRY_MS << min(self._failures, 10), ceiling_ms)
         self._failures += 1
-        self.next_ms = now_ms + backoff + self._rng.randrange(backoff)
+        self.next_attempt_ms = now_ms + backoff + self._rng.randrange(backoff)
 
     def end(self) -> None:
-        """There is another view: what was asked before does not matter."""
+        """Cancel any pending pre-vote and clear the backoff."""
         self._deadline_ms = None
         self._failures = 0
-        self.next_ms = 0
+        self.next_attempt_ms = 0
 
 
-class Returns:
-    """How soon a node that left the view is taken back.
+class RejoinBackoff:
+    """Exponential backoff for nodes that are repeatedly removed from the view.
 
-    At once, if its process had ended: it comes back whole. A node that was only not heard may be on a bad link: it is
-    taken back later and later when it leaves again and again, for every change of the view costs a pause, and a record
-    that stays until the next truncation.
+    A node that crashed may rejoin immediately. One that timed out may be on an unreliable link, and each view change
+    costs a pause and a log record.
     """
 
-    def __init__(self, pause_ms: int) -> None:
-        self.pause_ms = pause_ms
-        self._left: dict[NodeId, tuple[int, int, int]] = {}  # (times, when it left last, when it may come back)
+    def __init__(self, base_ms: int) -> None:
+        self.base_ms = base_ms
+        # Tuples of (count, last removal time, earliest rejoin time).
+        self._removals: dict[NodeId, tuple[int, int, int]] = {}
 
-    def on_left(self, node: NodeId, now_ms: int) -> None:
-        """`node` was not heard, and is no member any more."""
-        times, left_ms, _ = self._left.get(node, (0, 0, 0))
-        if now_ms - left_ms > CALM_MS:
-            times = 0
-        pause = 0 if times == 0 else min(self.pause_ms << (times - 1), RETURN_MS_MAX)
-        self._left[node] = (min(times + 1, 16), now_ms, now_ms + pause)
+    def on_removed(self, node: NodeId, now_ms: int) -> None:
+        """Record that `node` was removed for being slow or unresponsive."""
+        count, removed_ms, _ = self._removals.get(node, (0, 0, 0))
+        if now_ms - removed_ms > REJOIN_BACKOFF_RESET_MS:
+            count = 0
+        backoff_ms = 0 if count == 0 else min(self.base_ms << (count - 1), REJOIN_BACKOFF_MS_MAX)
+        self._removals[node] = (min(count + 1, 16), now_ms, now_ms + backoff_ms)
 
-    def may_return(self, node: NodeId, now_ms: int) -> bool:
-        """Whether it may come back by now."""
-        return node not in self._left or now_ms >= self._left[node][2]
+    def may_rejoin(self, node: NodeId, now_ms: int) -> bool:
+        """Return whether the backoff for `node` has elapsed."""
+        return node not in self._removals or now_ms >= self._removals[node][2]

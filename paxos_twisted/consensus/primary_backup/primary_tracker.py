@@ -1,64 +1,64 @@
-"""Who serves as primary, as far as this node knows, and how long it has been silent. Times are engine time in ms."""
+"""Tracking of the active primary and its liveness. Times are in engine time."""
 
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.events import LeaderChanged
-from paxos_twisted.consensus.primary_backup.view import Epoch
+from paxos_twisted.consensus.primary_backup.view import ViewNumber
 
 
-class Leadership:
-    """The last primary that was heard serving, until it resigns, falls silent or is deposed."""
+class PrimaryTracker:
+    """The last known active primary, until it resigns, times out or is deposed."""
 
     def __init__(self, node: NodeId) -> None:
         self.leader: NodeId = NO_NODE
-        """Who serves; NO_NODE: nobody that is known."""
-        self.epoch: Epoch = 0
-        """The last one in which somebody was heard serving; never goes down."""
+        """The active primary, or `NO_NODE` if none is known."""
+        self.view_number: ViewNumber = 0
+        """The latest view known to have had an active primary. It never decreases."""
         self.lost_ms = 0
-        """Since when nobody is known, if nobody is."""
-        self.has_met = False
-        """Another node was heard serving since this one started."""
+        """The time at which the wait for a new primary began."""
+        self.has_seen_remote_primary = False
+        """Whether a peer has been seen as the active primary since this node started."""
         self._node = node
-        self._heard_ms = 0
+        self._last_contact_ms = 0
         self._is_link_lost = False
-        self._cause = "start"  # why the last one was lost
+        self._cause = "start"  # The reason the previous primary was lost.
 
-    def follow(self, leader: NodeId, epoch: Epoch, now_ms: int) -> LeaderChanged | None:
-        """`leader` serves in `epoch`. Returns the event if that is news."""
-        if epoch < self.epoch:
+    def follow(self, leader: NodeId, view_number: ViewNumber, now_ms: int) -> LeaderChanged | None:
+        """Record that `leader` is active in `view_number`, and return an event if the primary changed."""
+        if view_number < self.view_number:
             return None
-        self.epoch = epoch
-        self._heard_ms = now_ms
-        self.has_met |= leader != self._node
+        self.view_number = view_number
+        self._last_contact_ms = now_ms
+        self.has_seen_remote_primary |= leader != self._node
         if leader == self.leader:
             return None
         self.leader = leader
         self._is_link_lost = False
         cause, self._cause = self._cause, "round"
-        return LeaderChanged(leader, epoch, cause)
+        return LeaderChanged(leader, view_number, cause)
 
-    def hear(self, sender: NodeId, now_ms: int) -> None:
-        """A message came from `sender`."""
+    def record_contact(self, sender: NodeId, now_ms: int) -> None:
+        """Restart the timeout if `sender` is the primary."""
         if sender == self.leader:
-            self._heard_ms = now_ms
+            self._last_contact_ms = now_ms
 
-    def lose(self, cause: str, now_ms: int) -> LeaderChanged | None:
-        """Nobody serves any more. Returns the event if that is news."""
+    def clear(self, cause: str, now_ms: int) -> LeaderChanged | None:
+        """Record the loss of the primary, and return an event if there was one."""
         if self.leader == NO_NODE:
             return None
         self.leader = NO_NODE
         self.lost_ms = now_ms
         self._cause = cause
-        return LeaderChanged(NO_NODE, self.epoch, cause, now_ms - self._heard_ms)
+        return LeaderChanged(NO_NODE, self.view_number, cause, now_ms - self._last_contact_ms)
 
     def on_link(self, node: NodeId, is_up: bool) -> None:
-        """The connection to `node` changed."""
+        """Record a connection change if `node` is the primary."""
         if node == self.leader:
             self._is_link_lost = not is_up
 
-    def is_silent(self, now_ms: int, delay_ms: int) -> bool:
-        """Another node serves, and was not heard for `delay_ms`."""
-        return self.leader not in (NO_NODE, self._node) and now_ms - self._heard_ms > delay_ms
+    def is_timed_out(self, now_ms: int, delay_ms: int) -> bool:
+        """Return whether the primary is a peer that has not made contact for `delay_ms`."""
+        return self.leader not in (NO_NODE, self._node) and now_ms - self._last_contact_ms > delay_ms
 
-    def is_at_work(self, now_ms: int, delay_ms: int) -> bool:
-        """Somebody serves, as far as can be told from here."""
-        return self.leader != NO_NODE and not self._is_link_lost and not self.is_silent(now_ms, delay_ms)
+    def has_live_primary(self, now_ms: int, delay_ms: int) -> bool:
+        """Return whether there is a primary that is connected and has not timed out."""
+        return self.leader != NO_NODE and not self._is_link_lost and not self.is_timed_out(now_ms, delay_ms)

@@ -1,151 +1,154 @@
-"""The primary of one epoch: how far it and its backups are, and what is committed by that.
+"""The primary's record of replication progress, which determines the commit point.
 
-A slot is committed when every node in `required` has it durably: the members of the view, and whoever is about to join.
+A slot is committed once it is durable on the primary and on every `required` node: the backups and any joining nodes. A
+node joins the view as follows:
 
-How a node joins without losing anything:
-
-1. The primary sends it what it has, and goes on committing without it.
-2. When it has nearly everything, it is `joining`: from now on nothing is committed without it.
-3. When it has everything that is committed, and not before, the primary asks for the view with it. (Also everything
-   that the primary held when its epoch began: that may have been committed, and it was not told.)
-4. So when that view is decided, at whatever moment, its new member holds every committed slot.
-5. What was asked for cannot be taken back: `asked` stays required until the epoch is over.
+1. The primary streams its log to the node while it continues to commit without it.
+2. When the node has nearly caught up, it becomes `joining`, and commits start to wait for it.
+3. The primary requests the new view only when the node has all committed slots, as well as all slots inherited
+   from the previous view, which may have been committed without the primary's knowledge.
+4. So whenever the new view is decided, its new member has every committed slot.
+5. A request cannot be withdrawn, so nodes in `requested` remain required until the view ends.
 """
 
 from collections import deque
 from collections.abc import Iterable
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.primary_backup.log import Entry
+from paxos_twisted.consensus.primary_backup.log import LogEntry
 from paxos_twisted.consensus.primary_backup.view import View
 
 
-class Follower:
-    """One node that gets updates, as its primary knows it. Times are engine time in milliseconds."""
+class FollowerProgress:
+    """The primary's replication state for one peer. Times are in engine time."""
 
     __slots__ = (
-        "_flight",
+        "_in_flight",
         "_sent_ms",
         "acked",
-        "flight_bytes",
         "has_entered",
-        "is_sent",
-        "join_mark",
-        "next",
-        "owing_since_ms",
+        "in_flight_bytes",
+        "is_streaming",
+        "join_watermark",
+        "next_slot",
         "resend_ms",
+        "unacked_since_ms",
     )
 
-    def __init__(self, start: Slot, is_sent: bool, resend_ms: int) -> None:
+    def __init__(self, start: Slot, is_streaming: bool, resend_ms: int) -> None:
         self.has_entered = False
-        """It has answered in this epoch."""
-        self.is_sent = is_sent
-        """It gets updates: backups always, others when they have nearly caught up."""
-        self.next = start
+        """Whether the peer has acknowledged this view."""
+        self.is_streaming = is_streaming
+        """Whether the peer receives updates. Nodes outside the view do so only when nearly caught up."""
+        self.next_slot = start
         """The next slot to send."""
         self.acked: Slot = NO_SLOT
-        """It holds every slot up to here durably, as it said in this epoch."""
-        self.join_mark: Slot = NO_SLOT
-        """It has nearly everything once it has acknowledged this slot."""
-        self.owing_since_ms: int | None = None
-        """Since when something is sent to it and it has not come forward; None: it owes nothing."""
+        """The last slot that the peer has acknowledged in this view."""
+        self.join_watermark: Slot = NO_SLOT
+        """The slot that the peer must acknowledge to become a joining node."""
+        self.unacked_since_ms: int | None = None
+        """The time since which the peer has had unacknowledged entries without making progress, or None."""
         self.resend_ms = resend_ms
-        """What it owes is sent again after this time."""
-        self.flight_bytes = 0
-        """Bytes sent and not acknowledged."""
-        self._sent_ms = 0  # when it was sent, or sent again, the oldest that it owes
-        self._flight: deque[tuple[Slot, int]] = deque()  # (slot after the last, bytes)
+        """The current retransmission timeout."""
+        self.in_flight_bytes = 0
+        """The size of the entries that are sent but not acknowledged."""
+        self._sent_ms = 0  # Start of the retransmission timer.
+        self._in_flight: deque[tuple[Slot, int]] = deque()  # Pairs of (stop slot, size).
 
-    def on_sent(self, entry: Entry, now_ms: int) -> None:
-        """`entry`, which starts at `next`, was sent."""
-        assert entry.slot == self.next
-        if not self._flight:
+    def on_sent(self, entry: LogEntry, now_ms: int) -> None:
+        """Record that `entry`, which must start at `next_slot`, was sent."""
+        assert entry.slot == self.next_slot
+        if not self._in_flight:
             self._sent_ms = now_ms
-        if self.owing_since_ms is None:
-            self.owing_since_ms = now_ms
-        self.next = entry.stop
-        self.flight_bytes += len(entry.body)
-        self._flight.append((entry.stop, len(entry.body)))
+        if self.unacked_since_ms is None:
+            self.unacked_since_ms = now_ms
+        self.next_slot = entry.stop
+        self.in_flight_bytes += len(entry.body)
+        self._in_flight.append((entry.stop, len(entry.body)))
 
     def on_ack(self, slot: Slot, now_ms: int, resend_ms: int) -> bool:
-        """It holds every slot up to `slot`. Returns whether that is news."""
+        """Record a cumulative acknowledgment and return whether it made progress."""
         self.has_entered = True
         if slot <= self.acked:
             return False
         self.acked = slot
         self.resend_ms = resend_ms
-        self.next = max(self.next, slot + 1)
-        while self._flight and self._flight[0][0] <= slot + 1:
-            self.flight_bytes -= self._flight.popleft()[1]
+        self.next_slot = max(self.next_slot, slot + 1)
+        while self._in_flight and self._in_flight[0][0] <= slot + 1:
+            self.in_flight_bytes -= self._in_flight.popleft()[1]
         self._sent_ms = now_ms
-        self.owing_since_ms = now_ms if self._flight else None
+        self.unacked_since_ms = now_ms if self._in_flight else None
         return True
 
     def is_overdue(self, now_ms: int) -> bool:
-        """Whether something that was sent should have been answered by now."""
-        return bool(self._flight) and now_ms - self._sent_ms >= self.resend_ms
+        """Return whether the retransmission timer has expired."""
+        return bool(self._in_flight) and now_ms - self._sent_ms >= self.resend_ms
 
     def rewind(self, first: Slot, resend_max_ms: int) -> None:
-        """Send everything that is not acknowledged again, from `first` at the lowest; wait longer the next time."""
-        self._flight.clear()
-        self.flight_bytes = 0
-        self.next = max(self.acked + 1, first)
+        """Rewind to the first unacknowledged slot, but not below `first`, and double the timeout."""
+        self._in_flight.clear()
+        self.in_flight_bytes = 0
+        self.next_slot = max(self.acked + 1, first)
         self.resend_ms = min(2 * self.resend_ms, resend_max_ms)
 
 
-class Primary:
-    """See the top of this file.
+class PrimaryState:
+    """The primary's replication state for one view.
 
     Args:
-        node: this node.
-        view: its view.
-        start: every slot below is committed.
-        end: the last slot that it holds.
+        node: This node's ID.
+        view: The view that this node leads.
+        start: The first slot not known to be committed.
+        end: The last slot in the local log.
+        peers: The IDs of all other cluster members.
+        resend_ms: The initial retransmission timeout.
     """
 
     def __init__(
-        self, node: NodeId, view: View, start: Slot, end: Slot, others: Iterable[NodeId], resend_ms: int
+        self, node: NodeId, view: View, start: Slot, end: Slot, peers: Iterable[NodeId], resend_ms: int
     ) -> None:
         self.node = node
         self.view = view
         self.start = start
         self.end = end
-        """The last slot given to a command; never goes down."""
+        """The last assigned slot. It never decreases."""
         self.stop = end + 1
-        """Slots below were held when the epoch began: they are completed first."""
-        self.is_filled = False
-        """What was held when the epoch began is committed."""
+        """The end (exclusive) of the slots inherited from the previous view."""
+        self.is_takeover_complete = False
+        """Whether the slots inherited from another primary are committed."""
         self.acked = NO_SLOT
-        """This node's own log is durable up to here."""
-        self.followers = {other: Follower(start, other in view.members, resend_ms) for other in others if other != node}
+        """The last slot that is durable locally."""
+        self.followers = {
+            peer: FollowerProgress(start, peer in view.members, resend_ms) for peer in peers if peer != node
+        }
         self.joining: set[NodeId] = set()
-        """Nothing is committed without them any more."""
-        self.asked: set[NodeId] = set()
-        """Those among `joining` that some view that was asked for has as a member."""
+        """Nodes outside the view whose acknowledgments are already required."""
+        self.requested: set[NodeId] = set()
+        """The joining nodes that appear in a requested view change."""
 
     @property
     def required(self) -> set[NodeId]:
-        """The other nodes without which nothing is committed."""
-        return set(self.view.queue) | self.joining
+        """The peers that must acknowledge a slot before it commits."""
+        return set(self.view.backups) | self.joining
 
-    def committed(self) -> Slot:
-        """The last slot such that it and all below are durable at every required node."""
+    def commit_point(self) -> Slot:
+        """Return the last slot that is durable locally and on all required peers."""
         return min(self.acked, *(self.followers[node].acked for node in self.required), self.end)
 
-    def lag_of(self, node: NodeId) -> int:
-        """Slots that were given out and `node` has not acknowledged; 0 if it need not."""
+    def replication_lag(self, node: NodeId) -> int:
+        """Return the number of assigned slots that `node` has not acknowledged, or 0 if it is not required."""
         return max(self.end - max(self.followers[node].acked, self.start - 1), 0) if node in self.required else 0
 
-    def let_go(self, node: NodeId) -> None:
-        """`node`, no backup, is not to join after all; too late if it was asked for."""
+    def cancel_join(self, node: NodeId) -> None:
+        """Stop streaming to a node outside the view, unless a view that includes it was already requested."""
         follower = self.followers[node]
-        if node not in self.view.members and node not in self.asked:
+        if node not in self.view.members and node not in self.requested:
             self.joining.discard(node)
-            follower.is_sent = False
-            follower.join_mark = NO_SLOT
+            follower.is_streaming = False
+            follower.join_watermark = NO_SLOT
 
-    def slowest(self) -> NodeId:
-        """Who holds up the commitment: the node with the lowest acknowledged slot."""
+    def slowest_node(self) -> NodeId:
+        """Return the node with the lowest acknowledged slot among this one and the required peers."""
         acked = {node: self.followers[node].acked for node in sorted(self.required)}
         acked[self.node] = self.acked
         return min(acked, key=lambda node: (acked[node], node != self.node))

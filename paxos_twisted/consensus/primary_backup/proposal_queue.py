@@ -1,4 +1,4 @@
-"""The commands that wait at a primary until the window has room for them."""
+"""The primary's queue of commands that are waiting for window capacity."""
 
 from collections import deque
 
@@ -6,19 +6,19 @@ from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.protocol.command import split_run
 
 
-class Intake:
-    """A queue of batches that gives out runs of the size that fits.
+class ProposalQueue:
+    """A queue that merges and splits batches into runs that fit the window.
 
     Args:
-        alpha: the most slots a run may have.
-        run_bytes: its most bytes, unless it is a single batch.
+        alpha: The maximum number of slots in a run.
+        run_bytes: The maximum size of a run that has more than one batch.
     """
 
     def __init__(self, alpha: int, run_bytes: int) -> None:
         self.alpha = alpha
         self.run_bytes = run_bytes
         self.count = 0
-        """Commands that wait."""
+        """The number of queued commands."""
         self._queue: deque[Batch] = deque()
 
     def add(self, batch: Batch) -> None:
@@ -26,17 +26,17 @@ class Intake:
         self._queue.append(batch)
         self.count += batch.count
 
-    def take(self, room: int) -> Batch | None:
-        """The next run of at most `room` commands: queued batches joined while they fit, the last one cut."""
+    def take(self, free_slots: int) -> Batch | None:
+        """Dequeue a run of at most `free_slots` commands, or return None if the queue is empty."""
         bodies: list[bytes] = []
         size = slots = 0
-        while self._queue and slots < room:
+        while self._queue and slots < free_slots:
             batch = self._queue[0]
             if bodies and size + len(batch.body) > self.run_bytes:
                 break
             self._queue.popleft()
-            if batch.count > room - slots:
-                self._put_back_in_parts(batch, room - slots)
+            if batch.count > free_slots - slots:
+                self._split_and_requeue(batch, free_slots - slots)
                 batch = self._queue.popleft()
             bodies.append(batch.body)
             size += len(batch.body)
@@ -46,16 +46,16 @@ class Intake:
             return None
         return Batch(bodies[0] if len(bodies) == 1 else b"".join(bodies), slots)
 
-    def _put_back_in_parts(self, batch: Batch, first: int) -> None:
-        """Put a batch back as parts of `first`, alpha, alpha … commands: each then fits the window whole."""
+    def _split_and_requeue(self, batch: Batch, first_count: int) -> None:
+        """Requeue a batch as one part of `first_count` commands followed by parts of up to `alpha`."""
         commands = split_run(batch.body, batch.count)
-        starts = [0, *range(first, batch.count, self.alpha)]
+        starts = [0, *range(first_count, batch.count, self.alpha)]
         stops = [*starts[1:], batch.count]
         for start, stop in zip(reversed(starts), reversed(stops), strict=True):
             self._queue.appendleft(Batch(b"".join(commands[start:stop]), stop - start))
 
     def drain(self) -> list[Batch]:
-        """Everything, unsent."""
+        """Remove and return all queued batches."""
         batches = list(self._queue)
         self._queue.clear()
         self.count = 0

@@ -1,9 +1,7 @@
-"""The primary-backup engine: one node's log, the views that it knows, and how the others stand.
+"""The primary-backup engine, which combines the primary role, backup role and view changes.
 
-`serving` is its part as primary, `backup` that as backup, `asking` how it comes to another view, `heartbeats` how it
-learns who serves. `docs/engines.md` says why it is safe. A slot is committed when all members of the view have it
-durably; who the members are, and who is primary, a majority of all nodes decides with Multi-Paxos (`views`).
-[rules 80-83; Lamport, Malkhi, Zhou, Vertical Paxos and Primary-Backup Replication, section 4]
+A slot is committed when it is durable on all members of the view. A majority of the cluster decides each view with
+Multi-Paxos. [rules 80-83; Lamport, Malkhi, Zhou, Vertical Paxos and Primary-Backup Replication, section 4]
 """
 
 from collections import deque
@@ -12,50 +10,61 @@ from random import Random
 from typing import Any, assert_never
 
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.base_replica import LogMember
+from paxos_twisted.consensus.base_replica import LogReplica
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
-from paxos_twisted.consensus.events import Event, Healed, ViewChanged
+from paxos_twisted.consensus.events import Event, RecordRepaired, ViewChanged
 from paxos_twisted.consensus.outbox import Outbox
-from paxos_twisted.consensus.primary_backup.backup import Backup
-from paxos_twisted.consensus.primary_backup.heartbeats import Heartbeats
-from paxos_twisted.consensus.primary_backup.log import Entry, HeldLog
+from paxos_twisted.consensus.primary_backup.backup import BackupRole
+from paxos_twisted.consensus.primary_backup.heartbeats import HeartbeatManager
+from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import (
     LINEAGE_MAX,
     Ack,
-    Canvass,
     Commit,
     Deposed,
+    Heartbeat,
     Message,
     NewView,
     Resign,
-    Standing,
-    Support,
     Update,
+    ViewChangeRequest,
     ViewDecided,
-    ViewPart,
-    ViewTold,
-    ViewWanted,
+    ViewLogMessage,
+    ViewPreVote,
+    ViewPreVoteReply,
+    ViewSnapshot,
 )
-from paxos_twisted.consensus.primary_backup.peers import Peers
-from paxos_twisted.consensus.primary_backup.primary_role import Serving
-from paxos_twisted.consensus.primary_backup.primary_tracker import Leadership
-from paxos_twisted.consensus.primary_backup.progress import Primary
-from paxos_twisted.consensus.primary_backup.restore import ENDLESS, restore
+from paxos_twisted.consensus.primary_backup.peers import PeerTracker
+from paxos_twisted.consensus.primary_backup.primary_role import PrimaryRole
+from paxos_twisted.consensus.primary_backup.primary_tracker import PrimaryTracker
+from paxos_twisted.consensus.primary_backup.progress import PrimaryState
+from paxos_twisted.consensus.primary_backup.restore import NO_TRUNCATION, restore
 from paxos_twisted.consensus.primary_backup.settings import Settings
-from paxos_twisted.consensus.primary_backup.view import Epoch, View, is_sound
-from paxos_twisted.consensus.primary_backup.view_change import Asking
-from paxos_twisted.consensus.primary_backup.view_service import AssumedViews, Views, VotedViews
-from paxos_twisted.consensus.read_index import Lead
-from paxos_twisted.consensus.records import Entered, Header, Held, LogRecord
+from paxos_twisted.consensus.primary_backup.view import View, ViewNumber, is_valid_membership
+from paxos_twisted.consensus.primary_backup.view_change import ViewChanger
+from paxos_twisted.consensus.primary_backup.view_service import LocalViewService, PaxosViewService, ViewService
+from paxos_twisted.consensus.read_index import LeaderClaim
+from paxos_twisted.consensus.records import AppendRecord, LogRecord, RecordHeader, ViewEnteredRecord
 
-NOBODY_COUNTS = View(0, ())
-"""The view of a node that has entered none."""
+NO_VIEW = View(0, ())
+"""The placeholder for a node that has not entered any view."""
 
 
-class PrimaryBackup(LogMember):
-    """One replica. See `paxos_twisted.consensus.engine.Engine` for the contract, and `MultiPaxos` for the arguments.
-    `named`: see `first_view`."""
+class PrimaryBackup(LogReplica):
+    """A primary-backup replica, which implements `Engine`.
+
+    Args:
+        node: This node's ID.
+        members: The IDs of all members, including this node.
+        settings: The cluster's engine settings.
+        rng: The engine's only source of randomness.
+        entries: The readable log records, in order.
+        lost: The headers of corrupt records.
+        snapshot: The slot of the durable snapshot, or `NO_SLOT`.
+        applied: The same as `snapshot`, or `NO_SLOT` if the snapshot is unreadable.
+        member_order: The members as listed by the last reconfiguration, which determines the first view.
+    """
 
     name = "primary-backup"
     message_type: Any = Message
@@ -68,150 +77,157 @@ class PrimaryBackup(LogMember):
         settings: Settings,
         rng: Random,
         entries: Sequence[LogRecord] = (),
-        lost: Sequence[Header] = (),
+        lost: Sequence[RecordHeader] = (),
         snapshot: Slot = NO_SLOT,
         applied: Slot = NO_SLOT,
-        named: Sequence[NodeId] = (),
+        member_order: Sequence[NodeId] = (),
     ) -> None:
         super().__init__(node, members, settings, Outbox())
         restored = restore(entries, lost, snapshot, applied)
-        self.log: HeldLog = restored.log
+        self.log: ReplicaLog = restored.log
         self.runs = self.log.entries
-        self.marked = self.log.adu
-        self.views: Views
+        self.recorded_adu = self.log.adu
+        self.view_service: ViewService
         if settings.mode == "safe":
             inner_rng = Random(rng.getrandbits(64))
-            self.views = VotedViews(node, self.members, settings, inner_rng, self.outbox, restored, named)
+            self.view_service = PaxosViewService(
+                node, self.members, settings, inner_rng, self.outbox, restored, member_order
+            )
         else:
-            self.views = AssumedViews(node, self.members, restored)
+            self.view_service = LocalViewService(node, self.members, restored)
         self.nonce = rng.getrandbits(62) or 1
-        """Names this incarnation in the views that it asks for."""
-        self.entered: View = restored.entered or NOBODY_COUNTS
-        """The view whose updates this node takes; its epoch never goes down, also across restarts. It has no
-        members if its record has rotted: then the node takes no updates until a primary tells a view again."""
-        if self.views.needs_majority and restored.lost_epoch > self.entered.epoch:
-            self.entered = View(restored.lost_epoch, ())
-        self.lineage: deque[tuple[Epoch, Slot]] = deque(restored.lineage, LINEAGE_MAX)
+        """The ID of this incarnation in the views that it requests."""
+        self.entered_view: View = restored.entered_view or NO_VIEW
+        """The view whose updates this node accepts. Its number never decreases, even across restarts.
+
+        If its record is corrupt, it has no members, and the node accepts no updates until it receives a `NewView`.
+        """
+        if self.view_service.needs_majority and restored.lost_view_number > self.entered_view.number:
+            self.entered_view = View(restored.lost_view_number, ())
+        self.lineage: deque[tuple[ViewNumber, Slot]] = deque(restored.lineage, LINEAGE_MAX)
         self.is_diverged = False
-        """Mode no-partitions: this node has committed what the primary of a later epoch does not have."""
+        """Whether this node has committed slots that a later primary lacks. Only possible in no-partitions mode."""
         self.is_leaving = False
-        """It is about to stop."""
-        self.peers = Peers(node, self.others, self.failure_detector)
-        self.leadership = Leadership(node)
-        self.backup = Backup(self)
-        self.serving = Serving(self)
-        self.asking = Asking(self, rng)
-        self.heartbeats = Heartbeats(self)
+        """Whether this node is shutting down."""
+        self.peer_tracker = PeerTracker(node, self.peers, self.failure_detector)
+        self.primary_tracker = PrimaryTracker(node)
+        self.backup_role = BackupRole(self)
+        self.primary_role = PrimaryRole(self)
+        self.view_changer = ViewChanger(self, rng)
+        self.heartbeats = HeartbeatManager(self)
 
-        self.views.drain()  # what the log says
-        self.view = self.views.view
-        """The newest view that this node knows."""
-        if self.entered.members and self.entered.epoch > self.view.epoch:
-            self.view = self.entered
-            self.views.adopt(self.entered)
+        self.view_service.drain()  # Replay the recovered view log.
+        self.view = self.view_service.view
+        """The latest view that this node knows of."""
+        if self.entered_view.members and self.entered_view.number > self.view.number:
+            self.view = self.entered_view
+            self.view_service.adopt(self.entered_view)
         self.view_changes = 0
-        """Views that began since this node started."""
-        self._refused: set[NodeId] = set()  # whose process has ended, as far as the transport knows
-        self.outbox.out.decided.extend(restored.decided)
+        """The number of view changes since startup."""
+        self._crashed: set[NodeId] = set()  # Peers that refuse connections.
+        self.outbox.output.decided.extend(restored.decided)
 
-    # What others may ask
+    # Properties
 
     @property
-    def primary(self) -> Primary | None:
-        """Set while this node serves as primary."""
-        return self.serving.primary
+    def primary(self) -> PrimaryState | None:
+        """The replication state while this node is the active primary, and None otherwise."""
+        return self.primary_role.primary
 
     @property
     def adu(self) -> Slot:
-        """Every slot up to here is committed, known, and given out to be applied; never goes down."""
+        """The last slot of the committed prefix that has been delivered to the driver. It never decreases."""
         return self.log.adu
 
     @property
-    def log_first(self) -> Slot:
-        """The first slot that this node can still tell."""
+    def first_log_slot(self) -> Slot:
+        """The first slot that has not been compacted."""
         return self.log.first
 
     @property
     def round(self) -> int:
-        """The epoch of the newest view that this node knows, in the words of the engine contract."""
-        return self.view.epoch
+        """The latest view number, which serves as the round in the `Engine` interface."""
+        return self.view.number
 
     @property
     def leader(self) -> NodeId:
-        """The primary, if it is known to serve; else NO_NODE."""
-        return self.leadership.leader
+        """The active primary, or `NO_NODE` if none is known."""
+        return self.primary_tracker.leader
 
     @property
     def role(self) -> str:
-        """primary; candidate: asks for a view to be primary; backup; joining: in no view; diverged."""
+        """One of "primary", "candidate", "backup", "joining" (not in the view) or "diverged"."""
         if self.is_diverged:
             return "diverged"
         if self.primary is not None:
             return "primary"
-        if self.asking.is_under_way:
+        if self.view_changer.is_in_progress:
             return "candidate"
         return "backup" if self.node in self.view.members else "joining"
 
     @property
-    def takes_commands(self) -> bool:
-        """This node serves as primary."""
-        return self.serving.primary is not None
+    def accepts_proposals(self) -> bool:
+        """Whether this node is the active primary."""
+        return self.primary_role.primary is not None
 
     @property
-    def waiting(self) -> int:
-        """Commands queued or open here."""
-        return self.serving.waiting
+    def pending_count(self) -> int:
+        """The number of client commands that are queued or in flight."""
+        return self.primary_role.pending_count
 
     @property
-    def lead(self) -> Lead | None:
-        """As in the contract. Whoever is primary after this one must be among those without whom nothing is committed;
-        and what this one held when its epoch began may have been committed, and answered, before."""
-        primary = self.serving.primary
+    def leader_claim(self) -> LeaderClaim | None:
+        """The primary's ReadIndex claim, or None on other nodes.
+
+        All required peers must confirm it, because any of them could be the next primary. The read index includes
+        inherited slots, which a previous primary may have acknowledged.
+        """
+        primary = self.primary_role.primary
         if primary is None:
             return None
         required = tuple(sorted(primary.required))
-        return Lead(primary.view.epoch, max(self.log.adu, primary.stop - 1), required, len(required))
+        return LeaderClaim(primary.view.number, max(self.log.adu, primary.stop - 1), required, len(required))
 
     @property
-    def able(self) -> bool:
-        """This node could be a member of a view, and primary."""
-        return not (self.is_leaving or self.disk is DiskState.FULL or self.log.damaged or self.is_diverged)
+    def is_eligible(self) -> bool:
+        """Whether this node can be in a view: it is not stopping, out of disk space, corrupt or diverged."""
+        return not (self.is_leaving or self.disk is DiskState.FULL or self.log.corrupt_slots or self.is_diverged)
 
     @property
-    def lack(self) -> str:
-        """As in the contract. In mode no-partitions the word of the primary is enough: nobody else may know more."""
+    def not_ready_reason(self) -> str:
+        """The reason this node has not caught up, or "" if it has."""
         if self.is_diverged:
-            return "this node has committed what the primary does not have"
-        if self.log.damaged:
-            return "some of what this node held cannot be read, and the others have not told it yet"
-        return self.readiness.lack
+            return "this node has committed entries that the primary does not have"
+        if self.log.corrupt_slots:
+            return "this node has corrupt log entries that have not yet been repaired from its peers"
+        return self.readiness.not_ready_reason
 
     # Inputs
 
     def on_message(self, src: NodeId, message: Message) -> None:
-        """Take a message from peer `src`; `message.sender` was checked against the connection."""
+        """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
         match message:
             case Update():
-                self.backup.on_update(message)
+                self.backup_role.on_update(message)
             case Ack():
-                self.serving.on_ack(message)
+                self.primary_role.on_ack(message)
             case Commit():
-                self.backup.on_commit(message)
-            case Standing():
-                self.heartbeats.on_standing(message)
-            case ViewPart() | ViewWanted() | ViewTold():
-                self.views.on_message(src, message)
-                self.settle()
-            case Canvass():
-                self.asking.on_canvass(message)
-            case Support():
-                self.asking.on_support(message)
+                self.backup_role.on_commit(message)
+            case Heartbeat():
+                self.heartbeats.on_heartbeat(message)
+            case ViewLogMessage() | ViewChangeRequest() | ViewSnapshot():
+                self.view_service.on_message(src, message)
+                self.process_new_views()
+            case ViewPreVote():
+                self.view_changer.on_pre_vote(message)
+            case ViewPreVoteReply():
+                self.view_changer.on_pre_vote_reply(message)
             case ViewDecided(view=view):
-                if is_sound(view.members):
+                if is_valid_membership(view.members):
                     self.on_view(view)
-                    self.settle()
+                    self.process_new_views()
             case NewView():
-                self.backup.on_new_view(message)
+                self.backup_role.on_new_view(message)
             case Deposed():
                 self.heartbeats.on_deposed(message)
             case Resign():
@@ -219,242 +235,256 @@ class PrimaryBackup(LogMember):
             case CatchUpRequest():
                 self.on_catch_up_request(message)
             case CatchUpReply():
-                self.backup.on_catch_up_reply(message)
+                self.backup_role.on_catch_up_reply(message)
             case _:
                 assert_never(message)
 
     def on_propose(self, batch: Batch) -> None:
-        """Queue commands if this node serves; else hand them back."""
-        serving, primary = self.serving, self.serving.primary
+        """Queue a batch if this node is the primary and has capacity, and reject it otherwise."""
+        primary_role, primary = self.primary_role, self.primary_role.primary
         if (
             primary is not None
             and self.disk is not DiskState.FULL
-            and serving.waiting + batch.count <= self.limits.proposals
+            and primary_role.pending_count + batch.count <= self.limits.proposals
         ):
-            serving.intake.add(batch)
-            serving.pump(primary)
+            primary_role.queue.add(batch)
+            primary_role.propose_queued(primary)
         else:
-            self.refuse(batch)
+            self.reject_batch(batch)
 
     def on_persisted(self, write_no: int) -> None:
-        """Writes up to `write_no` are durable: what is held here counts now, like what the backups hold."""
+        """Mark writes up to `write_no` as durable, in both the command log and the view log."""
         self.outbox.on_persisted(write_no)
-        self.outbox.hear_self()
-        self.views.on_persisted(write_no)
-        self.settle()
+        self.outbox.run_durable_callbacks()
+        self.view_service.on_persisted(write_no)
+        self.process_new_views()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The transport saw the connection to `node` change."""
-        self.views.on_link(node, state)
-        self.leadership.on_link(node, state is LinkState.UP)
+        """Handle a change in the connection to `node`."""
+        self.view_service.on_link(node, state)
+        self.primary_tracker.on_link(node, state is LinkState.UP)
         super().on_link(node, state)
         if state is LinkState.UP:
-            self._refused.discard(node)
-            self.serving.on_link_up(node)
+            self._crashed.discard(node)
+            self.primary_role.on_link_up(node)
         elif state is LinkState.REFUSED:
-            self._refused.add(node)
+            self._crashed.add(node)
             if node == self.leader:
-                self.lose_leader("suspect")
-            self.asking.act()
-        self.settle()
+                self.clear_primary("suspect")
+            self.view_changer.poll()
+        self.process_new_views()
 
     def on_disk(self, state: DiskState) -> None:
-        """A full disk: store nothing, and be primary only if nobody else could; then reads go on."""
+        """Update the disk state.
+
+        A node with a full disk stores nothing. It remains the primary, to serve reads, only if no backup can replace
+        it.
+        """
         if state is self.disk:
             return
         self.disk = state
-        self.views.on_disk(state)
+        self.view_service.on_disk(state)
         if state is DiskState.FULL:
-            self.serving.on_full_disk()
-            self.beat_soon()
-        self.settle()
+            self.primary_role.on_full_disk()
+            self.schedule_heartbeat()
+        self.process_new_views()
 
-    def begin_under(self, leader: NodeId) -> None:
-        """The log is new: `leader` serves in the first view, and the others let it."""
-        self.views.begin_under(leader)
-        self.asking.begin_under(leader)
-        self.settle()
+    def set_initial_leader(self, leader: NodeId) -> None:
+        """Designate the primary of a new log's first view."""
+        self.view_service.set_initial_leader(leader)
+        self.view_changer.set_initial_leader(leader)
+        self.process_new_views()
 
     def resign(self, cause: str) -> None:
-        """Hand over to the head of the queue, and do not seek to be primary for two detector delays."""
-        self.asking.pause(2 * self.failure_detector.delay_ms)
+        """Step down in favor of the first backup, and do not take over for two failure detector timeouts."""
+        self.view_changer.pause(2 * self.failure_detector.delay_ms)
         if cause == "stopping":
             self.is_leaving = True
-            self.views.resign(cause)
-        self.serving.step_down(cause)
-        self.settle()
+            self.view_service.resign(cause)
+        self.primary_role.step_down(cause)
+        self.process_new_views()
 
     def on_snapshot(self, slot: Slot) -> None:
-        """A durable snapshot covers every slot up to `slot`: forget what is far enough behind."""
-        self._truncate(self.first_to_keep(slot))
-        self.settle()
+        """Compact the entries that the durable snapshot at `slot` covers, except for a short tail."""
+        self._truncate(self.first_retained_slot(slot))
+        self.process_new_views()
 
     def on_installed(self, slot: Slot) -> None:
-        """The state of a peer after `slot` was installed here and is durable."""
+        """Resume from a peer's durable snapshot at `slot`."""
         if slot > self.log.adu:
-            self.serving.step_down("view")  # what is open here will not be applied slot by slot: hand it back
+            # Return the in-flight commands, whose slots will not be applied individually.
+            self.primary_role.step_down("view")
             self.log.skip_to(slot)
         self._truncate(slot + 1)
-        self.backup.go_on()
-        self.settle()
+        self.backup_role.on_log_extended()
+        self.process_new_views()
 
     def _truncate(self, first: Slot) -> None:
-        """Forget the slots below `first`, and the records about them, but for what must survive."""
+        """Compact the entries and records below `first`, preserving the view state."""
         self.log.drop_below(first)
-        if first <= 0 or not self.views.may_truncate:
+        if first <= 0 or not self.view_service.may_truncate:
             return
-        entered = self.entered
-        if entered.epoch:
-            self.outbox.persist(Entered(entered.epoch, entered.members, entered.nonce, ENDLESS))
-        self.views.repeat()
+        entered_view = self.entered_view
+        if entered_view.number:
+            self.outbox.persist(
+                ViewEnteredRecord(entered_view.number, entered_view.members, entered_view.nonce, NO_TRUNCATION)
+            )
+        self.view_service.write_snapshot()
         self.truncate_below(first)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
-        self.views.on_tick(now_ms)
-        self.pass_time(now_ms)
-        if self.is_beat():
-            self.outbox.send(self.others, self.heartbeat())
-        if self.serving.primary is not None:
-            self.serving.on_tick(self.serving.primary)
-        elif self.leadership.is_silent(self.now_ms, self.failure_detector.delay_ms):
-            self.lose_leader("suspect")
-        self.settle()
-        self.asking.act()
-        if self.serving.primary is None:  # who holds everything, though it may not know yet that it is committed
-            self.ask_if_behind()
-        self.heartbeats.look_where_others_are()
-        self.mark_if_idle()
-        self.settle()
+        """Advance the clock and run the heartbeat, view change and catch-up timers."""
+        self.view_service.on_tick(now_ms)
+        self.advance_time(now_ms)
+        if self.poll_heartbeat_timer():
+            self.outbox.send(self.peers, self.make_heartbeat())
+        if self.primary_role.primary is not None:
+            self.primary_role.on_tick(self.primary_role.primary)
+        elif self.primary_tracker.is_timed_out(self.now_ms, self.failure_detector.delay_ms):
+            self.clear_primary("suspect")
+        self.process_new_views()
+        self.view_changer.poll()
+        if self.primary_role.primary is None:  # The primary already has every committed slot.
+            self.catch_up_if_behind()
+        self.heartbeats.update_readiness()
+        self.persist_adu_if_idle()
+        self.process_new_views()
 
     def status(self) -> dict[str, Any]:
-        """Role, view, how far the backups are, for /status."""
-        common, primary, held_to = super().status(), self.primary, self.log.entries.stop - 1
+        """Return the engine's `/status` fields."""
+        common, primary, last_slot = super().status(), self.primary, self.log.entries.stop - 1
         return {
             "role": {"primary": "leader", "candidate": "candidate"}.get(self.role, "follower"),
-            "part": self.role,
-            "round": self.view.epoch,
+            "view_role": self.role,
+            "round": self.view.number,
             "mode": self.settings.mode,
             "view": {
-                "epoch": self.view.epoch,
-                "entered": self.entered.epoch,
+                "number": self.view.number,
+                "entered": self.entered_view.number,
                 "primary": self.view.primary,
-                "queue": list(self.view.queue),
+                "backups": list(self.view.backups),
                 "serving": self.leader == self.view.primary,
             },
             **common,
             "detector": common["detector"] | {"policy": "queue"},
             "log": {
                 "first_slot": self.log.first,
-                "held_to": held_to,
-                "open_runs": self.serving.open_runs,
-                "buffered_slots": max(held_to - self.log.adu, 0) if primary is None else 0,
+                "last_slot": last_slot,
+                "in_flight_runs": self.primary_role.in_flight_runs,
+                "buffered_slots": max(last_slot - self.log.adu, 0) if primary is None else 0,
             },
-            "silent_slots": [[start, stop] for start, stop in self.log.damaged],
-            "view_log": self.views.status(),
+            "corrupt_slots": [[start, stop] for start, stop in self.log.corrupt_slots],
+            "view_log": self.view_service.status(),
         }
 
-    def status_of(self, node: NodeId) -> dict[str, Any]:
-        """And whether it could be in a view, and how much it has."""
+    def peer_status(self, node: NodeId) -> dict[str, Any]:
+        """Return the `/status` fields for one peer, including its role and acknowledged slot."""
         backups = {} if self.primary is None else self.primary.followers
-        return super().status_of(node) | {
-            "able": self.peers.of[node].able,
-            "part": self._part_of(node),
+        return super().peer_status(node) | {
+            "eligible": self.peer_tracker.by_id[node].is_eligible,
+            "view_role": self._peer_role(node),
             "acked": backups[node].acked if node in backups else NO_SLOT,
         }
 
-    def _part_of(self, node: NodeId) -> str:
+    def _peer_role(self, node: NodeId) -> str:
         if node not in self.view.members:
             return "joining" if self.primary is not None and node in self.primary.joining else "none"
         return "primary" if node == self.view.primary else "backup"
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert the invariants that hold between inputs."""
         self.log.check_invariants()
-        self.views.check_invariants()
-        self.serving.check_invariants()
-        assert self.entered.epoch <= self.view.epoch or not self.entered.members
-        assert is_sound(self.view.members)
-        assert self.outbox.persisted < self.outbox.out.write_no
+        self.view_service.check_invariants()
+        self.primary_role.check_invariants()
+        assert self.entered_view.number <= self.view.number or not self.entered_view.members
+        assert is_valid_membership(self.view.members)
+        assert self.outbox.durable_write_no < self.outbox.output.write_no
 
     # Views
 
-    def settle(self) -> None:
-        """Take new views, and all that follows from them, until there is nothing new."""
-        while views := self.views.drain():
+    def process_new_views(self) -> None:
+        """Handle newly decided views until the view service has no more."""
+        while views := self.view_service.drain():
             for view in views:
                 self.on_view(view)
 
     def on_view(self, view: View) -> None:
-        """There is a later view."""
-        if view.epoch <= self.view.epoch:
+        """Adopt `view` if it is newer, and start or stop serving as the primary accordingly."""
+        if view.number <= self.view.number:
             return
-        before, self.view = self.view, view
-        self.views.adopt(view)
-        self.asking.on_view(before, view, self._refused)
+        previous, self.view = self.view, view
+        self.view_service.adopt(view)
+        self.view_changer.on_view(previous, view, self._crashed)
         self.view_changes += 1
-        self.outbox.out.events.append(ViewChanged(view.epoch, view.primary, view.queue))
-        is_mine = view.primary == self.node and view.nonce == self.nonce
-        is_over = view.epoch < self.leadership.epoch  # somebody serves in a later one; this was decided long ago
-        if is_mine and not is_over and (self.able or self.primary is not None):
-            self.serving.open(view)
+        self.outbox.output.events.append(ViewChanged(view.number, view.primary, view.backups))
+        is_requested_locally = view.primary == self.node and view.nonce == self.nonce
+        is_superseded = view.number < self.primary_tracker.view_number  # A later view already has an active primary.
+        if is_requested_locally and not is_superseded and (self.is_eligible or self.primary is not None):
+            self.primary_role.start_view(view)
             return
-        self.serving.step_down("view")
-        if self.leader not in (NO_NODE, view.primary) and self.leadership.epoch < view.epoch:
-            self.lose_leader("round")
-        self.leadership.lost_ms = self.now_ms
+        self.primary_role.step_down("view")
+        if self.leader not in (NO_NODE, view.primary) and self.primary_tracker.view_number < view.number:
+            self.clear_primary("round")
+        self.primary_tracker.lost_ms = self.now_ms
 
-    def enter(self, view: View, stop: Slot) -> None:
-        """Obey the primary of `view` from now on, and nobody of a lower epoch any more."""
-        if view.epoch == self.entered.epoch:
-            stop = ENDLESS  # again, as the record has rotted: the primary counts on what this node holds
-        self.log.void_from(stop)
-        self.entered = view
-        self.lineage.append((view.epoch, stop))
-        self.outbox.persist(Entered(view.epoch, view.members, view.nonce, stop))
+    def enter_view(self, view: View, stop: Slot) -> None:
+        """Accept updates only from the primary of `view`, and discard uncommitted entries from `stop` onward."""
+        if view.number == self.entered_view.number:
+            stop = NO_TRUNCATION  # Re-entering after record corruption. The primary relies on the existing entries.
+        self.log.discard_from(stop)
+        self.entered_view = view
+        self.lineage.append((view.number, stop))
+        self.outbox.persist(ViewEnteredRecord(view.number, view.members, view.nonce, stop))
 
-    def persist_held(self, entry: Entry) -> None:
-        """Write what this node holds."""
-        self.marked = self.log.adu
-        self.outbox.persist(Held(entry.epoch, entry.slot, entry.count, entry.body, self.log.adu))
+    def persist_entry(self, entry: LogEntry) -> None:
+        """Write an entry to the log, along with the current `adu`."""
+        self.recorded_adu = self.log.adu
+        self.outbox.persist(AppendRecord(entry.view_number, entry.slot, entry.count, entry.body, self.log.adu))
 
     def commit(self, slot: Slot) -> None:
-        """Every slot up to `slot` is here and committed: give it out."""
-        was_damaged = bool(self.log.damaged)
-        self.outbox.out.decided.extend(self.log.commit(slot))
-        self.note_healed(was_damaged)
+        """Commit and deliver all slots up to `slot`."""
+        was_corrupt = bool(self.log.corrupt_slots)
+        self.outbox.output.decided.extend(self.log.commit(slot))
+        self.report_if_repaired(was_corrupt)
 
-    def note_healed(self, was_damaged: bool) -> None:
-        if was_damaged and not self.log.damaged:
-            self.outbox.out.events.append(Healed(self.log.adu))
+    def report_if_repaired(self, was_corrupt: bool) -> None:
+        """Emit an event if the last corrupt slot has just been repaired."""
+        if was_corrupt and not self.log.corrupt_slots:
+            self.outbox.output.events.append(RecordRepaired(self.log.adu))
 
-    # Who is there
+    # Primary tracking
 
-    def heartbeat(self) -> Standing:
-        """How do you stand? This is how I do."""
-        return self.heartbeats.own(is_answer=False)
+    def make_heartbeat(self) -> Heartbeat:
+        """Build a heartbeat request with this node's status."""
+        return self.heartbeats.make_heartbeat(is_reply=False)
 
-    def follow(self, leader: NodeId, epoch: Epoch) -> None:
-        """`leader` serves in `epoch`."""
+    def follow(self, leader: NodeId, view_number: ViewNumber) -> None:
+        """Record that `leader` is the active primary of `view_number`."""
         if not self.is_diverged:
-            self._note(self.leadership.follow(leader, epoch, self.now_ms))
+            self._emit(self.primary_tracker.follow(leader, view_number, self.now_ms))
 
-    def lose_leader(self, cause: str) -> None:
-        """Nobody serves any more, as far as this node knows."""
-        self._note(self.leadership.lose(cause, self.now_ms))
+    def clear_primary(self, cause: str) -> None:
+        """Record that there is no longer an active primary."""
+        self._emit(self.primary_tracker.clear(cause, self.now_ms))
 
-    def _note(self, event: Event | None) -> None:
+    def _emit(self, event: Event | None) -> None:
         if event is not None:
-            self.outbox.out.events.append(event)
+            self.outbox.output.events.append(event)
 
-    # Catching up
+    # Catch-up
 
-    def sources(self) -> Collection[NodeId]:
-        """Who may be asked what is committed. In mode no-partitions only the primary whose view we have entered: others
-        may be on another line."""
-        connected = super().sources()
-        if self.views.needs_majority:
+    def catch_up_sources(self) -> Collection[NodeId]:
+        """Return the peers from which committed slots may be fetched.
+
+        In no-partitions mode, only the current primary qualifies, because other peers may have a divergent history.
+        """
+        connected = super().catch_up_sources()
+        if self.view_service.needs_majority:
             return connected
-        if self.entered.epoch != self.view.epoch or self.is_diverged or self.entered.primary not in connected:
+        if (
+            self.entered_view.number != self.view.number
+            or self.is_diverged
+            or self.entered_view.primary not in connected
+        ):
             return ()
-        return (self.entered.primary,)
+        return (self.entered_view.primary,)

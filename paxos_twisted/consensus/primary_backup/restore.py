@@ -1,4 +1,4 @@
-"""What a node knows after a restart: the log read back into what it held, the view it obeyed, and the view log."""
+"""Reconstruction of the command log, entered view and view log after a restart."""
 
 from collections.abc import Sequence
 
@@ -6,157 +6,161 @@ import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.consensus.primary_backup.log import Entry, HeldLog
-from paxos_twisted.consensus.primary_backup.view import Epoch, View
+from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
+from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
 from paxos_twisted.consensus.records import (
-    Chosen,
-    Entered,
-    Header,
-    Held,
+    AduRecord,
+    AppendRecord,
+    DecisionRecord,
     LogRecord,
-    Promised,
-    Reached,
-    ViewKept,
-    ViewLog,
-    Voted,
-    is_about_views,
-    unview_header,
+    PromiseRecord,
+    RecordHeader,
+    ViewEnteredRecord,
+    ViewLogRecord,
+    ViewSnapshotRecord,
+    VoteRecord,
+    decode_view_header,
+    is_view_header,
 )
-from paxos_twisted.consensus.runs import Ranges, RunMap
+from paxos_twisted.consensus.runs import RangeSet, RunMap
 
-ENDLESS: Slot = 2**60
-"""`Entered.stop` of a record that only repeats which view is obeyed."""
+NO_TRUNCATION: Slot = 2**60
+"""The `ViewEnteredRecord.stop` of a record that restates the current view without discarding entries."""
 
 
-class Restored(msgspec.Struct):
-    """The durable state of a node."""
+class RecoveredState(msgspec.Struct):
+    """The state recovered from a node's log."""
 
-    log: HeldLog
+    log: ReplicaLog
     decided: list[DecidedRun]
-    """What follows the snapshot and is known to be committed, without a hole: to be applied again."""
-    entered: View | None
-    """The view that the node obeyed last."""
-    lost_epoch: Epoch
-    """The highest epoch that the node has entered by a record that cannot be read; 0: none."""
+    """The contiguous committed runs after the snapshot, which must be replayed."""
+    entered_view: View | None
+    """The last view that the node entered, if any."""
+    lost_view_number: ViewNumber
+    """The highest view number of a corrupt `ViewEnteredRecord`, or 0 if there is none."""
     lineage: list[tuple[int, Slot]]
-    """(epoch, stop) of the views it obeyed."""
-    view_kept: ViewKept | None
-    """What the truncated part of the view log has led to."""
+    """The `(view number, stop)` of each view that the node entered."""
+    view_snapshot: ViewSnapshotRecord | None
+    """The latest snapshot of the view log, if any."""
     view_records: list[LogRecord]
-    """The records of the view log, for Multi-Paxos to restore itself from."""
-    view_lost: list[Header]
+    """The records from which the embedded Multi-Paxos instance is restored."""
+    lost_view_headers: list[RecordHeader]
 
 
-def restore(entries: Sequence[LogRecord], lost: Sequence[Header], snapshot: Slot, applied: Slot) -> Restored:
-    """Rebuild a node from its log. The arguments are those of `paxos_twisted.consensus.multipaxos.restore.restore`."""
-    held: RunMap[Entry] = RunMap()
+def restore(
+    entries: Sequence[LogRecord], lost: Sequence[RecordHeader], snapshot: Slot, applied: Slot
+) -> RecoveredState:
+    """Rebuild a node's state from its log. See `PrimaryBackup` for the arguments."""
+    appended: RunMap[LogEntry] = RunMap()
     chosen: RunMap[DecidedRun] = RunMap()
-    mark = NO_SLOT
-    entered: View | None = None
+    recorded_adu = NO_SLOT
+    entered_view: View | None = None
     lineage: list[tuple[int, Slot]] = []
-    kept: ViewKept | None = None
+    view_snapshot: ViewSnapshotRecord | None = None
     view_records: list[LogRecord] = []
     for record in entries:
         match record:
-            case Held(epoch=epoch, slot=slot, count=count, values=values, adu=adu):
-                held.put(Entry(slot, epoch, values, count))
-                mark = max(mark, adu)
-            case Chosen(slot=slot, count=count, values=values):
-                # Written when the node had committed everything below: so this, too, is a mark.
+            case AppendRecord(view_number=view_number, slot=slot, count=count, values=values, adu=adu):
+                appended.put(LogEntry(slot, view_number, values, count))
+                recorded_adu = max(recorded_adu, adu)
+            case DecisionRecord(slot=slot, count=count, values=values):
+                # This record is written only when all earlier slots are committed, so it also advances adu.
                 chosen.put(DecidedRun(slot, count, values))
-                mark = max(mark, slot + count - 1)
-            case Reached(adu=adu):
-                mark = max(mark, adu)
-            case Entered(epoch=epoch, members=members, nonce=nonce, stop=stop):
-                if entered is None or epoch >= entered.epoch:
-                    entered = View(epoch, members, nonce)
-                if stop < ENDLESS:
-                    lineage.append((epoch, stop))
-                    if held.stop > stop:
-                        held.remove(max(stop, mark + 1), max(held.stop, mark + 1))
-            case ViewLog(record=inner):
+                recorded_adu = max(recorded_adu, slot + count - 1)
+            case AduRecord(adu=adu):
+                recorded_adu = max(recorded_adu, adu)
+            case ViewEnteredRecord(view_number=view_number, members=members, nonce=nonce, stop=stop):
+                if entered_view is None or view_number >= entered_view.number:
+                    entered_view = View(view_number, members, nonce)
+                if stop < NO_TRUNCATION:
+                    lineage.append((view_number, stop))
+                    if appended.stop > stop:
+                        appended.remove(max(stop, recorded_adu + 1), max(appended.stop, recorded_adu + 1))
+            case ViewLogRecord(record=inner):
                 view_records.append(inner)
-            case ViewKept():
-                if kept is None or record.slot >= kept.slot:
-                    kept = record
-                view_records.append(Promised(record.rnd))
-                view_records += [Voted(rnd, slot, count, body, record.slot) for slot, count, rnd, body in record.votes]
+            case ViewSnapshotRecord():
+                if view_snapshot is None or record.slot >= view_snapshot.slot:
+                    view_snapshot = record
+                view_records.append(PromiseRecord(record.rnd))
+                view_records += [
+                    VoteRecord(rnd, slot, count, body, record.slot) for slot, count, rnd, body in record.votes
+                ]
             case _:
                 pass
-    log = HeldLog()
-    unknown = _unknown(held, lost, snapshot)
+    log = ReplicaLog()
+    unreadable = _find_unreadable_slots(appended, lost, snapshot)
     decided: list[DecidedRun] = []
     log.adu = applied
     log.first = applied + 1
     if applied == snapshot:
-        decided = _decided_after(applied, mark, held, chosen, unknown)
+        decided = _collect_decided(applied, recorded_adu, appended, chosen, unreadable)
         if decided:
             log.adu = decided[-1].slot + decided[-1].count - 1
     for run in decided:
-        log.entries.put(Entry(run.slot, 0, run.body, run.count))
-    if held.stop > log.adu + 1:
-        for entry in held.within(log.adu + 1, held.stop):
+        log.entries.put(LogEntry(run.slot, 0, run.body, run.count))
+    if appended.stop > log.adu + 1:
+        for entry in appended.slice(log.adu + 1, appended.stop):
             log.entries.put(entry)
     if applied != snapshot:
-        unknown.add(0, snapshot + 1)  # a peer has to send one
-    for begin, stop in unknown:
-        start = max(begin, log.adu + 1)
+        unreadable.add(0, snapshot + 1)  # The snapshot must be fetched from a peer.
+    for range_start, stop in unreadable:
+        start = max(range_start, log.adu + 1)
         if start < stop:
-            # What stands there besides is older than what was lost.
+            # Any readable entries in this range may be older than the corrupt ones.
             log.entries.remove(start, stop)
-            log.damaged.add(start, stop)
-    return Restored(
+            log.corrupt_slots.add(start, stop)
+    return RecoveredState(
         log=log,
         decided=decided,
-        entered=entered,
-        lost_epoch=max([0, *(header.rnd for header in lost if header.slot == NO_SLOT)]),
+        entered_view=entered_view,
+        lost_view_number=max([0, *(header.rnd for header in lost if header.slot == NO_SLOT)]),
         lineage=lineage,
-        view_kept=kept,
+        view_snapshot=view_snapshot,
         view_records=view_records,
-        view_lost=[unview_header(header) for header in lost if is_about_views(header)],
+        lost_view_headers=[decode_view_header(header) for header in lost if is_view_header(header)],
     )
 
 
-def _unknown(held: RunMap[Entry], lost: Sequence[Header], snapshot: Slot) -> Ranges:
-    """The slots above the snapshot of which something was written that cannot be read, and nothing newer can."""
-    unknown = Ranges()
+def _find_unreadable_slots(appended: RunMap[LogEntry], lost: Sequence[RecordHeader], snapshot: Slot) -> RangeSet:
+    """Return the slots after the snapshot that have a corrupt record and no readable one that supersedes it."""
+    unreadable = RangeSet()
     for header in lost:
         stop = header.slot + header.count
-        if is_about_views(header) or not header.count or stop <= snapshot + 1:
+        if is_view_header(header) or not header.count or stop <= snapshot + 1:
             continue
         slot = max(header.slot, snapshot + 1)
         while slot < stop:
-            entry = held.at(slot)
+            entry = appended.find(slot)
             if entry is None:
-                end = held.holes(slot, stop)[0][1]
-                unknown.add(slot, end)
+                end = appended.gaps(slot, stop)[0][1]
+                unreadable.add(slot, end)
             else:
                 end = min(entry.stop, stop)
-                # Epochs in a slot only grow. A committed run that was fetched has none, and may be the newest.
-                if entry.epoch < header.rnd or header.rnd < 0:
-                    unknown.add(slot, end)
+                # A slot's view number only increases. A catch-up record has none, so it may be the latest.
+                if entry.view_number < header.rnd or header.rnd < 0:
+                    unreadable.add(slot, end)
             slot = end
-    return unknown
+    return unreadable
 
 
-def _decided_after(
-    applied: Slot, mark: Slot, held: RunMap[Entry], chosen: RunMap[DecidedRun], unknown: Ranges
+def _collect_decided(
+    applied: Slot, recorded_adu: Slot, appended: RunMap[LogEntry], chosen: RunMap[DecidedRun], unreadable: RangeSet
 ) -> list[DecidedRun]:
-    """The committed runs in (applied, mark] up to the first hole. What a peer told to be committed counts first."""
+    """Return the committed runs in `(applied, recorded_adu]` up to the first gap, preferring catch-up records."""
     decided: list[DecidedRun] = []
     slot = applied + 1
-    while slot <= mark:
-        run = chosen.at(slot)
+    while slot <= recorded_adu:
+        run = chosen.find(slot)
         if run is not None:
-            run = chosen.within(slot, min(run.slot + run.count, mark + 1))[0]
+            run = chosen.slice(slot, min(run.slot + run.count, recorded_adu + 1))[0]
         else:
-            entry = held.at(slot)
-            if entry is None or slot in unknown:
+            entry = appended.find(slot)
+            if entry is None or slot in unreadable:
                 break
-            stop = min(entry.stop, mark + 1)
-            stop = chosen.holes(slot, stop)[0][1]
-            stop = unknown.missing(slot, stop)[0][1]
-            entry = held.within(slot, stop)[0]
+            stop = min(entry.stop, recorded_adu + 1)
+            stop = chosen.gaps(slot, stop)[0][1]
+            stop = unreadable.missing(slot, stop)[0][1]
+            entry = appended.slice(slot, stop)[0]
             run = DecidedRun(entry.slot, entry.count, entry.body)
         decided.append(run)
         slot = run.slot + run.count

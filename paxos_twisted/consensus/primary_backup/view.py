@@ -1,4 +1,4 @@
-"""Views: who is primary and who succeeds it. And the register of them, which decided commands move on."""
+"""Views, and the compare-and-swap register that the view log replicates."""
 
 from collections.abc import Sequence
 from typing import Annotated
@@ -8,49 +8,52 @@ from msgspec import Meta
 
 from paxos_twisted.common.limits import NODE_ID_MAX, NODES_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.protocol.command import array_of
+from paxos_twisted.protocol.command import wrap_in_array
 
-Epoch = int
-"""Numbers views. Of two primaries the one with the higher epoch is right."""
+ViewNumber = int
+"""The sequence number of a view. A primary with a higher number supersedes one with a lower number."""
 
-FIRST_EPOCH: Epoch = 1
-"""The epoch of the view that the configuration or a seal gives. Only a primary that has just applied this seal serves
-in it; any other one first opens a view of its own."""
+FIRST_VIEW_NUMBER: ViewNumber = 1
+"""The number of the view defined by the configuration or a reconfiguration command.
+
+Only a primary that has just applied that command serves in this view. Any other must request a new view first.
+"""
 
 Members = Annotated[tuple[Annotated[NodeId, Meta(ge=-1, le=NODE_ID_MAX)], ...], Meta(max_length=NODES_MAX)]
-FromOne = Annotated[Epoch, Meta(ge=0, le=2**60)]
+WireViewNumber = Annotated[ViewNumber, Meta(ge=0, le=2**60)]
 Nonce = Annotated[int, Meta(ge=0, le=2**62)]
 
 
 class View(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Who is primary and who is backup in one epoch."""
+    """A numbered assignment of the primary and backup roles."""
 
-    epoch: FromOne
+    number: WireViewNumber
     members: Members
-    """The primary, then its backups: the leader queue, in the order of succession. Every one of them holds every slot
-    that was committed in a lower epoch."""
+    """The primary, then its backups in order of succession. Each stores all slots committed in earlier views."""
     nonce: Nonce = 0
-    """Names the incarnation of the primary that asked for this view. A node that comes back after a crash does not
-    know what it had asked for before, so it may not serve in such a view: it must open another one."""
+    """The incarnation of the primary that requested the view.
+
+    A restarted node does not know which view changes it has requested, so it must obtain a new view before serving.
+    """
 
     @property
     def primary(self) -> NodeId:
-        """Who orders the commands."""
+        """The primary's ID, or `NO_NODE` if the view is empty."""
         return self.members[0] if self.members else NO_NODE
 
     @property
-    def queue(self) -> tuple[NodeId, ...]:
-        """The backups, the next primary first."""
+    def backups(self) -> tuple[NodeId, ...]:
+        """The backups, in order of succession."""
         return self.members[1:]
 
 
 class ViewChange(msgspec.Struct, array_like=True, tag=1, frozen=True, gc=False):
-    """The command of the view log: if the view is still that of `epoch`, these are the members from now on.
+    """A view log command that installs `members` if the current view is still `view_number`.
 
-    Always asked for by `members[0]`. So the queue of a new view, its primary and its epoch are one decision.
+    The new primary, `members[0]`, always requests it. One decision fixes the primary, backups and view number.
     """
 
-    epoch: FromOne
+    view_number: WireViewNumber
     members: Members
     nonce: Nonce
 
@@ -60,37 +63,38 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def encode_change(change: ViewChange) -> bytes:
-    """The change as a command of the view log."""
+    """Encode a view change as a view log command."""
     return _encode(change)
 
 
-def first_view(members: Sequence[NodeId], named: Sequence[NodeId] = ()) -> View:
-    """The view that everybody knows without a vote: the first majority of the members as a seal has `named` them.
-    Without a seal the lowest id is primary, and all others follow by id."""
-    return View(FIRST_EPOCH, tuple(named[: len(named) // 2 + 1] or sorted(members)))
+def first_view(members: Sequence[NodeId], member_order: Sequence[NodeId] = ()) -> View:
+    """Return the initial view, which all nodes derive without a vote.
+
+    It consists of the first majority of `member_order` or, if that is empty, of all members in ID order.
+    """
+    return View(FIRST_VIEW_NUMBER, tuple(member_order[: len(member_order) // 2 + 1] or sorted(members)))
 
 
 class ViewRegister:
-    """The state machine of the view log: compare the epoch, and swap the view. The same on all nodes."""
+    """The view log's deterministic state machine, which performs a compare-and-swap on the view number."""
 
     def __init__(self, view: View) -> None:
         self.view = view
 
     def apply(self, body: bytes, count: int) -> list[View]:
-        """Apply decided commands. Returns the views that came of them, in order; what asks for a change of an epoch
-        that is over changes nothing, and neither does what does not decode."""
+        """Apply decided commands and return the resulting views in order. Stale and malformed ones are ignored."""
         try:
-            changes = _decode(array_of(body, count))
-        except msgspec.DecodeError:  # no node proposes such bytes; the same everywhere in any case
+            changes = _decode(wrap_in_array(body, count))
+        except msgspec.DecodeError:  # No node proposes such a value, and all nodes would skip it alike.
             return []
         views: list[View] = []
         for change in changes:
-            if change is not None and change.epoch == self.view.epoch and is_sound(change.members):
-                self.view = View(self.view.epoch + 1, change.members, change.nonce)
+            if change is not None and change.view_number == self.view.number and is_valid_membership(change.members):
+                self.view = View(self.view.number + 1, change.members, change.nonce)
                 views.append(self.view)
         return views
 
 
-def is_sound(members: Sequence[NodeId]) -> bool:
-    """Whether a view could have these members: at least one, and nobody twice."""
+def is_valid_membership(members: Sequence[NodeId]) -> bool:
+    """Return whether `members` is nonempty and has no duplicates."""
     return bool(members) and len(set(members)) == len(members)

@@ -1,13 +1,14 @@
-"""Where views come from: decided by a majority (`VotedViews`), or simply assumed (`AssumedViews`).
+"""View services, which decide views by majority (`PaxosViewService`) or unilaterally (`LocalViewService`).
 
-    engine                         VotedViews                                   the others
-      │ want(change)                   │                                            │
-      │ ─────────────────────────────> │ ViewWanted, to the leader of the view log ─>│
-      │                                │ <── ViewPart: Prepare, Accept, Learn … ───> │
-      │ <──────────── drain() -> views │                                            │
+::
 
-The Multi-Paxos engine inside is used unchanged. Its records are wrapped (`ViewLog`), its messages too (`ViewPart`), and
-what waits for one of its writes waits for the write of the whole engine that holds it.
+    engine                   PaxosViewService                                   peers
+      │ ─ request_change() ─────> │ ─ ViewChangeRequest to the view log's leader ─> │
+      │                           │ <── ViewLogMessage: Prepare, Accept, Learn ───> │
+      │ <─ views from drain() ─── │                                                 │
+
+`PaxosViewService` embeds an unmodified Multi-Paxos engine and wraps its records and messages. A message that waits for
+one of its writes is held until the enclosing engine's write is durable.
 """
 
 from collections import deque
@@ -22,8 +23,8 @@ from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.outbox import Outbox
-from paxos_twisted.consensus.primary_backup.messages import ViewDecided, ViewPart, ViewTold, ViewWanted
-from paxos_twisted.consensus.primary_backup.restore import Restored
+from paxos_twisted.consensus.primary_backup.messages import ViewChangeRequest, ViewDecided, ViewLogMessage, ViewSnapshot
+from paxos_twisted.consensus.primary_backup.restore import RecoveredState
 from paxos_twisted.consensus.primary_backup.settings import Settings
 from paxos_twisted.consensus.primary_backup.view import (
     View,
@@ -31,98 +32,105 @@ from paxos_twisted.consensus.primary_backup.view import (
     ViewRegister,
     encode_change,
     first_view,
-    is_sound,
+    is_valid_membership,
 )
-from paxos_twisted.consensus.records import Chosen, Promised, Reached, Truncated, ViewKept, ViewLog, Voted
+from paxos_twisted.consensus.records import (
+    AduRecord,
+    DecisionRecord,
+    PromiseRecord,
+    TruncationRecord,
+    ViewLogRecord,
+    ViewSnapshotRecord,
+    VoteRecord,
+)
 from paxos_twisted.consensus.settings import Settings as ViewSettings
 
-VIEWS_KEPT_MAX = 1000
-"""Decisions about views after which the log is told their sum, so that they can be forgotten: a node on a bad link can
-cause views for days while no command asks for a snapshot."""
+VIEW_SNAPSHOT_INTERVAL = 1000
+"""View log slots between its snapshots. A flapping node can grow the view log while the command log is idle."""
 
-VIEWS_OPEN_MAX = 8
-"""Changes of the view that may be under way in the view log. One at a time makes sense; a few can meet there."""
+PENDING_VIEW_CHANGES_MAX = 8
+"""Maximum number of in-flight view changes. There is normally one, but requests can race."""
 
 
-class Views(Protocol):
-    """Decides views. All methods are those of an engine, but for these:"""
+class ViewService(Protocol):
+    """The source of new views. The primary-backup engine forwards its inputs to it."""
 
     needs_majority: bool
 
     @property
     def view(self) -> View:
-        """The newest view that it knows."""
+        """The latest known view."""
         ...
 
-    def want(self, change: ViewChange) -> None:
-        """Ask for this change until `forget`, or until the epoch is over."""
+    def request_change(self, change: ViewChange) -> None:
+        """Request a view change, retrying until it is canceled or the view changes."""
         ...
 
-    def forget(self) -> None:
-        """Ask no longer. What was asked for may still come."""
+    def cancel_request(self) -> None:
+        """Stop retrying the request. It may still take effect."""
         ...
 
     @property
-    def wanted(self) -> ViewChange | None:
-        """What is asked for."""
+    def pending_change(self) -> ViewChange | None:
+        """The view change being requested, if any."""
         ...
 
     def adopt(self, view: View) -> None:
-        """Its primary says so."""
+        """Record a view that the engine has learned from another source."""
         ...
 
     def drain(self) -> list[View]:
-        """Views that are new since the last call. Puts messages and records into the outbox."""
+        """Return the views decided since the last call, and move pending messages and records to the outbox."""
         ...
 
-    def on_message(self, src: NodeId, message: ViewPart | ViewWanted | ViewTold) -> None:
-        """Take a message about views."""
+    def on_message(self, src: NodeId, message: ViewLogMessage | ViewChangeRequest | ViewSnapshot) -> None:
+        """Handle a view service message from peer `src`."""
         ...
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
+        """Advance the clock."""
         ...
 
     def on_persisted(self, write_no: int) -> None:
-        """Writes of the whole engine up to `write_no` are durable."""
+        """Mark the enclosing engine's writes up to `write_no` as durable."""
         ...
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The connection to `node` changed."""
+        """Handle a change in the connection to `node`."""
         ...
 
     def on_disk(self, state: DiskState) -> None:
-        """The disk changed."""
+        """Handle a change in the disk's state."""
         ...
 
-    def begin_under(self, leader: NodeId) -> None:
-        """The log is new, and `leader` is the first primary."""
+    def set_initial_leader(self, leader: NodeId) -> None:
+        """Record the first primary of a new log."""
         ...
 
     def resign(self, cause: str) -> None:
-        """The node is about to stop, or was asked to lead nothing."""
+        """Give up leadership of the view log, if there is one."""
         ...
 
     @property
     def may_truncate(self) -> bool:
-        """Whether the log may lose its old records now."""
+        """Whether old log records can safely be deleted."""
         ...
 
-    def repeat(self) -> None:
-        """Write again what must survive the truncation of the log."""
+    def write_snapshot(self) -> None:
+        """Persist the state that must survive log compaction."""
         ...
 
     def status(self) -> dict[str, Any]:
-        """For /status."""
+        """Return the service's `/status` fields."""
         ...
 
     def check_invariants(self) -> None:
-        """What must hold between any two inputs."""
+        """Assert the invariants that hold between inputs."""
         ...
 
 
-class VotedViews:
-    """Views as the commands of a Multi-Paxos log: a majority of all members decides each, in one order for all."""
+class PaxosViewService:
+    """A view service in which a majority of the cluster orders view changes in a Multi-Paxos log."""
 
     needs_majority = True
 
@@ -133,258 +141,266 @@ class VotedViews:
         settings: Settings,
         rng: Random,
         outbox: Outbox,
-        restored: Restored,
-        named: Sequence[NodeId] = (),
+        restored: RecoveredState,
+        member_order: Sequence[NodeId] = (),
     ) -> None:
         self.node = node
         self.outbox = outbox
         self.settings = settings
-        kept = restored.view_kept
-        slot = NO_SLOT if kept is None else kept.slot
+        snapshot = restored.view_snapshot
+        slot = NO_SLOT if snapshot is None else snapshot.slot
         self.register = ViewRegister(
-            first_view(members, named) if kept is None else View(kept.epoch, kept.members, kept.nonce)
+            first_view(members, member_order)
+            if snapshot is None
+            else View(snapshot.view_number, snapshot.members, snapshot.nonce)
         )
         inner_settings = ViewSettings(
             **{
                 **{name: getattr(settings, name) for name in ViewSettings.__struct_fields__},
-                "alpha": VIEWS_OPEN_MAX,
+                "alpha": PENDING_VIEW_CHANGES_MAX,
                 "policy": "sticky",
             }
         )
         self.paxos = MultiPaxos(
-            node, members, inner_settings, rng, restored.view_records, restored.view_lost, slot, slot
+            node, members, inner_settings, rng, restored.view_records, restored.lost_view_headers, slot, slot
         )
-        self._kept_to: Slot = slot
-        self._writes: deque[tuple[int, int]] = deque()  # (number of the view log's write, of the one that holds it)
-        self._wanted: ViewChange | None = None
-        self._asked: NodeId = NO_NODE  # whom we have told of what we want, last
-        self._asked_ms = 0
+        self._snapshot_slot: Slot = slot
+        self._writes: deque[tuple[int, int]] = deque()  # Pairs of (inner write_no, enclosing write_no).
+        self._pending_change: ViewChange | None = None
+        self._request_target: NodeId = NO_NODE
+        self._requested_ms = 0
         self._now_ms = 0
-        self._told: list[View] = []
+        self._installed_views: list[View] = []
 
     @property
     def view(self) -> View:
-        """The newest view that is decided, as far as this node knows."""
+        """The latest view known to be decided."""
         return self.register.view
 
     @property
-    def wanted(self) -> ViewChange | None:
-        """What is asked for."""
-        return self._wanted
+    def pending_change(self) -> ViewChange | None:
+        """The view change being requested, if any."""
+        return self._pending_change
 
-    def want(self, change: ViewChange) -> None:
-        """Ask the leader of the view log for this change, again and again."""
-        self._wanted = change
-        self._asked = NO_NODE
+    def request_change(self, change: ViewChange) -> None:
+        """Request a view change from the view log's leader, with retries."""
+        self._pending_change = change
+        self._request_target = NO_NODE
 
-    def forget(self) -> None:
-        """Ask no longer."""
-        self._wanted = None
+    def cancel_request(self) -> None:
+        """Stop retrying the request."""
+        self._pending_change = None
 
     def adopt(self, view: View) -> None:
-        """The view log will say so, too."""
+        """Do nothing, because the view log will deliver the same view."""
 
     def drain(self) -> list[View]:
-        """New views. What Multi-Paxos wants done goes into the outbox."""
-        self._pursue()
+        """Move the embedded engine's output to the outbox and return the new views."""
+        self._send_request()
         outbox, node = self.outbox, self.node
-        out = self.paxos.take_output()
-        for record in out.records:
-            if not isinstance(record, Truncated):  # the whole engine truncates, see `repeat`
-                assert isinstance(record, Promised | Voted | Chosen | Reached)
-                outbox.persist(ViewLog(record))
-        if out.records:
-            self._writes.append((out.write_no, outbox.gate))
-        for receivers, message in out.sends:
-            outbox.send(receivers, ViewPart(node, message))
-        for write_no, receivers, message in out.sends_after:
+        output = self.paxos.take_output()
+        for record in output.records:
+            if not isinstance(record, TruncationRecord):  # The enclosing engine compacts the shared log.
+                assert isinstance(record, PromiseRecord | VoteRecord | DecisionRecord | AduRecord)
+                outbox.persist(ViewLogRecord(record))
+        if output.records:
+            self._writes.append((output.write_no, outbox.required_write_no))
+        for receivers, message in output.sends:
+            outbox.send(receivers, ViewLogMessage(node, message))
+        for write_no, receivers, message in output.sends_after:
             if self._writes and write_no >= self._writes[0][0]:
-                outbox.send_after(receivers, ViewPart(node, message))
+                outbox.send_after(receivers, ViewLogMessage(node, message))
             else:
-                outbox.send(receivers, ViewPart(node, message))
-        for peer in out.snapshot_wanted_by:
-            outbox.send((peer,), ViewTold(node, self.paxos.adu, self.view))
-        views, self._told = self._told, []
-        for run in out.decided:
+                outbox.send(receivers, ViewLogMessage(node, message))
+        for peer in output.snapshot_requesters:
+            outbox.send((peer,), ViewSnapshot(node, self.paxos.adu, self.view))
+        views, self._installed_views = self._installed_views, []
+        for run in output.decided:
             views += self.register.apply(run.body, run.count)
         if views and self.paxos.leader == node:
-            outbox.send(self.paxos.others, ViewDecided(node, views[-1]))
-        if self.paxos.adu - self._kept_to >= VIEWS_KEPT_MAX and self.may_truncate:
-            self.repeat()
-        if self._wanted is not None and self._wanted.epoch < self.view.epoch:
-            self._wanted = None
+            outbox.send(self.paxos.peers, ViewDecided(node, views[-1]))
+        if self.paxos.adu - self._snapshot_slot >= VIEW_SNAPSHOT_INTERVAL and self.may_truncate:
+            self.write_snapshot()
+        if self._pending_change is not None and self._pending_change.view_number < self.view.number:
+            self._pending_change = None
         return views
 
-    def _pursue(self) -> None:
-        """Tell the leader of the view log what we want; again when another one leads it, or when it takes long."""
-        change, leader = self._wanted, self.paxos.leader
+    def _send_request(self) -> None:
+        """Send the pending request to the view log's leader, and resend it after a leader change or timeout."""
+        change, leader = self._pending_change, self.paxos.leader
         if change is None or leader == NO_NODE:
             return
-        if leader == self._asked and self._now_ms - self._asked_ms < self.settings.phase2_ms:
+        if leader == self._request_target and self._now_ms - self._requested_ms < self.settings.phase2_ms:
             return
-        self._asked, self._asked_ms = leader, self._now_ms
+        self._request_target, self._requested_ms = leader, self._now_ms
         if leader == self.node:
             self._propose(encode_change(change))
         else:
-            self.outbox.send((leader,), ViewWanted(self.node, encode_change(change)))
+            self.outbox.send((leader,), ViewChangeRequest(self.node, encode_change(change)))
 
     def _propose(self, change: bytes) -> None:
-        if self.paxos.takes_commands and self.paxos.waiting < VIEWS_OPEN_MAX:
+        if self.paxos.accepts_proposals and self.paxos.pending_count < PENDING_VIEW_CHANGES_MAX:
             self.paxos.on_propose(Batch(change, 1))
 
-    def on_message(self, src: NodeId, message: ViewPart | ViewWanted | ViewTold) -> None:
-        """Take a message about views."""
+    def on_message(self, src: NodeId, message: ViewLogMessage | ViewChangeRequest | ViewSnapshot) -> None:
+        """Handle a view service message from peer `src`."""
         match message:
-            case ViewPart(message=part):
-                if part.sender == src:
-                    self.paxos.on_message(src, part)
-            case ViewWanted(change=change):
+            case ViewLogMessage(message=inner):
+                if inner.sender == src:
+                    self.paxos.on_message(src, inner)
+            case ViewChangeRequest(change=change):
                 try:
-                    wanted = msgspec.msgpack.decode(change, type=ViewChange)
+                    requested = msgspec.msgpack.decode(change, type=ViewChange)
                 except msgspec.DecodeError:
                     return
-                # A later epoch than ours is fine: the view log puts this change behind the one that we do not know yet.
-                if wanted.epoch >= self.view.epoch and is_sound(wanted.members) and wanted.members[0] == src:
+                # A later view number is fine, since the log orders this change after the ones not yet seen here.
+                if (
+                    requested.view_number >= self.view.number
+                    and is_valid_membership(requested.members)
+                    and requested.members[0] == src
+                ):
                     self._propose(change)
-            case ViewTold(slot=slot, view=view):
-                self._on_told(slot, view)
+            case ViewSnapshot(slot=slot, view=view):
+                self._install_snapshot(slot, view)
 
-    def _on_told(self, slot: Slot, view: View) -> None:
+    def _install_snapshot(self, slot: Slot, view: View) -> None:
         if slot <= self.paxos.adu:
             return
-        # `drain` follows every input, so the register has applied whatever Multi-Paxos had decided before.
-        if view.epoch > self.view.epoch:
+        # `drain` runs after every input, so the register has applied all earlier decisions.
+        if view.number > self.view.number:
             self.register.view = view
-            self._told.append(view)
-        self.outbox.persist(self._kept(slot))
+            self._installed_views.append(view)
+        self.outbox.persist(self._make_snapshot_record(slot))
         self.paxos.on_installed(slot)
 
-    def _kept(self, slot: Slot) -> ViewKept:
+    def _make_snapshot_record(self, slot: Slot) -> ViewSnapshotRecord:
         view, acceptor = self.view, self.paxos.acceptor
-        above = acceptor.votes.within(slot + 1, max(acceptor.votes.stop, slot + 1))
-        votes = tuple((vote.slot, vote.count, vote.vrnd, vote.vval) for vote in above)
-        return ViewKept(slot, view.epoch, view.members, view.nonce, acceptor.rnd, votes)
+        later_votes = acceptor.votes.slice(slot + 1, max(acceptor.votes.stop, slot + 1))
+        votes = tuple((vote.slot, vote.count, vote.vrnd, vote.vval) for vote in later_votes)
+        return ViewSnapshotRecord(slot, view.number, view.members, view.nonce, acceptor.rnd, votes)
 
     def on_tick(self, now_ms: int) -> None:
-        """Time goes on."""
+        """Advance the embedded engine's clock."""
         self._now_ms = now_ms
         self.paxos.on_tick(now_ms)
 
     def on_persisted(self, write_no: int) -> None:
-        """Pass on which of the view log's writes are durable."""
-        number = 0
+        """Translate the enclosing engine's write number and report it to the embedded engine."""
+        inner_write_no = 0
         while self._writes and self._writes[0][1] <= write_no:
-            number = self._writes.popleft()[0]
-        if number:
-            self.paxos.on_persisted(number)
+            inner_write_no = self._writes.popleft()[0]
+        if inner_write_no:
+            self.paxos.on_persisted(inner_write_no)
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The connection to `node` changed."""
+        """Forward a connection change to the embedded engine."""
         self.paxos.on_link(node, state)
 
     def on_disk(self, state: DiskState) -> None:
-        """The disk changed."""
+        """Forward a disk state change to the embedded engine."""
         self.paxos.on_disk(state)
 
-    def begin_under(self, leader: NodeId) -> None:
-        """It leads the view log, too."""
-        self.paxos.begin_under(leader)
+    def set_initial_leader(self, leader: NodeId) -> None:
+        """Make the first primary the leader of the view log as well."""
+        self.paxos.set_initial_leader(leader)
 
     def resign(self, cause: str) -> None:
-        """Lead the view log no longer."""
+        """Give up leadership of the view log."""
         self.paxos.resign(cause)
 
     @property
     def may_truncate(self) -> bool:
-        """Not while a vote about views is unreadable: the row that cannot be read is what reminds us of it."""
-        return not self.paxos.acceptor.silent
+        """Whether no view vote is corrupt. A corrupt record must be kept as the only evidence of its vote."""
+        return not self.paxos.acceptor.corrupt_slots
 
-    def repeat(self) -> None:
-        """Write the whole of the view log again, as short as it can be said, and forget its decisions."""
+    def write_snapshot(self) -> None:
+        """Compact the view log into a single snapshot record."""
         paxos = self.paxos
         paxos.on_snapshot(paxos.adu)
-        self.outbox.persist(self._kept(paxos.adu))
-        self._kept_to = paxos.adu
+        self.outbox.persist(self._make_snapshot_record(paxos.adu))
+        self._snapshot_slot = paxos.adu
 
     def status(self) -> dict[str, Any]:
-        """The view log in short."""
+        """Return the view log's leader, round, `adu` and role."""
         paxos = self.paxos
         return {"leader": paxos.leader, "round": paxos.round, "adu": paxos.adu, "role": paxos.role}
 
     def check_invariants(self) -> None:
-        """Those of Multi-Paxos."""
+        """Assert the embedded engine's invariants and the order of pending writes."""
         self.paxos.check_invariants()
         assert list(self._writes) == sorted(self._writes)
 
 
-class AssumedViews:
-    """Mode no-partitions: whoever wants a view has it. Epochs are counter × 1000 + node, as rounds are, so that two
-    primaries never have the same one and the others can at least tell them apart."""
+class LocalViewService:
+    """The view service for no-partitions mode, which grants every request without a vote.
+
+    Like rounds, view numbers are `counter * ROUND_STRIDE + node ID`, so two primaries never share one.
+    """
 
     needs_majority = False
 
-    def __init__(self, node: NodeId, members: Sequence[NodeId], restored: Restored) -> None:
+    def __init__(self, node: NodeId, members: Sequence[NodeId], restored: RecoveredState) -> None:
         self.node = node
-        # "The first starts as leader, later ones join": nobody else may begin, or nodes that start together would
-        # each find the others dead.
-        first = View(first_view(members).epoch, (min(members),))
-        self.view = first if restored.entered is None else restored.entered
-        self.wanted: ViewChange | None = None
+        # Only the lowest ID starts in the view, and the rest join later. Otherwise, nodes that start together could
+        # each presume the others dead.
+        initial_view = View(first_view(members).number, (min(members),))
+        self.view = initial_view if restored.entered_view is None else restored.entered_view
+        self.pending_change: ViewChange | None = None
 
-    def want(self, change: ViewChange) -> None:
-        """Have it with the next `drain`."""
-        self.wanted = change
+    def request_change(self, change: ViewChange) -> None:
+        """Schedule a view change for the next `drain`."""
+        self.pending_change = change
 
-    def forget(self) -> None:
-        """Nothing is ever under way."""
-        self.wanted = None
+    def cancel_request(self) -> None:
+        """Discard the scheduled view change."""
+        self.pending_change = None
 
     def adopt(self, view: View) -> None:
-        """The next view comes after this one."""
-        if view.epoch > self.view.epoch:
+        """Make `view` the current view if it is newer."""
+        if view.number > self.view.number:
             self.view = view
 
     def drain(self) -> list[View]:
-        """The view that was wanted."""
-        change, self.wanted = self.wanted, None
-        if change is None or change.epoch != self.view.epoch:
+        """Apply the scheduled view change, unless it is stale, and return the resulting views."""
+        change, self.pending_change = self.pending_change, None
+        if change is None or change.view_number != self.view.number:
             return []
-        epoch = (self.view.epoch // ROUND_STRIDE + 1) * ROUND_STRIDE + self.node
-        self.view = View(epoch, change.members, change.nonce)
+        view_number = (self.view.number // ROUND_STRIDE + 1) * ROUND_STRIDE + self.node
+        self.view = View(view_number, change.members, change.nonce)
         return [self.view]
 
-    def on_message(self, src: NodeId, message: ViewPart | ViewWanted | ViewTold) -> None:
-        """Nobody asks anybody."""
+    def on_message(self, src: NodeId, message: ViewLogMessage | ViewChangeRequest | ViewSnapshot) -> None:
+        """Do nothing, because this service exchanges no messages."""
 
     def on_tick(self, now_ms: int) -> None:
-        """Nothing takes time."""
+        """Do nothing, because this service has no timers."""
 
     def on_persisted(self, write_no: int) -> None:
-        """Nothing is written here; the engine writes that it has entered the view."""
+        """Do nothing, because this service writes no records."""
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """The engine judges the links."""
+        """Do nothing, because this service uses no connections."""
 
     def on_disk(self, state: DiskState) -> None:
-        """Nothing is written here."""
+        """Do nothing, because this service writes no records."""
 
-    def begin_under(self, leader: NodeId) -> None:
-        """The first view says who begins."""
+    def set_initial_leader(self, leader: NodeId) -> None:
+        """Do nothing, because the initial view determines the first primary."""
 
     def resign(self, cause: str) -> None:
-        """There is no leader but the primary."""
+        """Do nothing, because there is no view log to lead."""
 
     @property
     def may_truncate(self) -> bool:
-        """Always."""
+        """Always True, because this service has no records to protect."""
         return True
 
-    def repeat(self) -> None:
-        """The engine repeats the view that it has entered."""
+    def write_snapshot(self) -> None:
+        """Do nothing, because the engine itself persists the entered view."""
 
     def status(self) -> dict[str, Any]:
-        """Nothing to say."""
+        """Return an empty mapping, because there is no view log."""
         return {}
 
     def check_invariants(self) -> None:
-        """None."""
+        """Do nothing, because this service has no invariants."""

@@ -1,7 +1,7 @@
-"""Requests on their way from the clients' connections to the driver: checked, priced, and taken as there is room.
+"""Admission control: validate client requests, estimate their cost and submit them within the driver's budget.
 
-read, read, read …  →  take_in()  →  the driver: one run
-                           └─ requests over the budget wait in a per-user fair queue (`Line`)
+read ready sockets  →  admit_pending()  →  one batch to the driver
+                           └─ requests over the budget wait in a per-user `FairQueue`
 """
 
 from collections import deque
@@ -11,404 +11,429 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos_twisted.common.limits import (
-    BYTES_PER_PRICE,
+    BATCH_OPS_PER_COST_UNIT,
+    BYTES_PER_COST_UNIT,
+    CHEAP_REQUEST_COST_MAX,
+    CHEAP_RESERVE_COST,
     COMMAND_BYTES_MAX,
-    PRICE_FOR_LITTLE,
-    PRICE_OF_LITTLE,
-    SERIES_PER_PRICE,
     Limits,
 )
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import (
-    AT_LEADER,
-    Bundle,
+    LEADER_ONLY,
     NoLeader,
-    Read,
-    Reads,
-    Refused,
+    ReadRequest,
+    ReadRequestBatch,
     Reply,
-    body_of,
-    bundle_of,
-    reads_of,
+    RequestBatch,
+    RequestRejected,
+    encode_read_batch,
+    encode_request_batch,
+    extract_run,
 )
-from paxos_twisted.protocol.command import Command, Series, split_run
-from paxos_twisted.server.clients.client_stream import RETRY_AFTER_MS, Arrival, ClientStream
-from paxos_twisted.server.clients.fair_queue import Frame, Line
+from paxos_twisted.protocol.command import Command, OpBatch, split_run
+from paxos_twisted.server.clients.client_stream import RETRY_AFTER_MS, ArrivalInfo, ClientStream
+from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame
 from paxos_twisted.server.framing import FrameConnection
-from paxos_twisted.statemachine.application import pricing
-from paxos_twisted.statemachine.users import user_of
+from paxos_twisted.statemachine.application import get_cost_function
+from paxos_twisted.statemachine.users import extract_user_id
 
 if TYPE_CHECKING:
     from paxos_twisted.server.clients.port import ClientPort
 
-SERIES: Final = "series"
-"""What metrics call the operation of a request that is a series."""
+OP_BATCH_LABEL: Final = "series"
+"""The operation label under which metrics report an `OpBatch` request."""
 
-TAKEN_AT_ONCE: Final = 1024
-"""Requests, roughly, after which the driver is asked again whether it takes more."""
+BATCH_COST_MAX: Final = 1024
+"""Approximate maximum cost to submit before checking the driver's budget again."""
 
-CUT_AT_ONCE: Final = 32
-"""Frames of a connection that are looked at in one turn. (Programs of ours put all that they ask for into one.) One
-read may bring 6000, and thousands of connections may be read in a turn: to cut them all would take seconds."""
+FRAMES_PER_TURN_MAX: Final = 32
+"""Maximum number of frames to parse from a connection before it has to wait in the fair queue.
 
-BYTES_PER_LOOK: Final = 64
-"""So many bytes of requests cost as much to decode, and to cut if need be, as a command costs altogether."""
+One read can contain 6000 frames and one turn can read thousands of connections, so parsing them all could take seconds.
+The bundled clients batch their requests into a single frame.
+"""
 
-PIECE: Final = 64
-"""A frame that costs too much is cut into smaller ones, which cost about as much or hold one request."""
+DECODE_BYTES_PER_COST: Final = 64
+"""Number of request bytes that take as long to decode and split as one typical command takes to process."""
 
-HOLD_S: Final = 0.25
-"""So long at most requests wait for the next members: before a client leaves that takes 0.5 s of silence."""
+SPLIT_COST: Final = 64
+"""Target cost of the frames into which an expensive frame is split. Each has at least one request."""
+
+PAUSE_TIMEOUT_S: Final = 0.25
+"""Maximum time to pause requests for a membership change. It is below a client failover timeout of 0.5 s."""
 
 
-class AskedReads:
-    """Reads that came in one turn, of any clients, until they are answered: see `paxos_twisted.replica.reads`."""
+class ClientReadBatch:
+    """Reads from any number of clients that arrived in one turn. Implements `ReadBatch`."""
 
-    __slots__ = ("age_ms", "port", "price", "reads", "streams", "times")
+    __slots__ = ("arrival_times", "cost", "max_staleness_ms", "port", "reads", "streams")
 
-    def __init__(self, port: "ClientPort", age_ms: int) -> None:
+    def __init__(self, port: "ClientPort", max_staleness_ms: int) -> None:
         self.port = port
-        self.age_ms = age_ms
-        self.price = 0
-        self.reads: list[Read[Any]] = []
+        self.max_staleness_ms = max_staleness_ms
+        self.cost = 0
+        self.reads: list[ReadRequest[Any]] = []
         self.streams: list[ClientStream] = []
-        """Of each, where it came from …"""
-        self.times: list[float] = []
-        """… and when."""
+        """The connection on which each read arrived."""
+        self.arrival_times: list[float] = []
+        """The arrival time of each read."""
 
-    def answer(self, results: Sequence[Any]) -> None:
-        """Tell the results."""
-        self.port.answer_reads(self, results)
+    def send_results(self, results: Sequence[Any]) -> None:
+        """Send each result to the client that requested it."""
+        self.port.send_read_results(self, results)
 
-    def turn_away(self, direction: Callable[[int, int], Reply]) -> None:
-        """Send the clients elsewhere."""
+    def redirect(self, make_redirect: Callable[[int, int], Reply]) -> None:
+        """Reject every read with a reply built from its client ID and sequence number."""
         for read, stream in zip(self.reads, self.streams, strict=True):
-            self.port.turn_away(stream, self.port.application.op_name(read.op), direction(read.client, read.seq))
+            self.port.reject_read(stream, self.port.application.op_name(read.op), make_redirect(read.client, read.seq))
 
 
-class Arrivals:
-    """The part of a client port that takes requests."""
+class AdmissionController:
+    """The stage of a client port that validates, queues and submits requests."""
 
     def __init__(self, port: "ClientPort", limits: Limits) -> None:
         self._port = port
         self._limits = limits
-        self._price = pricing(port.application)
+        self._op_cost = get_cost_function(port.application)
         self._turn = port.connections.turn
-        self._arrived: deque[tuple[ClientStream, bytes, float]] = deque()  # frames, and when they were read
-        self._asked: dict[int, AskedReads] = {}  # of this turn, by the age that is allowed
-        self._line = Line()  # what has to wait, because the driver has enough to do
-        self._read_in = -1  # the turn in which a frame was read last, and when its first one was
-        self._read_at = 0.0
-        self._taking_in = -1  # the turn in which something was taken in last, and what else may be looked at in it
-        self._left = 0
-        self._hold: tuple[Callable[[], bool], float] | None = None  # what all requests wait for, and until when
+        self._incoming: deque[tuple[ClientStream, bytes, float]] = deque()  # (stream, payload, arrival time)
+        self._read_batches: dict[int, ClientReadBatch] = {}  # This turn's reads, by maximum staleness.
+        self._queue = FairQueue()
+        self._last_read_turn = -1  # The clock is read once per turn, for the first frame.
+        self._first_read_at = 0.0
+        self._budget_turn = -1  # The turn to which `_turn_budget` applies.
+        self._turn_budget = 0
+        self._pause: tuple[Callable[[], bool], float] | None = None  # (resume condition, deadline)
 
-    def hold(self, is_over: Callable[[], bool], longest_s: float = HOLD_S) -> None:
-        """Let all requests stand in line for a moment: clients that are sent away ask in circles, and then pause. They
-        are taken in the first turn after that."""
-        if not self.is_held:
-            self._hold = is_over, self._port.connections.clock.seconds() + longest_s
+    def pause(self, can_resume: Callable[[], bool], timeout_s: float = PAUSE_TIMEOUT_S) -> None:
+        """Queue all requests until `can_resume` returns true or the timeout expires.
 
-    @property
-    def is_held(self) -> bool:
-        """See `hold`."""
-        hold = self._hold
-        if hold is not None and (hold[0]() or self._port.connections.clock.seconds() >= hold[1]):
-            self._hold = None
-        return self._hold is not None
+        A short pause is cheaper than rejection, which makes clients cycle through the nodes and then back off.
+        Admission resumes in the first turn after the pause.
+        """
+        if not self.is_paused:
+            self._pause = can_resume, self._port.connections.clock.seconds() + timeout_s
 
     @property
-    def waiting(self) -> Mapping[ClientStream, Sequence[Frame]]:
-        """What stands in line, by connection."""
-        return self._line.frames
+    def is_paused(self) -> bool:
+        """Whether a pause is in effect."""
+        pause = self._pause
+        if pause is not None and (pause[0]() or self._port.connections.clock.seconds() >= pause[1]):
+            self._pause = None
+        return self._pause is not None
 
-    def holds(self) -> Iterator[tuple[FrameConnection, int]]:
-        """The bytes that are kept here for connections."""
-        for stream, payload, _ in self._arrived:
+    @property
+    def queued_frames(self) -> Mapping[ClientStream, Sequence[QueuedFrame]]:
+        """The frames in the fair queue, by connection."""
+        return self._queue.frames
+
+    def memory_usage(self) -> Iterator[tuple[FrameConnection, int]]:
+        """Yield (connection, bytes) for the frames that have not been admitted yet."""
+        for stream, payload, _ in self._incoming:
             yield stream.connection, len(payload)
-        for stream, frames in self.waiting.items():
+        for stream, frames in self.queued_frames.items():
             yield stream.connection, sum(len(frame.payload) for frame in frames)
 
-    def forget(self, stream: ClientStream) -> None:
-        """A connection has ended."""
-        self._line.forget(stream)
+    def remove_stream(self, stream: ClientStream) -> None:
+        """Drop the queued frames of a closed connection."""
+        self._queue.remove_stream(stream)
 
-    def on_frames(self, stream: ClientStream, frames: Iterator[bytes], time: float | None = None) -> None:
-        """Put aside what a client has sent, until everything that came in this turn has been read.
+    def on_frames(self, stream: ClientStream, frames: Iterator[bytes], received_at: float | None = None) -> None:
+        """Buffer a client's frames until the end of the turn.
 
-        `time`: when the frames were read, if that was in an earlier turn.
+        Args:
+            stream: The client's connection.
+            frames: The frame payloads.
+            received_at: The arrival time, if the frames were read in an earlier turn.
         """
-        if time is None:
-            if self._read_in != self._turn.turns:
-                self._read_in = self._turn.turns
-                self._read_at = self._port.connections.clock.seconds()
-                self._turn.soon()
-            time = self._read_at
+        if received_at is None:
+            if self._last_read_turn != self._turn.turn_count:
+                self._last_read_turn = self._turn.turn_count
+                self._first_read_at = self._port.connections.clock.seconds()
+                self._turn.schedule_flush()
+            received_at = self._first_read_at
         count = 0
         for payload in frames:
-            self._arrived.append((stream, payload, time))
+            self._incoming.append((stream, payload, received_at))
             count += 1
-            if count == CUT_AT_ONCE:
-                stream.unread = frames, time
-                self._stand_in_line()  # so it is not read, and told when these were taken
+            if count == FRAMES_PER_TURN_MAX:
+                stream.unparsed_frames = frames, received_at
+                self._enqueue_incoming()  # The stream stops reading, and resumes parsing when its queue drains.
                 break
         if count:
-            stream.is_used()
+            stream.mark_active()
 
-    def take_in(self) -> None:
-        """Hand what has arrived to the driver, as far as it takes it. Called before and after each flush.
+    def admit_pending(self) -> None:
+        """Submit pending requests as far as the driver's budget allows.
 
-        In one turn only so much is looked at, whatever becomes of it: a frame may be too dear to be taken as it is, and
-        a node that takes no commands must tell each client so.
+        This runs before and after each flush. A separate per-turn budget bounds the total work, because splitting
+        frames and rejecting requests use CPU without consuming the driver's budget.
         """
-        line, requests = self._line, self._port.requests
-        if self._taking_in != self._turn.turns:
-            self._taking_in, self._left = self._turn.turns, self._limits.price_open
-        while self._arrived or line.frames:
-            room = -PRICE_FOR_LITTLE if self._hold is not None and self.is_held else requests.room
-            if line.frames or room <= 0 or self._left <= 0:
-                self._stand_in_line()
-            if self._left <= 0:
-                self._turn.soon()
+        queue, request_sink = self._queue, self._port.request_sink
+        if self._budget_turn != self._turn.turn_count:
+            self._budget_turn, self._turn_budget = self._turn.turn_count, self._limits.inflight_cost
+        while self._incoming or queue.frames:
+            budget = (
+                -CHEAP_RESERVE_COST if self._pause is not None and self.is_paused else request_sink.admission_budget
+            )
+            if queue.frames or budget <= 0 or self._turn_budget <= 0:
+                self._enqueue_incoming()
+            if self._turn_budget <= 0:
+                self._turn.schedule_flush()
                 return
-            if room <= -PRICE_FOR_LITTLE:
+            if budget <= -CHEAP_RESERVE_COST:
                 return
-            are_little = room <= 0
-            if are_little and requests.is_outrun:
-                line.let_pass(PRICE_OF_LITTLE)
-            if are_little and line.next_price > PRICE_OF_LITTLE:
+            cheap_only = budget <= 0
+            if cheap_only and request_sink.is_throttled:
+                queue.prioritize_cheap(CHEAP_REQUEST_COST_MAX)
+            if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
                 return
-            self._take_some(min(room + PRICE_FOR_LITTLE * are_little, TAKEN_AT_ONCE), are_little=are_little)
+            self._admit_batch(min(budget + CHEAP_RESERVE_COST * cheap_only, BATCH_COST_MAX), cheap_only=cheap_only)
 
-    def _stand_in_line(self) -> None:
+    def _enqueue_incoming(self) -> None:
         """Move new frames to the fair queue, with an estimated cost."""
-        while self._arrived:
-            stream, payload, time = self._arrived.popleft()
-            guess = min(PIECE // 4 + len(payload) // 32, self._limits.price_at_once)
-            self._line.add(stream, Frame(payload, time, guess))
+        while self._incoming:
+            stream, payload, received_at = self._incoming.popleft()
+            estimated_cost = min(SPLIT_COST // 4 + len(payload) // 32, self._limits.apply_cost_per_turn)
+            self._queue.add(stream, QueuedFrame(payload, received_at, estimated_cost))
 
-    def _take_some(self, room: int, *, are_little: bool) -> None:
-        """Validate requests up to a total cost of about `room`, and pass them to the driver as one batch."""
-        arrived, callers, decode = self._arrived, self._port.callers, self._port.decode
+    def _admit_batch(self, budget: int, *, cheap_only: bool) -> None:
+        """Validate requests up to a total cost of about `budget`, and pass them to the driver as one batch."""
+        incoming, sessions, decode = self._incoming, self._port.sessions, self._port.decode
         operation_name, read_types = self._port.application.op_name, self._port.application.read_types
-        line, waiting, price_of, mask = self._line, self._line.frames, self._price, self._port.mask
-        arrivals: dict[str, Arrival] = {}
+        queue, queued_frames, op_cost, mask = self._queue, self._queue.frames, self._op_cost, self._port.hash_mask
+        arrivals_by_op: dict[str, ArrivalInfo] = {}
         bodies: list[bytes] = []
         commands: list[Command[Any]] = []
-        total = looked = 0
-        series: Series[Any] | None = None
-        while total < room and looked < self._left:
-            if waiting:
-                if are_little and line.next_price > PRICE_OF_LITTLE:
+        total_cost = decode_cost = 0
+        op_batch: OpBatch[Any] | None = None
+        while total_cost < budget and decode_cost < self._turn_budget:
+            if queued_frames:
+                if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
                     break
-                taken = line.take()
-                if taken is None:
+                entry = queue.pop()
+                if entry is None:
                     continue
-                stream, (body, time, expected) = taken
-            elif arrived:
-                stream, body, time = arrived.popleft()
-                expected = self._limits.price_at_once
+                stream, (body, received_at, estimated_cost) = entry
+            elif incoming:
+                stream, body, received_at = incoming.popleft()
+                estimated_cost = self._limits.apply_cost_per_turn
             else:
                 break
-            if stream.is_over:
-                line.forget(stream)
+            if stream.is_closed:
+                queue.remove_stream(stream)
                 continue
-            looked += len(body) // BYTES_PER_LOOK
+            decode_cost += len(body) // DECODE_BYTES_PER_COST
             try:
                 message = decode(body)
-                if type(message) is Bundle:
-                    body = body_of(body)
-            except Exception as error:  # whatever a decoder may find to raise: it is the stream's fault, not ours
-                stream.fail(f"this is no request of the application {self._port.application.name!r}: {error}")
+                if type(message) is RequestBatch:
+                    body = extract_run(body)
+            except Exception as error:  # Any decoding error on untrusted input is a protocol error.
+                stream.fail(f"invalid request for application {self._port.application.name!r}: {error}")
                 continue
-            several: Sequence[Command[Any]]
+            frame_commands: Sequence[Command[Any]]
             if type(message) is Command:
-                several = (message,)
-            elif type(message) is Bundle:
-                stream.bundles = True
-                several = message.commands
-            elif type(message) is Reads:
-                total += self._take_reads(stream, body, message, time, expected)
+                frame_commands = (message,)
+            elif type(message) is RequestBatch:
+                stream.accepts_batches = True
+                frame_commands = message.commands
+            elif type(message) is ReadRequestBatch:
+                total_cost += self._admit_reads(stream, body, message, received_at, estimated_cost)
                 continue
-            elif type(message) is Series:
-                series = message
+            elif type(message) is OpBatch:
+                op_batch = message
                 break
             else:
-                looked += 1
-                stream.follow(message)
+                decode_cost += 1
+                stream.update_subscription(message)
                 continue
             try:
                 size = len(body)
-                price = size // BYTES_PER_PRICE
-                if price_of is None:
-                    price += len(several)
+                cost = size // BYTES_PER_COST_UNIT
+                if op_cost is None:
+                    cost += len(frame_commands)
                 else:
-                    for command in several:
-                        price += price_of(command.op)
-                if price > expected:
-                    if all(stream.speak_for(client) for client in {command.client for command in several}):
-                        is_one = type(message) is Command
-                        raws = split_run(body, len(several))
-                        line.put_back(
+                    for command in frame_commands:
+                        cost += op_cost(command.op)
+                if cost > estimated_cost:
+                    if all(stream.attach_session(client) for client in {command.client for command in frame_commands}):
+                        is_single = type(message) is Command
+                        encoded_requests = split_run(body, len(frame_commands))
+                        queue.requeue(
                             stream,
-                            [Frame(body, time, price)] if is_one else self._cut(raws, several, time, bundle_of),
+                            [QueuedFrame(body, received_at, cost)]
+                            if is_single
+                            else self._split_frame(encoded_requests, frame_commands, received_at, encode_request_batch),
                         )
-                        self._stand_in_line()
+                        self._enqueue_incoming()
                     continue
-                total += price
+                total_cost += cost
                 if self._port.is_draining or size > COMMAND_BYTES_MAX:
-                    body, several = self._select(stream, body, several)
-                last = -1
-                for command in several:
+                    body, frame_commands = self._filter_commands(stream, body, frame_commands)
+                last_client = -1
+                for command in frame_commands:
                     client = command.client
-                    if client != last:
-                        caller = callers.get(client ^ mask)
-                        if caller is None or caller.stream is not stream:
-                            caller = stream.speak_for(client)
-                            if caller is None:
+                    if client != last_client:
+                        session = sessions.get(client ^ mask)
+                        if session is None or session.stream is not stream:
+                            session = stream.attach_session(client)
+                            if session is None:
                                 break
-                        last, open_requests = client, caller.open
+                        last_client, pending = client, session.pending
                     operation = operation_name(command.op)
-                    may_repeat = type(command.op) in read_types
-                    arrival = arrivals.get(operation)
-                    if arrival is None or arrival.time != time or arrival.is_reread != may_repeat:
+                    is_read = type(command.op) in read_types
+                    arrival = arrivals_by_op.get(operation)
+                    if arrival is None or arrival.received_at != received_at or arrival.is_read != is_read:
                         assert operation in self._port.metrics.client_request_duration
-                        arrival = arrivals[operation] = Arrival(operation, time, is_reread=may_repeat)
-                    open_requests[command.seq] = arrival
+                        arrival = arrivals_by_op[operation] = ArrivalInfo(operation, received_at, is_read=is_read)
+                    pending[command.seq] = arrival
                 else:
                     bodies.append(body)
-                    commands += several
+                    commands += frame_commands
             except Exception as error:
-                self._port.on_failure(error, several)
-                stream.fail(f"the application {self._port.application.name!r} has failed at this request")
-        line.settle()
-        self._left -= looked + total
-        if self._asked:
-            self._hand_over_reads()
+                self._port.on_application_error(error, frame_commands)
+                stream.fail(f"application {self._port.application.name!r} failed to process the request")
+        queue.commit_pop()
+        self._turn_budget -= decode_cost + total_cost
+        if self._read_batches:
+            self._submit_reads()
         if commands:
-            if self._port.listener is not None:
-                self._port.listener.on_asked(commands)
-            self._port.requests.on_requests(b"".join(bodies), commands, total)
-        if series is not None:  # it may take as long as thousands of them: those that came first go first
-            self._take_series(stream, body, series, time)
+            if self._port.observer is not None:
+                self._port.observer.on_calls_submitted(commands)
+            self._port.request_sink.on_requests(b"".join(bodies), commands, total_cost)
+        if op_batch is not None:  # An OpBatch can be very slow, so earlier commands are submitted first.
+            self._admit_op_batch(stream, body, op_batch, received_at)
 
-    def _take_reads(self, stream: ClientStream, body: bytes, message: Reads[Any], time: float, expected: int) -> int:
-        """Put reads with the others of this turn. Returns what they cost; 0: they are not taken, or not now."""
-        reads, price = message.reads, len(body) // BYTES_PER_PRICE
+    def _admit_reads(
+        self, stream: ClientStream, body: bytes, message: ReadRequestBatch[Any], received_at: float, estimated_cost: int
+    ) -> int:
+        """Add reads to this turn's batch, and return their cost, or 0 if they were invalid or requeued."""
+        reads, cost = message.reads, len(body) // BYTES_PER_COST_UNIT
         try:
             for read in reads:
-                price += 1 if self._price is None else self._price(read.op)
-                if stream.user and user_of(read.client) != stream.user:
+                cost += 1 if self._op_cost is None else self._op_cost(read.op)
+                if stream.user_id and extract_user_id(read.client) != stream.user_id:
                     stream.fail(f"session {read.client} belongs to another user")
                     return 0
                 if not self._port.application.is_read(read.op):
-                    stream.fail("among these reads is an operation that may write")
+                    stream.fail("read request contains an operation that may write")
                     return 0
-            if price > expected:
-                frames = [Frame(body, time, price)]
+            if cost > estimated_cost:
+                frames = [QueuedFrame(body, received_at, cost)]
                 if len(reads) > 1:
-                    raws = [self._port.encode(read) for read in reads]
-                    frames = self._cut(raws, reads, time, partial(reads_of, message.age_ms))
-                self._line.put_back(stream, frames)
-                self._stand_in_line()
+                    encoded_requests = [self._port.encode(read) for read in reads]
+                    frames = self._split_frame(
+                        encoded_requests, reads, received_at, partial(encode_read_batch, message.max_staleness_ms)
+                    )
+                self._queue.requeue(stream, frames)
+                self._enqueue_incoming()
                 return 0
         except Exception as error:
-            self._port.on_failure(error, reads)
-            stream.fail(f"the application {self._port.application.name!r} has failed at this request")
+            self._port.on_application_error(error, reads)
+            stream.fail(f"application {self._port.application.name!r} failed to process the request")
             return 0
         port = self._port
-        if message.age_ms == AT_LEADER and port.requests.leader != port.local.node:
+        if message.max_staleness_ms == LEADER_ONLY and port.request_sink.leader != port.local_node.node:
             for read in reads:
-                port.turn_away(stream, port.application.op_name(read.op), port.direction(read.client, read.seq))
-            return price
-        age_ms = 0 if message.age_ms == AT_LEADER else message.age_ms
-        asked = self._asked.get(age_ms)
-        if asked is None:
-            asked = self._asked[age_ms] = AskedReads(port, age_ms)
-        asked.reads += reads
+                port.reject_read(stream, port.application.op_name(read.op), port.make_redirect(read.client, read.seq))
+            return cost
+        max_staleness_ms = 0 if message.max_staleness_ms == LEADER_ONLY else message.max_staleness_ms
+        batch = self._read_batches.get(max_staleness_ms)
+        if batch is None:
+            batch = self._read_batches[max_staleness_ms] = ClientReadBatch(port, max_staleness_ms)
+        batch.reads += reads
         if len(reads) == 1:
-            asked.streams.append(stream)
-            asked.times.append(time)
+            batch.streams.append(stream)
+            batch.arrival_times.append(received_at)
         else:
-            stream.bundles = True
-            asked.streams += (stream,) * len(reads)
-            asked.times += (time,) * len(reads)
-        asked.price += price
-        if asked.price >= PIECE:
-            self._hand_over_reads()
-        return price
+            stream.accepts_batches = True
+            batch.streams += (stream,) * len(reads)
+            batch.arrival_times += (received_at,) * len(reads)
+        batch.cost += cost
+        if batch.cost >= SPLIT_COST:
+            self._submit_reads()
+        return cost
 
-    def _hand_over_reads(self) -> None:
-        asked, self._asked = self._asked, {}
-        for one in asked.values():
+    def _submit_reads(self) -> None:
+        batches, self._read_batches = self._read_batches, {}
+        for batch in batches.values():
             if self._port.is_draining:
-                one.turn_away(self._stopping)
+                batch.redirect(self._make_draining_reply)
             else:
-                if self._port.listener is not None:
-                    self._port.listener.on_asked(one.reads)
-                self._port.requests.on_reads(one)
+                if self._port.observer is not None:
+                    self._port.observer.on_calls_submitted(batch.reads)
+                self._port.request_sink.on_reads(batch)
 
-    def _cut(
+    def _split_frame(
         self,
-        raws: Sequence[bytes],
-        commands: Sequence[Command[Any] | Read[Any]],
-        time: float,
-        frame_of: Callable[[Sequence[bytes]], bytes],
-    ) -> list[Frame]:
-        """The frames that a client would have sent that asks for little at a time."""
-        price_of = self._price
-        prices = [1] * len(raws) if price_of is None else [price_of(command.op) for command in commands]
-        ends: list[int] = []
-        price = 0
-        for index, (raw, one) in enumerate(zip(raws, prices, strict=True)):
-            price += one + len(raw) // BYTES_PER_PRICE
-            if price > PIECE and index:
-                ends.append(index)
-                price = one
-        frames: list[Frame] = []
-        for start, stop in pairwise((0, *ends, len(raws))):
-            body = frame_of(raws[start:stop])  # as a whole, so that it is not found to cost more and cut again
-            frames.append(Frame(body, time, sum(prices[start:stop]) + len(body) // BYTES_PER_PRICE))
+        encoded_requests: Sequence[bytes],
+        commands: Sequence[Command[Any] | ReadRequest[Any]],
+        received_at: float,
+        build_frame: Callable[[Sequence[bytes]], bytes],
+    ) -> list[QueuedFrame]:
+        """Split a batch of requests into frames that each cost about `SPLIT_COST`."""
+        op_cost = self._op_cost
+        costs = [1] * len(encoded_requests) if op_cost is None else [op_cost(command.op) for command in commands]
+        split_points: list[int] = []
+        cost = 0
+        for index, (encoded, request_cost) in enumerate(zip(encoded_requests, costs, strict=True)):
+            cost += request_cost + len(encoded) // BYTES_PER_COST_UNIT
+            if cost > SPLIT_COST and index:
+                split_points.append(index)
+                cost = request_cost
+        frames: list[QueuedFrame] = []
+        for start, stop in pairwise((0, *split_points, len(encoded_requests))):
+            body = build_frame(
+                encoded_requests[start:stop]
+            )  # Charge for the whole frame, so that it is not split again.
+            frames.append(QueuedFrame(body, received_at, sum(costs[start:stop]) + len(body) // BYTES_PER_COST_UNIT))
         return frames
 
-    def _take_series(self, stream: ClientStream, body: bytes, series: Series[Any], time: float) -> None:
-        caller = self._port.callers.get(series.client ^ self._port.mask)
-        if caller is None or caller.stream is not stream:
-            caller = stream.speak_for(series.client)
-        if caller is None:
+    def _admit_op_batch(self, stream: ClientStream, body: bytes, op_batch: OpBatch[Any], received_at: float) -> None:
+        session = self._port.sessions.get(op_batch.client ^ self._port.hash_mask)
+        if session is None or session.stream is not stream:
+            session = stream.attach_session(op_batch.client)
+        if session is None:
             return
         if self._port.is_draining or len(body) > COMMAND_BYTES_MAX:
-            self._turn_down(series.client, series.seq, len(body))
+            self._reject(op_batch.client, op_batch.seq, len(body))
             return
-        caller.open[series.seq] = Arrival(SERIES, time)
-        self._left -= len(series.ops) // SERIES_PER_PRICE
-        if self._port.listener is not None:
-            self._port.listener.on_asked((series,))
-        self._port.requests.on_series(body, series)
+        session.pending[op_batch.seq] = ArrivalInfo(OP_BATCH_LABEL, received_at)
+        self._turn_budget -= len(op_batch.ops) // BATCH_OPS_PER_COST_UNIT
+        if self._port.observer is not None:
+            self._port.observer.on_calls_submitted((op_batch,))
+        self._port.request_sink.on_op_batch(body, op_batch)
 
-    def _select(
+    def _filter_commands(
         self, stream: ClientStream, body: bytes, commands: Sequence[Command[Any]]
     ) -> tuple[bytes, Sequence[Command[Any]]]:
-        """Answer those of the commands that may not be taken, and return the others; nothing, if the stream fails."""
-        raws: list[bytes] = []
-        taken: list[Command[Any]] = []
-        for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            if len(raw) <= COMMAND_BYTES_MAX and not self._port.is_draining:
-                raws.append(raw)
-                taken.append(command)
-                continue
-            if stream.speak_for(command.client) is None:
-                return b"", ()
-            self._turn_down(command.client, command.seq, len(raw))
-        return b"".join(raws), taken
+        """Reject oversized commands, or all commands while draining.
 
-    def _turn_down(self, client: ClientId, seq: int, size: int) -> None:
+        Returns:
+            The encoded and decoded remaining commands. Both are empty if the stream was closed.
+        """
+        encoded_requests: list[bytes] = []
+        accepted: list[Command[Any]] = []
+        for encoded, command in zip(split_run(body, len(commands)), commands, strict=True):
+            if len(encoded) <= COMMAND_BYTES_MAX and not self._port.is_draining:
+                encoded_requests.append(encoded)
+                accepted.append(command)
+                continue
+            if stream.attach_session(command.client) is None:
+                return b"", ()
+            self._reject(command.client, command.seq, len(encoded))
+        return b"".join(encoded_requests), accepted
+
+    def _reject(self, client: ClientId, seq: int, size: int) -> None:
         reply: Reply
         if size > COMMAND_BYTES_MAX:
-            reply = Refused(client, seq, "invalid", f"a request of {size} bytes; {COMMAND_BYTES_MAX} are allowed")
+            reply = RequestRejected(
+                client, seq, "invalid", f"request is too large: {size} bytes (limit {COMMAND_BYTES_MAX})"
+            )
         else:
-            reply = self._stopping(client, seq)
+            reply = self._make_draining_reply(client, seq)
         self._port.reply(client, reply)
 
-    def _stopping(self, client: int, seq: int) -> Reply:
-        return NoLeader(ClientId(client), seq, RETRY_AFTER_MS, self._port.why_draining)
+    def _make_draining_reply(self, client: int, seq: int) -> Reply:
+        return NoLeader(ClientId(client), seq, RETRY_AFTER_MS, self._port.draining_reason)

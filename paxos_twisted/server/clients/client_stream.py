@@ -1,244 +1,255 @@
-"""A client's connection: what it has asked, and how its answers leave."""
+"""Per-connection client state: sessions, pending requests, replies and flow control."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos_twisted.common.limits import (
-    CLIENT_ANSWERS_BYTES_MAX,
     CLIENT_BUFFER_BYTES_MAX,
-    FEED_BUFFER_BYTES,
+    CLIENT_READ_REPLY_BYTES_MAX,
     SESSIONS_PER_CONNECTION_MAX,
+    SUBSCRIPTION_BUFFER_BYTES,
 )
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import (
-    Answer,
-    AnswerBundle,
-    Follow,
     NoLeader,
+    OpReply,
     ProtocolError,
-    Refused,
     Reply,
-    Unfollow,
+    ReplyBatch,
+    RequestRejected,
+    Subscribe,
+    Unsubscribe,
 )
 from paxos_twisted.protocol.frames import FrameError
 from paxos_twisted.protocol.handshake import ClientHello
 from paxos_twisted.server.framing import FrameConnection
-from paxos_twisted.statemachine.users import user_of
+from paxos_twisted.statemachine.users import extract_user_id
 
 if TYPE_CHECKING:
     from paxos_twisted.server.clients.port import ClientPort
 
 RETRY_AFTER_MS: Final = 10
-"""What a client is told to wait when nobody leads: about as long as an election takes."""
+"""Retry delay suggested to clients when there is no leader. It is about the duration of an election."""
 
 
-class Arrival:
-    """When requests for an operation came. All those of one turn share it, so that they are counted together."""
+class ArrivalInfo:
+    """The operation name and arrival time of a request, shared within a turn to batch metric updates."""
 
-    __slots__ = ("done", "is_reread", "operation", "time")
+    __slots__ = ("completed_count", "is_read", "operation", "received_at")
 
-    def __init__(self, operation: str, time: float, *, is_reread: bool = False) -> None:
+    def __init__(self, operation: str, received_at: float, *, is_read: bool = False) -> None:
         self.operation = operation
-        self.time = time
-        self.is_reread = is_reread
-        """They only read, and nobody keeps their outcome."""
-        self.done = 0
-        """How many of them `ClientPort.answer` has answered and not yet counted."""
+        self.received_at = received_at
+        self.is_read = is_read
+        """Whether the requests are read-only, so that their results are not cached and a retry executes again."""
+        self.completed_count = 0
+        """Number of successful replies that have not been added to the metrics yet."""
 
 
-class Caller:
-    """A client session, as this node knows it."""
+class ConnectedSession:
+    """A client session that is connected to this node."""
 
-    __slots__ = ("open", "stream")
+    __slots__ = ("pending", "stream")
 
     def __init__(self, stream: "ClientStream") -> None:
         self.stream = stream
-        """Where it last sent a request."""
-        self.open: dict[int, Arrival] = {}
-        """Its requests without a reply, by seq."""
+        """The connection that carried the session's latest request."""
+        self.pending: dict[int, ArrivalInfo] = {}
+        """The requests that await a reply, by sequence number."""
 
 
 class ClientStream:
-    """The role of a connection of a client, or of a program that speaks for many clients."""
+    """Frame handler for a client connection, which can multiplex many sessions."""
 
-    def __init__(self, port: "ClientPort", connection: FrameConnection, hello: ClientHello, user: int) -> None:
+    def __init__(self, port: "ClientPort", connection: FrameConnection, hello: ClientHello, user_id: int) -> None:
         self.connection = connection
-        self.user = user
-        """The number of whoever has connected: it speaks for his sessions only."""
+        self.user_id = user_id
+        """The authenticated user. The connection may carry only this user's sessions."""
         self.token = hello.token
-        self.is_over = False
-        """It has broken the protocol, or is lost: what else came from it does not count."""
-        self.bundles = False
-        """It sends several requests in a frame, so it may get several answers in one."""
-        self.clients: set[int] = set()
-        """Those whose requests came over this connection."""
-        self.answers: list[Answer[Any]] = []
-        """Gathered by `ClientPort.answer`."""
-        self.unread: tuple[Iterator[bytes], float] | None = None
-        """Frames that are looked at when those before them were taken, and when they came."""
+        self.is_closed = False
+        """Whether the connection has failed or closed, in which case its remaining requests are ignored."""
+        self.accepts_batches = False
+        """Whether the client has sent a batch, and can therefore decode batched replies."""
+        self.client_ids: set[int] = set()
+        """The sessions that have sent requests on this connection."""
+        self.buffered_replies: list[OpReply[Any]] = []
+        """Replies to be sent by `flush_replies`."""
+        self.unparsed_frames: tuple[Iterator[bytes], float] | None = None
+        """Frames to parse when this connection's queue has drained, and their arrival time."""
         self._port = port
-        self._client = hello.client
-        self._is_waiting = False
+        self._client_id = hello.client
+        self._is_queued = False
         self._is_reading = True
         self._is_blocked = False
 
-    # What the connection calls
+    # FrameHandler
 
-    def on_made(self) -> None:
-        """The connection was made before it had this role."""
+    def on_connection_made(self) -> None:
+        """Do nothing, because this handler is installed on an established connection."""
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
-        """Take requests. If they have to wait behind others of this connection, it is not read any further."""
-        self._port.arrivals.on_frames(self, frames)
-        if self._is_waiting:
-            self._read_or_not()
+        """Pass requests to admission control, and stop reading if this connection has queued requests."""
+        self._port.admission.on_frames(self, frames)
+        if self._is_queued:
+            self._update_flow_control()
 
-    def on_bad_stream(self, text: str) -> None:
-        """Say so and close. What came before it counts."""
-        self._say_what_is_wrong(text)
+    def on_framing_error(self, detail: str) -> None:
+        """Report the error and close the connection. Earlier requests are still processed."""
+        self._close_with_error(detail)
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """A client that does not read its replies is not read either."""
+        """Stop reading requests while the client is not reading its replies."""
         self._is_blocked = is_blocked
-        self._read_or_not()
-        if not is_blocked and self._port.feeds is not None:
-            self._port.feeds.on_writable(self)
+        self._update_flow_control()
+        if not is_blocked and self._port.subscriptions is not None:
+            self._port.subscriptions.on_writable(self)
 
-    def on_lost(self) -> None:
-        """Requests that stand in line are dropped. Those that were taken go on; their replies go nowhere, or to where
-        the client asks again."""
-        self.is_over = True
-        self._port.forget(self)
+    def on_connection_lost(self) -> None:
+        """Drop the connection's queued requests.
 
-    # What the port calls
+        Submitted requests continue. Their replies are discarded unless the client retries on a new connection.
+        """
+        self.is_closed = True
+        self._port.remove_stream(self)
 
-    def speak_for(self, client: int) -> Caller | None:
-        """A client's replies go here from now on. None: it belongs to somebody else, or too many do, and the connection
-        is closed."""
-        if user_of(client) != self.user:
+    # Called by the client port
+
+    def attach_session(self, client: int) -> ConnectedSession | None:
+        """Route a session's replies to this connection.
+
+        Returns:
+            The session, or None if it belongs to another user or exceeds the session limit. In both cases the
+            connection is closed.
+        """
+        if extract_user_id(client) != self.user_id:
             self.fail(f"session {client} belongs to another user")
             return None
-        if client not in self.clients and len(self.clients) >= SESSIONS_PER_CONNECTION_MAX:
-            self.fail(f"a connection speaks for at most {SESSIONS_PER_CONNECTION_MAX} clients")
+        if client not in self.client_ids and len(self.client_ids) >= SESSIONS_PER_CONNECTION_MAX:
+            self.fail(f"too many sessions on one connection (limit {SESSIONS_PER_CONNECTION_MAX})")
             return None
-        self.clients.add(client)
-        callers, key = self._port.callers, client ^ self._port.mask
-        caller = callers.get(key)
-        if caller is None:
-            caller = callers[key] = Caller(self)
-        caller.stream = self
-        return caller
+        self.client_ids.add(client)
+        sessions, key = self._port.sessions, client ^ self._port.hash_mask
+        session = sessions.get(key)
+        if session is None:
+            session = sessions[key] = ConnectedSession(self)
+        session.stream = self
+        return session
 
-    def follow(self, message: Follow | Unfollow) -> None:
-        """Follow a topic, or do so no more."""
-        assert self._port.feeds is not None
-        if self._port.has_left():
-            self.is_over = True
-            self.connection.finish()  # it asks another node
+    def update_subscription(self, message: Subscribe | Unsubscribe) -> None:
+        """Subscribe to or unsubscribe from a topic."""
+        assert self._port.subscriptions is not None
+        if self._port.is_removed():
+            self.is_closed = True
+            self.connection.finish()  # The client reconnects to another node.
             return
-        if not self.may_follow(message.topic):
-            self.fail(f"you may not follow {message.topic!r}")
+        if not self.can_subscribe(message.topic):
+            self.fail(f"permission denied: cannot subscribe to {message.topic!r}")
             return
-        trouble = self._port.feeds.take(self, message)
-        if trouble is not None:
-            self.fail(trouble)
+        error = self._port.subscriptions.handle_request(self, message)
+        if error is not None:
+            self.fail(error)
 
-    def may_follow(self, topic: str) -> bool:
-        """Whether the user has the right to read it."""
+    def can_subscribe(self, topic: str) -> bool:
+        """Return whether the user has permission to subscribe to `topic`."""
         port = self._port
         try:
-            return not self.user or port.users.may(self.user, port.application.needs_to_follow(topic))
+            return not self.user_id or port.users.has_permission(
+                self.user_id, port.application.subscribe_permissions(topic)
+            )
         except Exception as error:
-            port.on_failure(error, topic)
+            port.on_application_error(error, topic)
             return False
 
-    def fail(self, text: str) -> None:
-        """Say what is wrong with what came, and close."""
-        self.is_over = True
-        self._say_what_is_wrong(text)
+    def fail(self, detail: str) -> None:
+        """Report a protocol error, close the connection and ignore its remaining requests."""
+        self.is_closed = True
+        self._close_with_error(detail)
 
-    def wait(self, is_waiting: bool) -> None:
-        """Requests of this connection stand in line (or do so no more).
+    def set_queued(self, is_queued: bool) -> None:
+        """Record whether this connection has requests in the fair queue.
 
-        It is still read, once. Most clients send nothing until they are answered, and to stop reading and begin again
-        would cost as much as a quarter of their request.
+        Reading is paused lazily, when more data arrives. Most clients send nothing until they get a reply, and pausing
+        and resuming costs about a quarter as much as a request.
         """
-        self._is_waiting = is_waiting
-        if is_waiting:
+        self._is_queued = is_queued
+        if is_queued:
             return
-        if self.unread is not None and not self.is_over:
-            unread, self.unread = self.unread, None
+        if self.unparsed_frames is not None and not self.is_closed:
+            unparsed_frames, self.unparsed_frames = self.unparsed_frames, None
             try:
-                self._port.arrivals.on_frames(self, *unread)
+                self._port.admission.on_frames(self, *unparsed_frames)
             except FrameError as error:
-                self.on_bad_stream(str(error))
-        self._read_or_not()
+                self.on_framing_error(str(error))
+        self._update_flow_control()
 
-    def send_answers(self, *, are_reads: bool = False) -> None:
-        """Send the answers that were gathered, at the end of this turn."""
-        answers, self.answers = self.answers, []
+    def flush_replies(self, *, are_reads: bool = False) -> None:
+        """Queue the buffered replies for the end of this turn, in one frame if possible."""
+        buffered_replies, self.buffered_replies = self.buffered_replies, []
         connection = self.connection
-        if self.bundles and len(answers) > 1:
-            payload = self._port.encode(AnswerBundle(tuple(answers)))
-            if connection.out_bytes + len(payload) <= CLIENT_ANSWERS_BYTES_MAX:
+        if self.accepts_batches and len(buffered_replies) > 1:
+            payload = self._port.encode(ReplyBatch(tuple(buffered_replies)))
+            if connection.pending_bytes + len(payload) <= CLIENT_READ_REPLY_BYTES_MAX:
                 connection.send(payload)
                 return
-        for answer in answers:
-            self.send(answer, is_reread=are_reads)
+        for reply in buffered_replies:
+            self.send(reply, is_read=are_reads)
 
-    def send(self, reply: Reply, *, is_reread: bool = False) -> Reply:
-        """Send one reply at the end of this turn. Returns what was sent: maybe not the answer, if it is that of a read
-        that may come again."""
+    def send(self, reply: Reply, *, is_read: bool = False) -> Reply:
+        """Queue a reply for the end of this turn.
+
+        Returns:
+            The reply that was queued. A read result is replaced by a rejection if too much output is pending.
+        """
         connection, port = self.connection, self._port
-        if connection.out_bytes > CLIENT_ANSWERS_BYTES_MAX:
-            connection.push()  # much may have gathered in this turn without any fault of the client
-            if connection.out_bytes > CLIENT_BUFFER_BYTES_MAX:
-                port.connections.count("client", "slow", f"{connection.address} does not read its answers")
+        if connection.pending_bytes > CLIENT_READ_REPLY_BYTES_MAX:
+            connection.write_pending()  # The backlog may be only this turn's output rather than a slow client.
+            if connection.pending_bytes > CLIENT_BUFFER_BYTES_MAX:
+                port.connections.record_rejection("client", "slow", f"{connection.address} is not reading its replies")
                 connection.abort()
-            elif connection.out_bytes > CLIENT_ANSWERS_BYTES_MAX and is_reread and type(reply) is Answer:
-                # It asked for much at once. A read has changed nothing: it may come again as if it had not been.
-                text = f"{connection.out_bytes} bytes of answers wait to be read"
-                reply = Refused(reply.client, reply.seq, "overloaded", text)
+            elif connection.pending_bytes > CLIENT_READ_REPLY_BYTES_MAX and is_read and type(reply) is OpReply:
+                # A read has no side effects, so the client can safely retry it.
+                detail = f"reply buffer is full ({connection.pending_bytes} bytes unread)"
+                reply = RequestRejected(reply.client, reply.seq, "overloaded", detail)
         connection.send(port.encode(reply))
         return reply
 
-    def is_used(self) -> None:
-        """Something came, or is told to who follows: others are silent for longer."""
+    def mark_active(self) -> None:
+        """Mark the connection as the most recently active in its pool."""
         connection = self.connection
-        if connection.places is not None:
-            connection.places.move_to_end(connection)
+        if connection.pool is not None:
+            connection.pool.move_to_end(connection)
 
-    # What the feeds call
+    # Subscriber
 
     @property
     def is_blocked(self) -> bool:
-        """The client does not read."""
+        """Whether the transport is applying backpressure."""
         return self._is_blocked
 
     @property
-    def room_bytes(self) -> int:
-        """How many more bytes of events may be sent in this turn."""
-        return FEED_BUFFER_BYTES - self.connection.out_bytes
+    def buffer_space_bytes(self) -> int:
+        """The number of event bytes that can still be sent in this turn."""
+        return SUBSCRIPTION_BUFFER_BYTES - self.connection.pending_bytes
 
     def send_events(self, payload: bytes) -> None:
-        """Send one frame at the end of this turn."""
-        self.is_used()
+        """Queue a frame of events for the end of this turn."""
+        self.mark_active()
         self.connection.send(payload)
 
     def on_no_leader(self) -> None:
-        """Say that this node knows no leader any more."""
-        text = f"node {self._port.local.node} knows no leader now"
-        reply = NoLeader(ClientId(self._client), 0, RETRY_AFTER_MS, text)
+        """Notify the client that this node has lost its leader."""
+        detail = f"node {self._port.local_node.node} has no leader"
+        reply = NoLeader(ClientId(self._client_id), 0, RETRY_AFTER_MS, detail)
         self.connection.send(self._port.encode(reply))
 
-    # Inside
+    # Internal helpers
 
-    def _say_what_is_wrong(self, text: str) -> None:
-        self._port.connections.count("client", "frame", f"{self.connection.address}: {text}")
-        self.connection.finish(self._port.encode(ProtocolError(text)))
+    def _close_with_error(self, detail: str) -> None:
+        self._port.connections.record_rejection("client", "frame", f"{self.connection.address}: {detail}")
+        self.connection.finish(self._port.encode(ProtocolError(detail)))
 
-    def _read_or_not(self) -> None:
-        should_read = not (self._is_waiting or self._is_blocked)
+    def _update_flow_control(self) -> None:
+        should_read = not (self._is_queued or self._is_blocked)
         if should_read is not self._is_reading:
             self._is_reading = should_read
             if should_read:

@@ -1,18 +1,18 @@
-"""Requests that wait because the driver has enough to do: whoever has asked for least is next.
+"""Fair queuing of requests that exceed the admission budget.
 
-A client that asks for much stands behind those that ask for little, whoever came first, and over however many
-connections it comes. [Demers, Keshav, Shenker, "Analysis and simulation of a fair queueing algorithm", 1989]
+Frames are served in order of virtual finish time, so light clients overtake heavy ones regardless of arrival order.
+[Demers, Keshav, Shenker, "Analysis and simulation of a fair queueing algorithm", 1989]
 
-    frames of each connection          when its next one is due
+    queued frames                       finish time of the first frame
     A: 64 lists, 64 lists, 64 lists     now + 6400
-    B: one deposit                      now + 1        <- taken next
+    B: one deposit                      now + 1        <- served next
 
-The time is that of a machine that serves all who wait at once, each at its share of the speed. So it goes on by a tenth
-of a frame's price while that machine serves ten, and whoever comes with little need not wait until each of them was
-served once. Here a frame is served at once and as a whole: that machine would often still be busy with it.
+Virtual time models an ideal server that shares its capacity equally among all active flows. With ten flows, it advances
+by a tenth of each frame's cost, so a new light client need not wait for a full round. The real queue serves whole
+frames at once, so a flow can remain active in the model after its last frame has been dequeued.
 
-All connections of a user share one share: with ten of them, the next frame of each is due ten times as late. The
-operator's count one by one, as where connections are in clear text everybody is taken for him.
+All connections of a user form one flow: with ten queued connections, each frame counts ten times its cost. Each
+operator connection is a separate flow, because without TLS every client is the operator.
 """
 
 from collections import deque
@@ -23,118 +23,119 @@ if TYPE_CHECKING:
     from paxos_twisted.server.clients.client_stream import ClientStream
 
 
-class Frame(NamedTuple):
-    """A frame that nobody has acted on."""
+class QueuedFrame(NamedTuple):
+    """A request frame that awaits admission."""
 
     payload: bytes
-    time: float
-    """When it was read."""
-    price: int
-    """What it costs, or is guessed to cost."""
+    received_at: float
+    """The time at which the frame was read."""
+    cost: int
+    """The estimated or exact cost of the frame's requests."""
 
 
-class Line:
-    """Frames by connection. A connection is read once more at most while it has some here."""
+class FairQueue:
+    """Per-connection FIFO queues, scheduled fairly across users.
+
+    A connection with queued frames is read at most once more, which bounds its queue.
+    """
 
     def __init__(self) -> None:
-        self.frames: dict[ClientStream, deque[Frame]] = {}
-        """Of each that waits, in the order in which they came."""
-        self._due: list[
-            tuple[float, int, ClientStream]
-        ] = []  # a heap: (when its next frame is due, number, connection)
-        self._now = 0.0  # grows with what is taken
-        self._users: dict[object, int] = {}  # who waits, with how many connections
-        self._busy: list[float] = []  # a heap: until when that machine serves those who do not wait any more
-        self._number = 0
-        self._served: ClientStream | None = None  # its next frame is not in the heap yet
-        self._served_due = 0.0
+        self.frames: dict[ClientStream, deque[QueuedFrame]] = {}
+        """The queued frames of each connection, in arrival order."""
+        self._heap: list[tuple[float, int, ClientStream]] = []  # (finish time, tiebreaker, connection)
+        self._virtual_time = 0.0
+        self._flow_sizes: dict[object, int] = {}  # Number of queued connections per flow.
+        self._draining_flows: list[float] = []  # Heap of finish times of flows that are active only in the model.
+        self._sequence = 0
+        self._current_stream: ClientStream | None = None  # Last popped; not in the heap until `commit_pop`.
+        self._current_finish_time = 0.0
 
-    def add(self, stream: "ClientStream", frame: Frame) -> None:
-        """A frame has come."""
+    def add(self, stream: "ClientStream", frame: QueuedFrame) -> None:
+        """Append a frame to a connection's queue."""
         frames = self.frames.get(stream)
         if frames is None:
             self.frames[stream] = deque((frame,))
-            stream.wait(True)
-            user = stream.user or stream
-            self._users[user] = self._users.get(user, 0) + 1
-            self._enter(stream, self._now, frame.price)
+            stream.set_queued(True)
+            flow = stream.user_id or stream
+            self._flow_sizes[flow] = self._flow_sizes.get(flow, 0) + 1
+            self._schedule(stream, self._virtual_time, frame.cost)
         else:
             frames.append(frame)
 
-    def put_back(self, stream: "ClientStream", frames: list[Frame]) -> None:
-        """The frame that was taken last costs more than was guessed, or too much for one turn: these are its parts."""
-        if self._served is stream and stream in self.frames:
+    def requeue(self, stream: "ClientStream", frames: list[QueuedFrame]) -> None:
+        """Replace a frame whose cost was underestimated with `frames`, at the front of its connection's queue."""
+        if self._current_stream is stream and stream in self.frames:
             self.frames[stream].extendleft(reversed(frames))
         else:
             for frame in frames:
                 self.add(stream, frame)
 
     @property
-    def next_price(self) -> int:
-        """What the next frame costs; 0 when nobody waits any more."""
-        self.settle()
-        while self._due and self._due[0][2] not in self.frames:
-            heappop(self._due)
-        return self.frames[self._due[0][2]][0].price if self._due else 0
+    def next_cost(self) -> int:
+        """The cost of the next frame, or 0 if the queue is empty."""
+        self.commit_pop()
+        while self._heap and self._heap[0][2] not in self.frames:
+            heappop(self._heap)
+        return self.frames[self._heap[0][2]][0].cost if self._heap else 0
 
-    def let_pass(self, price_max: int) -> None:
-        """If the next frame costs more than this, those that do not go before it."""
-        if self.next_price > price_max:
-            first, frames = self._due[0][0] - 1, self.frames
-            self._due = [
-                (first if frames[stream][0].price <= price_max else due, number, stream)
-                for due, number, stream in self._due
+    def prioritize_cheap(self, cost_max: int) -> None:
+        """Move connections whose next frame costs at most `cost_max` ahead of an expensive frame at the front."""
+        if self.next_cost > cost_max:
+            front_time, frames = self._heap[0][0] - 1, self.frames
+            self._heap = [
+                (front_time if frames[stream][0].cost <= cost_max else finish_time, sequence, stream)
+                for finish_time, sequence, stream in self._heap
                 if stream in frames
             ]
-            heapify(self._due)
+            heapify(self._heap)
 
-    def take(self) -> "tuple[ClientStream, Frame] | None":
-        """The next frame; None when nobody waits any more."""
-        if not self.next_price:
+    def pop(self) -> "tuple[ClientStream, QueuedFrame] | None":
+        """Remove and return the next frame with its connection, or None if the queue is empty."""
+        if not self.next_cost:
             return None
-        self._served_due, _, stream = heappop(self._due)
-        self._served = stream
+        self._current_finish_time, _, stream = heappop(self._heap)
+        self._current_stream = stream
         frame = self.frames[stream].popleft()
-        self._now += frame.price / (len(self._users) + len(self._busy))
-        while self._busy and self._busy[0] <= self._now:
-            heappop(self._busy)
+        self._virtual_time += frame.cost / (len(self._flow_sizes) + len(self._draining_flows))
+        while self._draining_flows and self._draining_flows[0] <= self._virtual_time:
+            heappop(self._draining_flows)
         return stream, frame
 
-    def settle(self) -> None:
-        """Nothing of what was taken is put back any more."""
-        served, self._served = self._served, None
-        if served is None or served not in self.frames:
+    def commit_pop(self) -> None:
+        """Reschedule the connection of the last popped frame, which can then no longer be requeued."""
+        stream, self._current_stream = self._current_stream, None
+        if stream is None or stream not in self.frames:
             return
-        if self.frames[served]:
-            self._enter(served, max(self._served_due, self._now), self.frames[served][0].price)
+        if self.frames[stream]:
+            self._schedule(stream, max(self._current_finish_time, self._virtual_time), self.frames[stream][0].cost)
         else:
-            del self.frames[served]
-            served.wait(False)
-            is_last = self._leave(served)
+            del self.frames[stream]
+            stream.set_queued(False)
+            is_last = self._leave_flow(stream)
             if self.frames:
                 if is_last:
-                    heappush(self._busy, self._served_due)
+                    heappush(self._draining_flows, self._current_finish_time)
             else:
-                self._busy.clear()  # no machine has anything to do
+                self._draining_flows.clear()  # The queue is idle, so reset the model.
 
-    def forget(self, stream: "ClientStream") -> None:
-        """A connection has ended."""
+    def remove_stream(self, stream: "ClientStream") -> None:
+        """Drop all frames of a closed connection."""
         if self.frames.pop(stream, None) is None:
             return
-        self._leave(stream)
-        if len(self._due) > 2 * len(self.frames) + 16:
-            self._due = [entry for entry in self._due if entry[2] in self.frames]
-            heapify(self._due)
+        self._leave_flow(stream)
+        if len(self._heap) > 2 * len(self.frames) + 16:
+            self._heap = [entry for entry in self._heap if entry[2] in self.frames]
+            heapify(self._heap)
 
-    def _enter(self, stream: "ClientStream", since: float, price: int) -> None:
-        self._number += 1
-        heappush(self._due, (since + price * self._users[stream.user or stream], self._number, stream))
+    def _schedule(self, stream: "ClientStream", start_time: float, cost: int) -> None:
+        self._sequence += 1
+        heappush(self._heap, (start_time + cost * self._flow_sizes[stream.user_id or stream], self._sequence, stream))
 
-    def _leave(self, stream: "ClientStream") -> bool:
-        """A connection does not wait any more. Whether it was the last one of its user."""
-        user = stream.user or stream
-        self._users[user] -= 1
-        if self._users[user]:
+    def _leave_flow(self, stream: "ClientStream") -> bool:
+        """Remove a connection from its flow, and return whether the flow is now empty."""
+        flow = stream.user_id or stream
+        self._flow_sizes[flow] -= 1
+        if self._flow_sizes[flow]:
             return False
-        del self._users[user]
+        del self._flow_sizes[flow]
         return True

@@ -1,21 +1,22 @@
-"""Answers that leave later: a node may be told to let bidders wait for their acknowledgement.
+"""Artificial reply latency for `--reply-delay`.
 
-The command is decided and applied at once; only its answer waits, in a queue with one timer. Nothing else does.
+Commands are decided and applied as usual. Only their replies wait, in a FIFO queue with a single timer.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from paxos_twisted.common.limits import ANSWERS_DELAYED_MAX
+from paxos_twisted.common.limits import DELAYED_REPLIES_MAX
 from paxos_twisted.transport.interfaces import Clock
 
 
-class AnswerDelay:
-    """Holds answers to some operations back for the same time each.
+class ReplyDelay:
+    """Queue that delays replies to selected operations by a fixed time.
 
     Args:
-        seconds: how long, above 0.
-        operations: names of the operations whose answers wait.
+        clock: The clock for the timer.
+        seconds: The delay, which must be positive.
+        operations: The names of the operations whose replies are delayed.
     """
 
     def __init__(self, clock: Clock, seconds: float, operations: Iterable[str]) -> None:
@@ -23,31 +24,31 @@ class AnswerDelay:
         self.seconds = seconds
         self.operations = frozenset(operations)
         self._clock = clock
-        self._waiting: deque[tuple[float, Callable[[], None]]] = deque()  # (when, send), in the order of their times
+        self._pending: deque[tuple[float, Callable[[], None]]] = deque()  # (due time, send function)
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._pending)
 
     @property
     def is_full(self) -> bool:
-        """Further answers leave at once."""
-        return len(self._waiting) >= ANSWERS_DELAYED_MAX
+        """Whether the queue is at capacity, in which case callers should reply immediately."""
+        return len(self._pending) >= DELAYED_REPLIES_MAX
 
     def put(self, send: Callable[[], None]) -> None:
         """Call `send` after the delay."""
-        self._waiting.append((self._clock.seconds() + self.seconds, send))
-        if len(self._waiting) == 1:
+        self._pending.append((self._clock.seconds() + self.seconds, send))
+        if len(self._pending) == 1:
             self._clock.callLater(self.seconds, self._send_due)
 
     def flush(self) -> None:
-        """Send everything now: the node stops."""
-        while self._waiting:
-            self._waiting.popleft()[1]()
+        """Send all delayed replies immediately."""
+        while self._pending:
+            self._pending.popleft()[1]()
 
     def _send_due(self) -> None:
         now = self._clock.seconds()
-        waiting = self._waiting
-        while waiting and waiting[0][0] <= now:
-            waiting.popleft()[1]()
-        if waiting:
-            self._clock.callLater(max(waiting[0][0] - now, 0), self._send_due)
+        pending = self._pending
+        while pending and pending[0][0] <= now:
+            pending.popleft()[1]()
+        if pending:
+            self._clock.callLater(max(pending[0][0] - now, 0), self._send_due)

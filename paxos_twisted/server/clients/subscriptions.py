@@ -1,242 +1,251 @@
-"""Feeds: clients follow topics of the application, and every event reaches each of them once and in order.
+"""Topic subscriptions, which deliver each application event to each subscriber once and in order.
 
-A follower is nothing but a position in a topic. Its events are read from the applied state when its connection takes
-them, so nothing is queued for it, however slow it is, and a follower that goes on elsewhere says from which position.
-What was forgotten in the state meanwhile shows as a gap in the positions.
+A subscription is only a cursor into a topic. Events are read from the applied state when the connection is writable, so
+a slow subscriber needs no queue and can resume from its position on another node. Events that the application has
+discarded in the meantime appear as a gap in the positions.
 
-    applied ──> topics that have grown ──> their followers are due ──> one or more Events each, as the connection takes
-                                                 │            ^
-                                                 └── blocked ─┘ when it has been read
+    commands applied ──> dirty topics ──> ready subscriptions ──> event frames
+                                              │            ^
+                                              └── blocked ─┘ when the connection drains
 """
 
 from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, Final, Protocol
 
-from paxos_twisted.common.limits import FEED_EVENTS_PER_FRAME_MAX, FEEDS_PER_CONNECTION_MAX
+from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.protocol.client import Events, Follow, Unfollow
-from paxos_twisted.protocol.command import Command, Refusal, Series
+from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
+from paxos_twisted.protocol.command import Command, OpBatch, Rejection
 from paxos_twisted.statemachine.application import Application
 
-FRAMES_AT_ONCE: Final = 16
-"""Different frames that are made in one turn, roughly: each may hold a hundred long events. The others follow in the
-next turns, and whoever waits for something else comes in between."""
+FRAMES_PER_TURN_MAX: Final = 16
+"""Approximate maximum number of distinct frames to encode per turn, so that other work is not starved."""
 
-FOLLOWERS_AT_ONCE: Final = 512
-"""The same of followers, who may get the same frame: to hand it to so many takes a few milliseconds."""
-
-
-class FeedMetrics(Protocol):
-    """Where feeds count."""
-
-    feed_followers: int
-    feed_events: int
+SUBSCRIPTIONS_PER_TURN_MAX: Final = 512
+"""Approximate maximum number of subscriptions to serve per turn. Serving this many takes a few milliseconds."""
 
 
-class Reader(Protocol):
-    """A connection whose client follows topics."""
+class SubscriptionMetrics(Protocol):
+    """The metrics that the subscription manager updates."""
+
+    subscriptions: int
+    subscription_events: int
+
+
+class Subscriber(Protocol):
+    """A client connection that can receive events."""
 
     @property
     def is_blocked(self) -> bool:
-        """The client does not read; `Feeds.on_writable` follows when it does again."""
+        """Whether the connection is backpressured. It calls `SubscriptionManager.on_writable` when it drains."""
         ...
 
     @property
-    def room_bytes(self) -> int:
-        """How many more bytes of events may be sent in this turn; 0 or less: none."""
+    def buffer_space_bytes(self) -> int:
+        """The number of event bytes that can still be sent in this turn. It may be negative."""
         ...
 
     def send_events(self, payload: bytes) -> None:
-        """Send one frame at the end of this turn. Never raises."""
+        """Queue a frame for the end of this turn. This must not raise."""
         ...
 
     def on_no_leader(self) -> None:
-        """The node knows no leader any more: the client had better look for one elsewhere."""
+        """Notify the client that this node has lost its leader, so that it can fail over."""
         ...
 
 
-class Follower:
-    """A position of one reader in one topic."""
+class Subscription:
+    """A subscriber's cursor into one topic."""
 
-    __slots__ = ("is_asked", "position", "reader", "topic")
+    __slots__ = ("needs_ack", "position", "subscriber", "topic")
 
-    def __init__(self, reader: Reader, topic: str, position: int) -> None:
-        self.reader = reader
+    def __init__(self, subscriber: Subscriber, topic: str, position: int) -> None:
+        self.subscriber = subscriber
         self.topic = topic
         self.position = position
-        """Of the next event that the reader has not got; negative: counted from the end, and nothing was sent yet."""
-        self.is_asked = True
-        """The reader waits for an answer, be it empty."""
+        """Position of the next event to send. A negative initial value is relative to the end of the topic."""
+        self.needs_ack = True
+        """Whether a frame must be sent to acknowledge the subscription, even if there are no events."""
 
 
-class Feeds:
-    """All followers at one node. Implements the driver's `Feeds`.
+class SubscriptionManager:
+    """The subscriptions on one node.
 
     Args:
-        encode: encodes one frame.
-        soon: asks for the end of this turn, and so for `push`.
-        leader: the node's known leader, or NO_NODE.
+        application: The source of events.
+        encode: Encodes a frame payload.
+        schedule_flush: Requests an end-of-turn flush, in which events are delivered.
+        leader: Returns the known leader, or `NO_NODE`.
+        metrics: The metrics to update.
     """
 
     def __init__(
         self,
         application: Application,
         encode: Callable[[Any], bytes],
-        soon: Callable[[], None],
+        schedule_flush: Callable[[], None],
         leader: Callable[[], NodeId],
-        metrics: FeedMetrics,
+        metrics: SubscriptionMetrics,
     ) -> None:
         self._application = application
         self._encode = encode
-        self._soon = soon
+        self._schedule_flush = schedule_flush
         self._leader = leader
         self._metrics = metrics
-        self._topics: dict[str, dict[Follower, None]] = {}
-        self.readers: dict[Reader, dict[str, Follower]] = {}
-        """Who follows which topics."""
-        self._grown: dict[str, None] = {}  # topics with new events
-        self._due: dict[Follower, None] = {}  # followers that may have something to get, in a fair order
-        self._blocked: dict[Follower, None] = {}  # … and whose connections take nothing now
+        self._topics: dict[str, dict[Subscription, None]] = {}
+        self.subscribers: dict[Subscriber, dict[str, Subscription]] = {}
+        """Each subscriber's subscriptions, by topic."""
+        self._dirty_topics: dict[str, None] = {}  # Topics with new events.
+        self._ready: dict[Subscription, None] = {}  # Subscriptions that may have events, in FIFO order.
+        self._blocked: dict[Subscription, None] = {}  # Subscriptions that wait for their connection to drain.
         self._has_leader = True
 
-    # From connections
+    # Called by connections
 
-    def take(self, reader: Reader, message: Follow | Unfollow) -> str | None:
-        """Take a client's wish. Returns what is wrong with it, or None."""
-        follows = self.readers.setdefault(reader, {})
-        follower = follows.get(message.topic)
-        if isinstance(message, Unfollow):
-            if follower is not None:
-                self._drop(follower)
-        elif follower is not None:
-            follower.position, follower.is_asked = message.start, True
-            self._due[follower] = None
-        elif len(follows) >= FEEDS_PER_CONNECTION_MAX:
-            return f"a connection follows at most {FEEDS_PER_CONNECTION_MAX} topics"
+    def handle_request(self, subscriber: Subscriber, message: Subscribe | Unsubscribe) -> str | None:
+        """Add, reposition or remove a subscription, and return an error message or None."""
+        subscriptions = self.subscribers.setdefault(subscriber, {})
+        subscription = subscriptions.get(message.topic)
+        if isinstance(message, Unsubscribe):
+            if subscription is not None:
+                self._drop(subscription)
+        elif subscription is not None:
+            subscription.position, subscription.needs_ack = message.start, True
+            self._ready[subscription] = None
+        elif len(subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
+            return f"too many subscriptions on one connection (limit {SUBSCRIPTIONS_PER_CONNECTION_MAX})"
         else:
-            follower = Follower(reader, message.topic, message.start)
-            follows[message.topic] = follower
-            self._topics.setdefault(message.topic, {})[follower] = None
-            self._due[follower] = None
-            self._metrics.feed_followers += 1
-        self._soon()
+            subscription = Subscription(subscriber, message.topic, message.start)
+            subscriptions[message.topic] = subscription
+            self._topics.setdefault(message.topic, {})[subscription] = None
+            self._ready[subscription] = None
+            self._metrics.subscriptions += 1
+        self._schedule_flush()
         return None
 
-    def on_writable(self, reader: Reader) -> None:
-        """A connection takes bytes again."""
-        for follower in self.readers.get(reader, {}).values():
-            if follower in self._blocked:
-                del self._blocked[follower]
-                self._due[follower] = None
-                self._soon()
+    def on_writable(self, subscriber: Subscriber) -> None:
+        """Resume the blocked subscriptions of a connection that has drained."""
+        for subscription in self.subscribers.get(subscriber, {}).values():
+            if subscription in self._blocked:
+                del self._blocked[subscription]
+                self._ready[subscription] = None
+                self._schedule_flush()
 
-    def forget(self, reader: Reader) -> None:
-        """A connection has ended."""
-        for follower in list(self.readers.get(reader, {}).values()):
-            self._drop(follower)
-        self.readers.pop(reader, None)
+    def remove_subscriber(self, subscriber: Subscriber) -> None:
+        """Remove all subscriptions of a closed connection."""
+        for subscription in list(self.subscribers.get(subscriber, {}).values()):
+            self._drop(subscription)
+        self.subscribers.pop(subscriber, None)
 
-    # From the driver
+    # Called by the driver
 
     @property
-    def is_followed(self) -> bool:
-        """Somebody follows something."""
+    def has_subscribers(self) -> bool:
+        """Whether any subscription exists."""
         return bool(self._topics)
 
-    def on_applied(self, commands: Sequence[Command[Any] | Series[Any] | None], results: Sequence[Any]) -> None:
-        """Note which topics have grown; all of them, if the application raises instead of saying it."""
-        feeds_of, topics, grown = self._application.feeds_of, self._topics, self._grown
+    def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+        """Mark the topics affected by applied commands as dirty, or all topics if the application raises."""
+        affected_topics, topics, dirty_topics = self._application.affected_topics, self._topics, self._dirty_topics
         try:
             for command, result in zip(commands, results, strict=True):
-                if command is not None and type(command) is not Series and type(result) is not Refusal:
-                    for topic in feeds_of(command.op, result):
+                if command is not None and type(command) is not OpBatch and type(result) is not Rejection:
+                    for topic in affected_topics(command.op, result):
                         if topic in topics:
-                            grown[topic] = None
+                            dirty_topics[topic] = None
         except Exception:
             self.on_installed()
             raise
 
     def on_installed(self) -> None:
-        """Anything may have grown."""
-        self._grown.update(dict.fromkeys(self._topics))
+        """Mark all topics as dirty, as is necessary after a snapshot is installed."""
+        self._dirty_topics.update(dict.fromkeys(self._topics))
 
     def push(self) -> None:
-        """Send every follower what its connection takes now. If the application raises, the others get theirs first."""
-        self._watch_leader()
-        for topic in self._grown:
-            self._due.update(self._topics.get(topic, {}))
-        self._grown.clear()
-        if not self._due:
+        """Deliver pending events within the per-turn limits.
+
+        An exception from the application is re-raised after the other subscriptions have been served.
+        """
+        self._check_leader()
+        for topic in self._dirty_topics:
+            self._ready.update(self._topics.get(topic, {}))
+        self._dirty_topics.clear()
+        if not self._ready:
             return
-        frames: dict[tuple[str, int], tuple[int, int, bytes]] = {}  # followers at the same position share a frame
-        trouble: Exception | None = None
-        served = 0
-        for first in list(islice(self._due, FOLLOWERS_AT_ONCE)):
-            for follower in list(self.readers[first.reader].values()):  # together they need one system call
-                if follower not in self._due:
+        # Subscriptions at the same position share a frame.
+        frame_cache: dict[tuple[str, int], tuple[int, int, bytes]] = {}
+        last_error: Exception | None = None
+        served_count = 0
+        for next_ready in list(islice(self._ready, SUBSCRIPTIONS_PER_TURN_MAX)):
+            # Serve them together to share one system call.
+            for subscription in list(self.subscribers[next_ready.subscriber].values()):
+                if subscription not in self._ready:
                     continue
-                if len(frames) >= FRAMES_AT_ONCE and (follower.topic, follower.position) not in frames:
+                if (
+                    len(frame_cache) >= FRAMES_PER_TURN_MAX
+                    and (subscription.topic, subscription.position) not in frame_cache
+                ):
                     continue
-                del self._due[follower]
-                served += 1
+                del self._ready[subscription]
+                served_count += 1
                 try:
-                    self._serve(follower, frames)
+                    self._serve(subscription, frame_cache)
                 except Exception as error:
-                    trouble = error
-            if served >= FOLLOWERS_AT_ONCE:
+                    last_error = error
+            if served_count >= SUBSCRIPTIONS_PER_TURN_MAX:
                 break
-        if self._due:
-            self._soon()
-        if trouble is not None:
-            raise trouble
+        if self._ready:
+            self._schedule_flush()
+        if last_error is not None:
+            raise last_error
 
-    # Inside
+    # Internal helpers
 
-    def _serve(self, follower: Follower, frames: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
-        """Send up to one buffer of events; the rest is due in the next turn, or once the client has read."""
-        reader = follower.reader
+    def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
+        """Send events until the subscription is caught up or the connection's buffer is full."""
+        subscriber = subscription.subscriber
         while True:
-            if reader.is_blocked:
-                self._blocked[follower] = None
+            if subscriber.is_blocked:
+                self._blocked[subscription] = None
                 return
-            if reader.room_bytes <= 0:
-                self._due[follower] = None
+            if subscriber.buffer_space_bytes <= 0:
+                self._ready[subscription] = None
                 return
-            key = follower.topic, follower.position
-            found = frames.get(key)
-            if found is None:
-                found = frames[key] = self._frame(*key)
-            first, count, frame = found
-            if not count and not follower.is_asked:
+            key = subscription.topic, subscription.position
+            cached = frame_cache.get(key)
+            if cached is None:
+                cached = frame_cache[key] = self._build_frame(*key)
+            first_position, count, frame = cached
+            if not count and not subscription.needs_ack:
                 return
-            reader.send_events(frame)
-            follower.position, follower.is_asked = first + count, False
-            self._metrics.feed_events += count
-            if count < FEED_EVENTS_PER_FRAME_MAX:
+            subscriber.send_events(frame)
+            subscription.position, subscription.needs_ack = first_position + count, False
+            self._metrics.subscription_events += count
+            if count < EVENTS_PER_FRAME_MAX:
                 return
 
-    def _frame(self, topic: str, position: int) -> tuple[int, int, bytes]:
-        first, events = self._application.read_feed(topic, position, FEED_EVENTS_PER_FRAME_MAX)
-        kept, _ = self._application.read_feed(topic, 0, 0)
-        return first, len(events), self._encode(Events(topic, first, kept, tuple(events)))
+    def _build_frame(self, topic: str, position: int) -> tuple[int, int, bytes]:
+        first_position, events = self._application.read_events(topic, position, EVENTS_PER_FRAME_MAX)
+        oldest_retained, _ = self._application.read_events(topic, 0, 0)
+        return first_position, len(events), self._encode(Events(topic, first_position, oldest_retained, tuple(events)))
 
-    def _drop(self, follower: Follower) -> None:
-        del self.readers[follower.reader][follower.topic]
-        followers = self._topics[follower.topic]
-        del followers[follower]
-        if not followers:
-            del self._topics[follower.topic]
-        self._due.pop(follower, None)
-        self._blocked.pop(follower, None)
-        self._metrics.feed_followers -= 1
+    def _drop(self, subscription: Subscription) -> None:
+        del self.subscribers[subscription.subscriber][subscription.topic]
+        subscriptions = self._topics[subscription.topic]
+        del subscriptions[subscription]
+        if not subscriptions:
+            del self._topics[subscription.topic]
+        self._ready.pop(subscription, None)
+        self._blocked.pop(subscription, None)
+        self._metrics.subscriptions -= 1
 
-    def _watch_leader(self) -> None:
-        """Followers ask for nothing that would tell them that this node is cut off, so they are told."""
+    def _check_leader(self) -> None:
+        """Notify subscribers when the leader is lost. They send no requests, so they cannot detect a partition."""
         has_leader = self._leader() != NO_NODE
         if has_leader is not self._has_leader:
             self._has_leader = has_leader
             if not has_leader:
-                for reader, follows in self.readers.items():
-                    if follows:
-                        reader.on_no_leader()
+                for subscriber, subscriptions in self.subscribers.items():
+                    if subscriptions:
+                        subscriber.on_no_leader()

@@ -1,42 +1,42 @@
-"""Messages that the fault layer lets wait."""
+"""Timer queue for messages that fault injection delays."""
 
 import heapq
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from paxos_twisted.common.limits import FAULT_MESSAGES_HELD_MAX
+from paxos_twisted.common.limits import FAULT_DELAYED_MESSAGES_MAX
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 Item = TypeVar("Item")
 
 
-class HeldMessages(Generic[Item]):
-    """Hands each message to `release` when it is due; those due in the same millisecond in the order of sending."""
+class DelayQueue(Generic[Item]):
+    """Queue that passes each item to `release` when it is due. Items with equal due times keep their order."""
 
     def __init__(self, clock: Clock, release: Callable[[Item], None]) -> None:
         self._clock = clock
         self._release = release
         self._heap: list[tuple[int, int, Item]] = []
-        self._number = 0
+        self._sequence = 0
         self._timer: DelayedCall | None = None
 
     def now_ms(self) -> int:
-        """The clock that `hold` means, in milliseconds."""
+        """Return the current time in milliseconds, on the clock that `schedule` uses."""
         return int(self._clock.seconds() * 1000)
 
-    def hold(self, due_ms: int, item: Item) -> bool:
-        """Keep a message until `due_ms`. False: too many are waiting already, it is not kept."""
-        if len(self._heap) >= FAULT_MESSAGES_HELD_MAX:
+    def schedule(self, due_ms: int, item: Item) -> bool:
+        """Schedule an item for `due_ms`, or drop it and return False if the queue is full."""
+        if len(self._heap) >= FAULT_DELAYED_MESSAGES_MAX:
             return False
-        self._number += 1
-        entry = (due_ms, self._number, item)
+        self._sequence += 1
+        entry = (due_ms, self._sequence, item)
         heapq.heappush(self._heap, entry)
         if self._heap[0] is entry:
             self._set_timer()
         return True
 
     def release_due(self) -> None:
-        """Release what is due. To be called also before a message passes that is not held."""
+        """Release all due items. Call this before sending an undelayed message, to preserve ordering."""
         if not self._heap:
             return
         now = self.now_ms()
@@ -45,13 +45,13 @@ class HeldMessages(Generic[Item]):
         self._set_timer()
 
     def release_all(self) -> None:
-        """Release everything: the faults have been taken out."""
+        """Release all items immediately."""
         while self._heap:
             self._release(heapq.heappop(self._heap)[2])
         self._set_timer()
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Discard all items."""
         self._heap.clear()
         self._set_timer()
 

@@ -1,16 +1,16 @@
-"""The one message-fault layer: loss, delay, duplication, reordering, partitions, drawn from a seed.
+"""Seeded message fault injection: loss, delay, duplication, reordering and partitions.
 
-It sits above the transport and decides what becomes of a message; it knows neither sockets nor clocks. The simulator
-and the live node (on request, through the authenticated admin call) use the same code.
+The fault layer sits above the transport and performs no I/O. It is shared by the simulator and by live nodes, where it
+is enabled through the admin API.
 
-A rule names a direction, which messages it is for, and what happens to them:
+A rule consists of a direction, an optional message filter and one or more faults:
 
-    1->2 loss=0.2                      one message in five from node 1 to node 2 is lost
-    *->* delay=20ms jitter=5ms         every message takes 20 to 25 ms
-    1<->* partition                    node 1 is cut off, in both directions
-    3->1 kinds=Learn,Accept pause=2s   these two kinds are held for two seconds, others pass
+    1->2 loss=0.2                      drop 20% of the messages from node 1 to node 2
+    *->* delay=20ms jitter=5ms         delay every message by 20 to 25 ms
+    1<->* partition                    isolate node 1 in both directions
+    3->1 kinds=Learn,Accept pause=2s   hold these two message types for two seconds
 
-Rules add up: a message is delivered if no rule drops it, after the sum of all delays.
+Rules are cumulative. A message that no rule drops is delivered after the sum of all delays.
 """
 
 import random
@@ -24,184 +24,203 @@ from msgspec import Meta
 from paxos_twisted.common.limits import FAULT_RULES_MAX, NODE_ID_MAX
 from paxos_twisted.common.types import NodeId
 
-Place = Annotated[NodeId, Meta(ge=1, le=NODE_ID_MAX)] | Literal["*"]
+NodeSelector = Annotated[NodeId, Meta(ge=1, le=NODE_ID_MAX)] | Literal["*"]
 Probability = Annotated[float, Meta(ge=0.0, le=1.0)]
 Milliseconds = Annotated[int, Meta(ge=0, le=3_600_000)]
 
-NORMAL: Final = (0,)
-"""Plan of a message that nothing happens to: one copy, at once."""
+IMMEDIATE: Final = (0,)
+"""Delivery plan for an unaffected message: one copy, with no delay."""
 
 DROPPED: Final = ()
-"""Plan of a message that never arrives."""
+"""Delivery plan for a dropped message."""
 
 
 class FaultError(ValueError):
-    """The rules are not understood or make no sense. The text says which one and why."""
+    """A fault rule is malformed or invalid for this cluster."""
 
 
-class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What happens to the messages of one direction. Probabilities are of one message, times in milliseconds."""
+class FaultRule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The faults to inject into messages from `src` to `dst`. Probabilities apply per message."""
 
-    src: Place = "*"
-    dst: Place = "*"
+    src: NodeSelector = "*"
+    dst: NodeSelector = "*"
     both: bool = False
-    """The rule holds for the way back as well."""
+    """Whether the rule also applies in the reverse direction."""
     kinds: tuple[str, ...] = ()
-    """Names of message types, e.g. "Accept". Empty: all."""
+    """The message type names to match, such as "Accept". An empty tuple matches all types."""
     loss: Probability = 0.0
     partition: bool = False
-    """Everything is lost."""
+    """Whether to drop all matching messages."""
     delay_ms: Milliseconds = 0
     jitter_ms: Milliseconds = 0
-    """Up to this much more delay, evenly distributed. The order of messages stays."""
+    """Maximum additional delay, uniformly distributed. Jitter does not reorder messages."""
     duplicate: Probability = 0.0
     duplicate_ms: Milliseconds = 0
-    """The copy comes up to this much later."""
+    """Maximum delay of a duplicate relative to the original."""
     reorder: Probability = 0.0
     reorder_ms: Milliseconds = 50
-    """A reordered message comes this much later, and others overtake it."""
+    """Additional delay of a reordered message, during which later messages overtake it."""
     pause_ms: Milliseconds = 0
-    """Messages are held until this long after the rules were set."""
+    """Time after the rules are installed during which messages are held."""
 
     def matches(self, src: NodeId, dst: NodeId) -> bool:
-        """Whether messages from `src` to `dst` are meant."""
-        return self._is_way(src, dst) or (self.both and self._is_way(dst, src))
+        """Return whether the rule applies to messages from `src` to `dst`."""
+        return self._matches_direction(src, dst) or (self.both and self._matches_direction(dst, src))
 
-    def _is_way(self, src: NodeId, dst: NodeId) -> bool:
+    def _matches_direction(self, src: NodeId, dst: NodeId) -> bool:
         return self.src in ("*", src) and self.dst in ("*", dst)
 
-    def does_nothing(self) -> bool:
-        """A rule without any fault is a mistake of its author."""
+    def is_noop(self) -> bool:
+        """Return whether the rule specifies no fault."""
         faults = (self.loss, self.delay_ms, self.jitter_ms, self.duplicate, self.reorder, self.pause_ms)
         return not (self.partition or any(faults))
 
 
 class FaultRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What `POST /admin/fault` takes. No rules: the layer is taken out again."""
+    """The body of `POST /admin/fault`. An empty rule list disables fault injection."""
 
     seed: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
-    rules: Annotated[tuple[str | Rule, ...], Meta(max_length=FAULT_RULES_MAX)] = ()
-    """Each one in the text form or as an object."""
+    rules: Annotated[tuple[str | FaultRule, ...], Meta(max_length=FAULT_RULES_MAX)] = ()
+    """The rules, each in text form or as an object."""
 
 
 class FaultLayer:
-    """Decides the fate of messages. The same seed, rules and calls give the same fates."""
+    """Planner of message faults. It is deterministic for a given seed, rule set and call sequence."""
 
-    __slots__ = ("_fifo", "_pairs", "_random", "_set_ms", "delayed", "dropped", "duplicated", "rules")
+    __slots__ = (
+        "_installed_ms",
+        "_last_delivery_ms",
+        "_random",
+        "_rules_by_link",
+        "delayed",
+        "dropped",
+        "duplicated",
+        "rules",
+    )
 
-    def __init__(self, rules: Iterable[Rule], rng: random.Random, now_ms: int) -> None:
+    def __init__(self, rules: Iterable[FaultRule], rng: random.Random, now_ms: int) -> None:
         self.rules = tuple(rules)
         self.dropped = 0
         self.delayed = 0
         self.duplicated = 0
         self._random = rng
-        self._set_ms = now_ms
-        self._pairs: dict[tuple[NodeId, NodeId], tuple[Rule, ...]] = {}
-        # Time at which the newest message of a flow arrives: none that is not reordered may come before it.
-        self._fifo: dict[tuple[NodeId, NodeId, str], int] = {}
+        self._installed_ms = now_ms
+        self._rules_by_link: dict[tuple[NodeId, NodeId], tuple[FaultRule, ...]] = {}
+        # The latest delivery time per flow. Only reordered messages may be delivered before it.
+        self._last_delivery_ms: dict[tuple[NodeId, NodeId, str], int] = {}
 
     def plan(self, src: NodeId, dst: NodeId, message: Any, now_ms: int) -> tuple[int, ...]:
-        """Return after how many milliseconds each copy of a message arrives: (0,) normally, () if it is lost.
+        """Return the delay in milliseconds for each copy of a message, or an empty tuple to drop it.
 
-        Messages that arrive in the same millisecond must be delivered in the order in which they were sent.
+        The caller must deliver messages that are due in the same millisecond in the order they were sent.
         """
-        rules = self._rules_of(src, dst)
+        rules = self._matching_rules(src, dst)
         if not rules:
-            return NORMAL
+            return IMMEDIATE
         kind = type(message).__name__
-        chance = self._random.random
-        flow, delay, late = "", 0, 0
-        copies: list[int] = []
+        rand = self._random.random
+        flow, delay, reorder_delay = "", 0, 0
+        duplicate_lags: list[int] = []
         for rule in rules:
             if rule.kinds:
                 if kind not in rule.kinds:
                     continue
-                flow = kind  # messages of other kinds may overtake the ones that a rule singles out
-            if rule.partition or (rule.loss and chance() < rule.loss):
+                flow = kind  # Other message types may overtake the types that a rule selects.
+            if rule.partition or (rule.loss and rand() < rule.loss):
                 self.dropped += 1
                 return DROPPED
-            delay += rule.delay_ms + int(chance() * (rule.jitter_ms + 1)) if rule.jitter_ms else rule.delay_ms
+            delay += rule.delay_ms + int(rand() * (rule.jitter_ms + 1)) if rule.jitter_ms else rule.delay_ms
             if rule.pause_ms:
-                delay = max(delay, self._set_ms + rule.pause_ms - now_ms)
-            if rule.reorder and chance() < rule.reorder:
-                late += rule.reorder_ms
-            if rule.duplicate and chance() < rule.duplicate:
-                copies.append(int(chance() * (rule.duplicate_ms + 1)))
-        if late:
-            delay += late
+                delay = max(delay, self._installed_ms + rule.pause_ms - now_ms)
+            if rule.reorder and rand() < rule.reorder:
+                reorder_delay += rule.reorder_ms
+            if rule.duplicate and rand() < rule.duplicate:
+                duplicate_lags.append(int(rand() * (rule.duplicate_ms + 1)))
+        if reorder_delay:
+            delay += reorder_delay
         else:
             key = (src, dst, flow)
-            due = max(now_ms + delay, self._fifo.get(key, now_ms))
-            self._fifo[key] = due
+            due = max(now_ms + delay, self._last_delivery_ms.get(key, now_ms))
+            self._last_delivery_ms[key] = due
             delay = due - now_ms
         if delay:
             self.delayed += 1
-        if not copies:
-            return (delay,) if delay else NORMAL
-        self.duplicated += len(copies)
-        return (delay, *(delay + lag for lag in copies))
+        if not duplicate_lags:
+            return (delay,) if delay else IMMEDIATE
+        self.duplicated += len(duplicate_lags)
+        return (delay, *(delay + lag for lag in duplicate_lags))
 
-    def cuts(self, src: NodeId, dst: NodeId, message: Any) -> bool:
-        """Whether a partition keeps this message from arriving; for the receiving side of a live node.
+    def drops_inbound(self, src: NodeId, dst: NodeId, message: Any) -> bool:
+        """Return whether a partition drops this message at the receiver.
 
-        A live node plans what it sends. What it receives it only cuts, so that rules set on one node cut it off in both
-        directions, and rules set on all nodes do not hit a message twice.
+        A live node applies all faults when sending, but only partitions when receiving. Rules on a single node can thus
+        isolate it in both directions, and rules on all nodes do not affect a message twice.
         """
-        for rule in self._rules_of(src, dst):
+        for rule in self._matching_rules(src, dst):
             if rule.partition and (not rule.kinds or type(message).__name__ in rule.kinds):
                 self.dropped += 1
                 return True
         return False
 
-    def _rules_of(self, src: NodeId, dst: NodeId) -> tuple[Rule, ...]:
-        rules = self._pairs.get((src, dst))
+    def _matching_rules(self, src: NodeId, dst: NodeId) -> tuple[FaultRule, ...]:
+        rules = self._rules_by_link.get((src, dst))
         if rules is None:
             rules = tuple(rule for rule in self.rules if rule.matches(src, dst))
-            self._pairs[src, dst] = rules
+            self._rules_by_link[src, dst] = rules
         return rules
 
 
-def read_request(
-    order: Mapping[str, Any], members: Collection[NodeId], kinds: Collection[str]
-) -> tuple[int, tuple[Rule, ...]]:
-    """Return the seed and the rules of a `FaultRequest` that came as a JSON object.
+def parse_fault_request(
+    body: Mapping[str, Any], members: Collection[NodeId], kinds: Collection[str]
+) -> tuple[int, tuple[FaultRule, ...]]:
+    """Validate the JSON form of a `FaultRequest`, and return its seed and rules.
 
     Raises:
-        FaultError: with one sentence for people that says what is wrong where.
+        FaultError: The request or one of its rules is invalid.
     """
     try:
-        request = msgspec.convert(order, FaultRequest)
+        request = msgspec.convert(body, FaultRequest)
     except (msgspec.ValidationError, RecursionError) as error:
-        raise FaultError(f"the fault request is not understood: {error}") from error
-    rules = tuple(rule if isinstance(rule, Rule) else parse_rule(rule) for rule in request.rules)
+        raise FaultError(f"invalid fault request: {error}") from error
+    rules = tuple(rule if isinstance(rule, FaultRule) else parse_rule(rule) for rule in request.rules)
     check_rules(rules, members, kinds)
     return request.seed, rules
 
 
-def check_rules(rules: Sequence[Rule], members: Collection[NodeId], kinds: Collection[str]) -> None:
-    """Check that rules speak of nodes and message types that exist, and do something.
+def check_rules(rules: Sequence[FaultRule], members: Collection[NodeId], kinds: Collection[str]) -> None:
+    """Check that each rule specifies a fault and refers to existing nodes and message types.
 
     Raises:
-        FaultError: naming the first rule that does not.
+        FaultError: A rule is invalid. The message names the first such rule.
     """
     for rule in rules:
         text = format_rule(rule)
-        for place in (rule.src, rule.dst):
-            if place != "*" and place not in members:
-                raise FaultError(f"rule {text!r}: there is no node {place}; nodes are {_listed(members)}")
+        for selector in (rule.src, rule.dst):
+            if selector != "*" and selector not in members:
+                raise FaultError(f"rule {text!r}: unknown node {selector}; nodes are {_format_list(members)}")
         if rule.src == rule.dst != "*":
-            raise FaultError(f"rule {text!r}: a node sends nothing to itself")
+            raise FaultError(f"rule {text!r}: source and destination must differ")
         for kind in rule.kinds:
             if kind not in kinds:
-                raise FaultError(f"rule {text!r}: there is no message {kind!r}; messages are {_listed(kinds)}")
-        if rule.does_nothing():
-            raise FaultError(f"rule {text!r} does nothing; give it one of {', '.join(_WORDS)}")
+                raise FaultError(f"rule {text!r}: unknown message type {kind!r}; types are {_format_list(kinds)}")
+        if rule.is_noop():
+            raise FaultError(f"rule {text!r} has no effect; add one of {', '.join(_FAULT_KEYWORDS)}")
 
 
-_RULE = re.compile(r"(\*|\d{1,3})\s*(<->|->)\s*(\*|\d{1,3})((?:\s+\S+)+)\s*")
-_DURATION = re.compile(r"(\d{1,7})(ms|s)")
-_WORDS = ("partition", "loss", "delay", "jitter", "duplicate", "duplicate_by", "reorder", "reorder_by", "pause")
-_FIELDS = {
+_RULE_PATTERN = re.compile(r"(\*|\d{1,3})\s*(<->|->)\s*(\*|\d{1,3})((?:\s+\S+)+)\s*")
+_DURATION_PATTERN = re.compile(r"(\d{1,7})(ms|s)")
+_FAULT_KEYWORDS = (
+    "partition",
+    "loss",
+    "delay",
+    "jitter",
+    "duplicate",
+    "duplicate_by",
+    "reorder",
+    "reorder_by",
+    "pause",
+)
+_DURATION_FIELDS = {
     "delay": "delay_ms",
     "jitter": "jitter_ms",
     "duplicate_by": "duplicate_ms",
@@ -210,69 +229,69 @@ _FIELDS = {
 }
 
 
-def parse_rule(text: str) -> Rule:
-    """Read one rule in the text form, e.g. "1<->2 delay=20ms loss=0.1".
+def parse_rule(text: str) -> FaultRule:
+    """Parse a rule in text form, such as "1<->2 delay=20ms loss=0.1".
 
     Raises:
-        FaultError: with the word that is not understood.
+        FaultError: The rule is malformed.
     """
-    match = _RULE.fullmatch(text.strip())
+    match = _RULE_PATTERN.fullmatch(text.strip())
     if match is None:
-        raise FaultError(f"rule {text!r} is not like '1->2 loss=0.2' (nodes by id or *, -> or <->)")
-    source, arrow, target, words = match.groups()
-    fields: dict[str, Any] = {"src": _place(source), "dst": _place(target), "both": arrow == "<->"}
-    for word in words.split():
-        name, equals, value = word.partition("=")
+        raise FaultError(f"rule {text!r} is malformed; expected a form such as '1->2 loss=0.2' or '1<->* partition'")
+    source, arrow, target, tokens = match.groups()
+    fields: dict[str, Any] = {"src": _parse_selector(source), "dst": _parse_selector(target), "both": arrow == "<->"}
+    for token in tokens.split():
+        name, equals, value = token.partition("=")
         if name == "partition" and not equals:
             fields["partition"] = True
         elif name == "kinds" and value:
             fields["kinds"] = tuple(value.split(","))
-        elif name in _FIELDS:
-            fields[_FIELDS[name]] = _milliseconds(text, word, value)
+        elif name in _DURATION_FIELDS:
+            fields[_DURATION_FIELDS[name]] = _parse_milliseconds(text, token, value)
         elif name in ("loss", "duplicate", "reorder"):
-            fields[name] = _probability(text, word, value)
+            fields[name] = _parse_probability(text, token, value)
         else:
-            raise FaultError(f"rule {text!r}: {word!r} is none of kinds=, {', '.join(_WORDS)}")
+            raise FaultError(f"rule {text!r}: unknown option {token!r}; expected kinds=, {', '.join(_FAULT_KEYWORDS)}")
     try:
-        return msgspec.convert(fields, Rule)
+        return msgspec.convert(fields, FaultRule)
     except msgspec.ValidationError as error:
         raise FaultError(f"rule {text!r}: {error}") from error
 
 
-def format_rule(rule: Rule) -> str:
-    """The rule in the text form; `parse_rule` reads it back."""
-    words = [f"{rule.src}{'<->' if rule.both else '->'}{rule.dst}"]
+def format_rule(rule: FaultRule) -> str:
+    """Format a rule in the text form that `parse_rule` accepts."""
+    tokens = [f"{rule.src}{'<->' if rule.both else '->'}{rule.dst}"]
     if rule.kinds:
-        words.append("kinds=" + ",".join(rule.kinds))
+        tokens.append("kinds=" + ",".join(rule.kinds))
     if rule.partition:
-        words.append("partition")
-    words += [f"{name}={value!r}" for name in ("loss", "duplicate", "reorder") if (value := getattr(rule, name))]
-    for name, field in _FIELDS.items():
-        if (value := getattr(rule, field)) != Rule.__struct_defaults__[Rule.__struct_fields__.index(field)]:
-            words.append(f"{name}={value}ms")
-    return " ".join(words)
+        tokens.append("partition")
+    tokens += [f"{name}={value!r}" for name in ("loss", "duplicate", "reorder") if (value := getattr(rule, name))]
+    for name, field in _DURATION_FIELDS.items():
+        if (value := getattr(rule, field)) != FaultRule.__struct_defaults__[FaultRule.__struct_fields__.index(field)]:
+            tokens.append(f"{name}={value}ms")
+    return " ".join(tokens)
 
 
-def _place(text: str) -> int | str:
+def _parse_selector(text: str) -> int | str:
     return text if text == "*" else int(text)
 
 
-def _milliseconds(rule: str, word: str, value: str) -> int:
-    match = _DURATION.fullmatch(value)
+def _parse_milliseconds(rule: str, token: str, value: str) -> int:
+    match = _DURATION_PATTERN.fullmatch(value)
     if match is None:
-        raise FaultError(f"rule {rule!r}: {word!r} needs a time with a unit, like 20ms or 2s")
+        raise FaultError(f"rule {rule!r}: {token!r} needs a duration with a unit, such as 20ms or 2s")
     return int(match[1]) * (1000 if match[2] == "s" else 1)
 
 
-def _probability(rule: str, word: str, value: str) -> float:
+def _parse_probability(rule: str, token: str, value: str) -> float:
     try:
         probability = float(value)
     except ValueError:
         probability = -1.0
-    if not 0.0 <= probability <= 1.0:  # not a number is neither
-        raise FaultError(f"rule {rule!r}: {word!r} needs a probability from 0 to 1")
+    if not 0.0 <= probability <= 1.0:  # Also rejects NaN.
+        raise FaultError(f"rule {rule!r}: {token!r} needs a probability from 0 to 1")
     return probability
 
 
-def _listed(values: Collection[object]) -> str:
+def _format_list(values: Collection[object]) -> str:
     return ", ".join(str(value) for value in sorted(values, key=str))

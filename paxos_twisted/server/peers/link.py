@@ -1,18 +1,20 @@
-"""The stream that this node dials to one peer, and its life.
+"""The outbound connection to one peer, and its reconnection state machine.
 
-    phase      event                          next       besides
-    STOPPED    start                          DIALLING
-    DIALLING   connected                      GREETING   say PeerHello
-    DIALLING   no connection                  WAITING    tell REFUSED if refused after a loss
-    GREETING   PeerWelcome                    UP         tell UP
-    GREETING   Rejected, nonsense, timeout    WAITING    log it, once per change
-    GREETING   lost                           WAITING    the same
-    UP         lost                           WAITING    tell LOST
-    WAITING    timer                          DIALLING   at once after a loss, then backing off
-    any        stop                           STOPPED    tell nothing
+The transitions are:
 
-A crashed process closes its sockets, so a peer's death shows as LOST and, a moment later, REFUSED. That is why the
-first redial is immediate: no detector delay is needed to tell a dead process from a broken connection.
+    phase        event                          next phase   action
+    STOPPED      start                          DIALING
+    DIALING      connected                      HANDSHAKING  send PeerHello
+    DIALING      connection failed              WAITING      report REFUSED if refused after LOST
+    HANDSHAKING  PeerWelcome                    UP           report UP
+    HANDSHAKING  rejected, invalid, timed out   WAITING      log the error if it has changed
+    HANDSHAKING  connection lost                WAITING      log the error if it has changed
+    UP           connection lost                WAITING      report LOST
+    WAITING      timer                          DIALING      immediately after a loss, then with backoff
+    any          stop                           STOPPED
+
+The kernel closes the sockets of a crashed process, so a crash appears as LOST followed by REFUSED. The immediate first
+redial thus distinguishes a crash from a broken connection without waiting for the failure detector.
 """
 
 import random
@@ -31,20 +33,20 @@ from paxos_twisted.common.limits import (
     HANDSHAKE_BYTES_MAX,
     HANDSHAKE_TIMEOUT_S,
     PEER_BUFFER_BYTES_MAX,
-    PEER_SILENCE_S,
+    PEER_TCP_USER_TIMEOUT_S,
     REDIAL_MAX_S,
     REDIAL_MIN_S,
 )
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.protocol.handshake import Rejected
-from paxos_twisted.server.connections import Connections
-from paxos_twisted.server.framing import FrameConnection, notice_silence, round_trip_ms
-from paxos_twisted.server.handshake import GreetingError, LocalNode, read_peer_greeting
-from paxos_twisted.transport.dial import Connector, why
+from paxos_twisted.protocol.handshake import HandshakeRejected
+from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.framing import FrameConnection, round_trip_ms, set_dead_peer_timeout
+from paxos_twisted.server.handshake import HandshakeError, LocalNode, decode_peer_reply
+from paxos_twisted.transport.dial import Connector, describe_connect_failure
 from paxos_twisted.transport.interfaces import DelayedCall
-from paxos_twisted.transport.tls import EncryptedDial
-from paxos_twisted.transport.transport import Sockets
+from paxos_twisted.transport.tls import TlsClientFactory
+from paxos_twisted.transport.transport import SocketFactory
 
 EPOCH_RETRIES: Final = 7
 """Connection attempts (about a second in total) during which an epoch mismatch is treated as transient."""
@@ -52,62 +54,62 @@ EPOCH_RETRIES: Final = 7
 _log = Logger()
 
 
-class Phase(Enum):
-    """Where the stream's life stands."""
+class LinkPhase(Enum):
+    """The state of an outbound peer connection."""
 
     STOPPED = "stopped"
     WAITING = "waiting"
-    DIALLING = "dialling"
-    GREETING = "greeting"
+    DIALING = "dialing"
+    HANDSHAKING = "handshaking"
     UP = "up"
 
 
 class PeerLink:
-    """Keeps one stream to one peer, and sends on it."""
+    """An automatically reconnecting outbound connection to one peer."""
 
     def __init__(
         self,
         *,
         peer: NodeId,
         address: Address,
-        local: LocalNode,
-        sockets: Sockets,
-        connections: Connections,
+        local_node: LocalNode,
+        sockets: SocketFactory,
+        connections: ConnectionRegistry,
         rng: random.Random,
         on_link: Callable[[NodeId, LinkState], None],
-        kinds: tuple[type[Any], ...],
+        message_types: tuple[type[Any], ...],
     ) -> None:
         self.peer = peer
         self.address = address
-        self.phase = Phase.STOPPED
-        self.sent: dict[type[Any], int] = dict.fromkeys(kinds, 0)
-        """Messages by type."""
+        self.phase = LinkPhase.STOPPED
+        self.sent: dict[type[Any], int] = dict.fromkeys(message_types, 0)
+        """Number of messages sent, by type."""
         self.dropped = {"overflow": 0, "unconnected": 0}
-        """Messages not sent: the peer does not read, or is not connected."""
-        self.connects = 0
-        """How often the stream came up."""
+        """Number of messages dropped because the buffer was full or the link was down."""
+        self.connect_count = 0
+        """Number of successful handshakes."""
         self.rejection = ""
-        """Why the peer does not let us in, or we do not let it; empty when nothing is wrong."""
-        self.reason = ""
-        """With which the peer has rejected the last greeting; empty: it has not, or nobody is there any more."""
-        self.trouble = ""
-        """Why there is no connection to the peer; empty when there is one."""
-        self._bytes_of_past_streams = 0
-        self._local = local
+        """The reason either side rejected the handshake, or an empty string."""
+        self.rejection_code = ""
+        """The code of the last rejection. It is empty after a successful handshake or a failed dial."""
+        self.connect_error = ""
+        """The reason the peer is unreachable, or an empty string."""
+        self._closed_stream_bytes = 0
+        self._local_node = local_node
         self._sockets = sockets
         self._connections = connections
         self._rng = rng
         self._on_link = on_link
-        self._told: LinkState | None = None
-        self._attempts = 0  # dials since the stream was last up for a while
-        self._up_from = 0.0
+        self._reported_state: LinkState | None = None
+        self._attempts = 0  # Dials since the link was last stable.
+        self._up_since = 0.0
         self._timer: DelayedCall | None = None
         self._connector: Connector | None = None
         self._connection: FrameConnection | None = None
-        self._stream: FrameConnection | None = None  # the connection, while UP
+        self._stream: FrameConnection | None = None  # Equal to `_connection` while the link is up.
         self._retry_immediately = False  # The peer connected to this node during the current attempt.
 
-    # What the peer links call
+    # Called by the peer manager
 
     @property
     def is_up(self) -> bool:
@@ -116,50 +118,50 @@ class PeerLink:
 
     @property
     def is_closing(self) -> bool:
-        """Whether what still comes in does not matter."""
+        """Whether the connection is closed or closing, so that further input can be ignored."""
         return self._connection is None or not self._connection.is_open
 
     @property
     def bytes_sent(self) -> int:
-        """Bytes handed to the system for this peer, greetings included."""
-        return self._bytes_of_past_streams + (self._connection.bytes_out if self._connection else 0)
+        """Total bytes written to this peer, including handshakes."""
+        return self._closed_stream_bytes + (self._connection.bytes_out if self._connection else 0)
 
     @property
-    def bytes_waiting(self) -> int:
-        """Bytes that wait for the peer to read."""
-        return self._stream.out_bytes if self._stream else 0
+    def pending_bytes(self) -> int:
+        """Bytes of output that have not yet been passed to the transport."""
+        return self._stream.pending_bytes if self._stream else 0
 
     def rtt_ms(self) -> float | None:
-        """The stream's round trip time, or None."""
+        """Return the connection's round-trip time, or None if it is unavailable."""
         return round_trip_ms(self._stream) if self._stream else None
 
-    def send(self, payload: bytes, kind: type[Any]) -> None:
-        """Send one encoded message, or drop it as if the network had lost it."""
+    def send(self, payload: bytes, message_type: type[Any]) -> None:
+        """Send an encoded message, or drop it if the link is down or its buffer is full."""
         stream = self._stream
         if stream is None:
             self.dropped["unconnected"] += 1
-        elif stream.out_bytes + len(payload) > PEER_BUFFER_BYTES_MAX:
+        elif stream.pending_bytes + len(payload) > PEER_BUFFER_BYTES_MAX:
             self.dropped["overflow"] += 1
         else:
-            self.sent[kind] += 1
+            self.sent[message_type] += 1
             stream.send(payload)
 
     def start(self) -> None:
         """Start dialing the peer."""
-        assert self.phase is Phase.STOPPED
+        assert self.phase is LinkPhase.STOPPED
         self._dial()
 
-    def hurry(self) -> None:
-        """Dial now instead of later: the peer has just greeted us, so it is there, and in this epoch."""
-        if self.phase is Phase.WAITING:
+    def redial_now(self) -> None:
+        """Skip the backoff, because an inbound handshake has shown that the peer is up and in this epoch."""
+        if self.phase is LinkPhase.WAITING:
             self._cancel_timer()
             self._dial()
-        elif self.phase in (Phase.DIALLING, Phase.GREETING):
+        elif self.phase in (LinkPhase.DIALING, LinkPhase.HANDSHAKING):
             self._retry_immediately = True  # A rejection from the peer's previous epoch may still be in flight.
 
     def stop(self) -> None:
         """Stop dialing and reporting link states, and close the connection after flushing pending writes."""
-        self.phase = Phase.STOPPED
+        self.phase = LinkPhase.STOPPED
         self._stream = None
         self._cancel_timer()
         if self._connection is not None:
@@ -167,154 +169,154 @@ class PeerLink:
         elif self._connector is not None:
             self._connector.disconnect()
 
-    # What happens to the stream
+    # Connection events
 
-    def on_connected(self) -> FrameConnection:
-        """The peer has accepted the connection: greet it."""
-        self._connection = FrameConnection(self._connections, _Outgoing(self), HANDSHAKE_BYTES_MAX)
+    def build_connection(self) -> FrameConnection:
+        """Create the protocol for a newly connected socket."""
+        self._connection = FrameConnection(self._connections, _OutboundHandler(self), HANDSHAKE_BYTES_MAX)
         return self._connection
 
-    def on_made(self) -> None:
-        """The connection can be written to."""
+    def on_connection_made(self) -> None:
+        """Send the handshake and start its timeout."""
         connection = self._connection
         assert connection is not None
-        if self.phase is Phase.STOPPED:  # stopped while the connection was being made
+        if self.phase is LinkPhase.STOPPED:  # The link was stopped while connecting.
             connection.abort()
             return
-        self.phase = Phase.GREETING
-        notice_silence(connection, PEER_SILENCE_S)
-        connection.send(msgspec.msgpack.encode(self._local.hello_to(self.peer)))
+        self.phase = LinkPhase.HANDSHAKING
+        set_dead_peer_timeout(connection, PEER_TCP_USER_TIMEOUT_S)
+        connection.send(msgspec.msgpack.encode(self._local_node.make_peer_hello(self.peer)))
         self._cancel_timer()
-        self._timer = self._connections.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_silence)
+        self._timer = self._connections.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_handshake_timeout)
 
-    def on_failed(self, reason: Failure) -> None:
-        """There is no connection."""
-        self._connector, self.reason = None, ""
-        if self.phase is Phase.STOPPED:
+    def on_connection_failed(self, reason: Failure) -> None:
+        """Record a failed dial and schedule the next attempt."""
+        self._connector, self.rejection_code = None, ""
+        if self.phase is LinkPhase.STOPPED:
             return
-        self._note_trouble(why(reason))
-        if isinstance(reason.value, ConnectionRefusedError) and self._told is LinkState.LOST:
-            self._tell(LinkState.REFUSED)
-        self._wait()
+        self._record_connect_error(describe_connect_failure(reason))
+        if isinstance(reason.value, ConnectionRefusedError) and self._reported_state is LinkState.LOST:
+            self._report_state(LinkState.REFUSED)
+        self._schedule_redial()
 
-    def on_greeting(self, payload: bytes) -> None:
-        """The peer has answered our greeting, or sends what it must not send."""
+    def on_handshake_reply(self, payload: bytes) -> None:
+        """Process the peer's handshake reply. Any later frame is a protocol error."""
         assert self._connection is not None
-        if self.phase is not Phase.GREETING:
-            self._give_up("frame", f"node {self.peer} sends on a stream that only we send on")
+        if self.phase is not LinkPhase.HANDSHAKING:
+            self._close_with_error("frame", f"node {self.peer} sent unexpected data on a send-only connection")
             return
         try:
-            greeting = read_peer_greeting(payload, self.peer, self._local)
-        except GreetingError as error:
+            reply = decode_peer_reply(payload, self.peer, self._local_node)
+        except HandshakeError as error:
             self._reject(str(error))
             return
-        self.reason = greeting.reason if isinstance(greeting, Rejected) else ""
-        if self.reason == "epoch" and self._attempts <= EPOCH_RETRIES:
+        self.rejection_code = reply.reason if isinstance(reply, HandshakeRejected) else ""
+        if self.rejection_code == "epoch" and self._attempts <= EPOCH_RETRIES:
             self._close()
-        elif isinstance(greeting, Rejected):
-            self._reject(greeting.text)
+        elif isinstance(reply, HandshakeRejected):
+            self._reject(reply.text)
         else:
-            self._come_up()
+            self._mark_up()
 
-    def _come_up(self) -> None:
+    def _mark_up(self) -> None:
         self._cancel_timer()
-        self.phase = Phase.UP
+        self.phase = LinkPhase.UP
         self._retry_immediately = False
-        self.connects += 1
-        self._up_from = self._connections.clock.seconds()
-        self.trouble = ""
+        self.connect_count += 1
+        self._up_since = self._connections.clock.seconds()
+        self.connect_error = ""
         if self.rejection:
             self.rejection = ""
-            _log.info("node {peer} and this node accept each other again", peer=self.peer)
+            _log.info("handshake with node {peer} succeeded after an earlier rejection", peer=self.peer)
         self._stream = self._connection
-        self._tell(LinkState.UP)
+        self._report_state(LinkState.UP)
 
-    def on_bad_stream(self, text: str) -> None:
-        """What comes back is no sequence of frames."""
-        if self.phase is Phase.GREETING:
-            self._reject(f"what answers our greeting is no node: {text}")
+    def on_framing_error(self, detail: str) -> None:
+        """Close the connection after malformed input."""
+        if self.phase is LinkPhase.HANDSHAKING:
+            self._reject(f"the remote endpoint is not a paxosnode: {detail}")
         else:
-            self._give_up("frame", f"node {self.peer}: {text}")
+            self._close_with_error("frame", f"node {self.peer}: {detail}")
 
-    def on_lost(self) -> None:
-        """The connection is gone."""
+    def on_connection_lost(self) -> None:
+        """Report the loss if the link was up, and schedule a redial."""
         was_up = self._stream is not None
-        if self.phase is Phase.GREETING and self._timer is not None:  # nobody here has given up
-            if self._connection is not None and self._connection.trouble:
-                self._note_rejection(self._connection.trouble)
+        if self.phase is LinkPhase.HANDSHAKING and self._timer is not None:  # This link did not initiate the close.
+            if self._connection is not None and self._connection.tls_error:
+                self._record_rejection(self._connection.tls_error)
             else:
-                self._note_trouble("it closes connections without answering our greeting")
+                self._record_connect_error("connection closed during handshake")
         self._cancel_timer()
         if self._connection is not None:
-            self._bytes_of_past_streams += self._connection.bytes_out
+            self._closed_stream_bytes += self._connection.bytes_out
         self._connection = self._connector = self._stream = None
-        if self.phase is Phase.STOPPED:
+        if self.phase is LinkPhase.STOPPED:
             return
         if was_up:
-            if self._connections.clock.seconds() - self._up_from >= REDIAL_MAX_S:
-                self._attempts = 0  # else a peer that accepts and closes would be dialled without end
-            self._tell(LinkState.LOST)
-        self._wait()
+            if self._connections.clock.seconds() - self._up_since >= REDIAL_MAX_S:
+                self._attempts = 0  # Reset only after a stable period, so that a flapping peer causes backoff.
+            self._report_state(LinkState.LOST)
+        self._schedule_redial()
 
-    def _tell(self, state: LinkState) -> None:
-        self._told = state
+    def _report_state(self, state: LinkState) -> None:
+        self._reported_state = state
         self._on_link(self.peer, state)
 
     def _dial(self) -> None:
         self._timer = None
-        self.phase = Phase.DIALLING
+        self.phase = LinkPhase.DIALING
         self._retry_immediately = False
         self._attempts += 1
-        dial: ClientFactory[Protocol] = _Dial(self)
-        if self._local.identity is not None:
-            dial = EncryptedDial(dial, self._local.identity, self.peer)
-        self._connector = self._sockets.connect(self.address, dial)
+        factory: ClientFactory[Protocol] = _PeerClientFactory(self)
+        if self._local_node.identity is not None:
+            factory = TlsClientFactory(factory, self._local_node.identity, self.peer)
+        self._connector = self._sockets.connect(self.address, factory)
 
-    def _wait(self) -> None:
-        self.phase = Phase.WAITING
-        wait_s = 0.0
+    def _schedule_redial(self) -> None:
+        self.phase = LinkPhase.WAITING
+        backoff_s = 0.0
         if self._attempts and not self._retry_immediately:
-            wait_s = min(REDIAL_MAX_S, REDIAL_MIN_S * 2.0 ** min(self._attempts - 1, 10))
-            wait_s *= 0.5 + self._rng.random() / 2  # else nodes that start together dial together for ever
-        self._timer = self._connections.clock.callLater(wait_s, self._dial)
+            backoff_s = min(REDIAL_MAX_S, REDIAL_MIN_S * 2.0 ** min(self._attempts - 1, 10))
+            backoff_s *= 0.5 + self._rng.random() / 2  # Jitter keeps nodes from redialing in lockstep.
+        self._timer = self._connections.clock.callLater(backoff_s, self._dial)
 
-    def _on_silence(self) -> None:
-        self._note_trouble(f"it takes connections, but has not answered our greeting for {HANDSHAKE_TIMEOUT_S:g} s")
-        self._connections.count("peer", "timeout")
+    def _on_handshake_timeout(self) -> None:
+        self._record_connect_error(f"handshake timed out after {HANDSHAKE_TIMEOUT_S:g} s")
+        self._connections.record_rejection("peer", "timeout")
         self._close()
 
-    def _note_trouble(self, text: str) -> None:
-        """Say once why the peer cannot be reached, and again when that changes."""
-        if self.phase is Phase.GREETING:
-            self.rejection = ""  # somebody else answers there now
-        if text != self.trouble:
-            self.trouble = text
+    def _record_connect_error(self, detail: str) -> None:
+        """Record why the peer is unreachable, and log the reason if it has changed."""
+        if self.phase is LinkPhase.HANDSHAKING:
+            self.rejection = ""  # The earlier rejection no longer describes this endpoint.
+        if detail != self.connect_error:
+            self.connect_error = detail
             _log.info(
-                "no connection to node {peer} at {address}: {text}",
-                peer=self.peer, address=str(self.address), text=text,
+                "cannot connect to node {peer} at {address}: {text}",
+                peer=self.peer, address=str(self.address), text=detail,
             )  # fmt: skip
 
-    def _reject(self, text: str) -> None:
-        self._note_rejection(text)
+    def _reject(self, detail: str) -> None:
+        self._record_rejection(detail)
         self._close()
 
-    def _note_rejection(self, text: str) -> None:
-        if text != self.rejection:
-            self.rejection = text
+    def _record_rejection(self, detail: str) -> None:
+        if detail != self.rejection:
+            self.rejection = detail
             _log.error(
-                "no link to node {peer} at {address}: {text}", peer=self.peer, address=str(self.address), text=text
+                "no link to node {peer} at {address}: {text}", peer=self.peer, address=str(self.address), text=detail
             )
-        self.trouble = ""
-        self._attempts = 10  # somebody has to change something first
+        self.connect_error = ""
+        self._attempts = 10  # Use the maximum backoff, since a rejection usually needs operator action.
 
-    def _give_up(self, reason: str, text: str) -> None:
-        self._connections.count("peer", reason, text)
+    def _close_with_error(self, reason: str, detail: str) -> None:
+        self._connections.record_rejection("peer", reason, detail)
         self._close()
 
     def _close(self) -> None:
         assert self._connection is not None
         self._cancel_timer()
-        self._connection.abort()  # the rest comes with on_lost
+        self._connection.abort()  # `on_connection_lost` does the cleanup.
 
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():
@@ -322,33 +324,33 @@ class PeerLink:
         self._timer = None
 
 
-class _Outgoing:
-    """The role of a connection that we dialled."""
+class _OutboundHandler:
+    """Frame handler that forwards an outbound connection's events to its `PeerLink`."""
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
 
-    def on_made(self) -> None:
-        self._link.on_made()
+    def on_connection_made(self) -> None:
+        self._link.on_connection_made()
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
         for payload in frames:
-            self._link.on_greeting(payload)
+            self._link.on_handshake_reply(payload)
             if self._link.is_closing:
                 return
 
-    def on_bad_stream(self, text: str) -> None:
-        self._link.on_bad_stream(text)
+    def on_framing_error(self, detail: str) -> None:
+        self._link.on_framing_error(detail)
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """`FrameConnection.out_bytes` grows meanwhile, up to the limit that `PeerLink.send` sees to."""
+        """Ignore backpressure, because `PeerLink.send` bounds the output buffer."""
 
-    def on_lost(self) -> None:
-        self._link.on_lost()
+    def on_connection_lost(self) -> None:
+        self._link.on_connection_lost()
 
 
-class _Dial(ClientFactory[Protocol]):
-    """One connection attempt."""
+class _PeerClientFactory(ClientFactory[Protocol]):
+    """Factory for a single connection attempt."""
 
     noisy = False
 
@@ -356,7 +358,7 @@ class _Dial(ClientFactory[Protocol]):
         self._link = link
 
     def buildProtocol(self, addr: object) -> Protocol:
-        return self._link.on_connected()
+        return self._link.build_connection()
 
     def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
-        self._link.on_failed(reason)
+        self._link.on_connection_failed(reason)

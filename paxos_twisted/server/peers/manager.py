@@ -1,9 +1,8 @@
-"""The peer links: to every other node a stream that we dial, and from every other node the stream that it dialled.
+"""Peer networking, with one outbound and one inbound connection per peer.
 
-Data flows only from the one who dialled: messages of one node to another never overtake each other, and who sent a
-message is known from the handshake. `PeerLinks` is the `Network` of the driver.
+Messages flow only from the dialing side. This keeps them in FIFO order, and the handshake identifies their sender.
 
-Each epoch has its own `PeerLinks` and its own connections. The handshake rejects peers in any other epoch, so a
+Each epoch has its own `PeerManager` and its own connections. The handshake rejects peers in any other epoch, so a
 message never crosses an epoch boundary.
 """
 
@@ -16,76 +15,86 @@ import msgspec
 from twisted.logger import Logger
 
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.limits import DIAL_TIMEOUT_S, LIMITS, PEER_SILENCE_S, REDIAL_MAX_S
+from paxos_twisted.common.limits import DIAL_TIMEOUT_S, LIMITS, PEER_TCP_USER_TIMEOUT_S, REDIAL_MAX_S
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.consensus.node_metadata import LISTENING
-from paxos_twisted.protocol.handshake import PeerHello, PeerWelcome, Rejected
-from paxos_twisted.server.connections import Connections
-from paxos_twisted.server.framing import FrameConnection, notice_silence
+from paxos_twisted.consensus.node_metadata import BOOTSTRAP_WAIT_REASON
+from paxos_twisted.protocol.handshake import HandshakeRejected, PeerHello, PeerWelcome
+from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
 from paxos_twisted.server.handshake import LocalNode
-from paxos_twisted.server.peers.delay_queue import HeldMessages
+from paxos_twisted.server.peers.delay_queue import DelayQueue
 from paxos_twisted.server.peers.faults import FaultLayer
 from paxos_twisted.server.peers.link import PeerLink
-from paxos_twisted.transport.transport import Sockets
+from paxos_twisted.transport.transport import SocketFactory
 
-LISTEN_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
-"""Whoever misses this node has dialled it by then."""
+BOOTSTRAP_WAIT_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
+"""Time within which any existing member that expects this node will have dialed it."""
 
 _log = Logger()
 
 
-class PeerLinks:
-    """Sends messages to peers and hands over theirs.
+class PeerManager:
+    """The connections to and from all peers. Implements the driver's `Network` interface.
 
     Args:
-        addresses: of every other node.
-        message_type: the union of all messages between nodes (msgspec structs with tags).
-        receive: takes (sender, message). Must not raise.
-        on_link: takes what a dialled stream went through. Must not raise.
-        rng: for the jitter of redials.
+        local_node: The properties to announce and check in handshakes.
+        addresses: The address of every other node.
+        message_type: The union of all peer messages, which are tagged msgspec structs.
+        sockets: The factory for outbound connections.
+        connections: The node's connection registry.
+        receive: Called with (sender, message) for each incoming message. It must not raise.
+        on_link: Called with (peer, state) when an outbound link changes state. It must not raise.
+        rng: The source of backoff jitter.
     """
 
     def __init__(
         self,
         *,
-        local: LocalNode,
+        local_node: LocalNode,
         addresses: Mapping[NodeId, Address],
         message_type: Any,
-        sockets: Sockets,
-        connections: Connections,
+        sockets: SocketFactory,
+        connections: ConnectionRegistry,
         receive: Callable[[NodeId, Any], None],
         on_link: Callable[[NodeId, LinkState], None],
         rng: random.Random,
     ) -> None:
-        self.local = local
+        self.local_node = local_node
         self.on_newer_epoch: Callable[[], None] = lambda: None
-        self._epoch_heard = local.epoch
-        self._stranger = NO_NODE, 0.0  # who is no member and has greeted from a later epoch; until when that counts
-        self._listened_s = connections.clock.seconds() + LISTEN_S
+        self._highest_epoch_seen = local_node.epoch
+        self._unknown_peer = NO_NODE, 0.0  # (node, expiry) for a non-member that dialed from a later epoch.
+        self._bootstrap_after_s = connections.clock.seconds() + BOOTSTRAP_WAIT_S
         self._is_stopped = False
-        self.kinds: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
-        """The message types."""
+        self.message_types: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
         new_link = partial(
-            PeerLink, local=local, sockets=sockets, connections=connections, rng=rng, on_link=on_link, kinds=self.kinds
+            PeerLink,
+            local_node=local_node,
+            sockets=sockets,
+            connections=connections,
+            rng=rng,
+            on_link=on_link,
+            message_types=self.message_types,
         )
         self.links = {peer: new_link(peer=peer, address=address) for peer, address in sorted(addresses.items())}
         self.streams: dict[NodeId, PeerStream] = {}
-        """The streams that peers have dialled."""
-        self.received: dict[NodeId, dict[type[Any], int]] = {peer: dict.fromkeys(self.kinds, 0) for peer in self.links}
+        """The inbound connections, by peer."""
+        self.received: dict[NodeId, dict[type[Any], int]] = {
+            peer: dict.fromkeys(self.message_types, 0) for peer in self.links
+        }
         self.faults: FaultLayer | None = None
-        """None, normally. Set it with `set_faults`."""
-        self.on_send: list[Callable[[tuple[NodeId, ...], Any], None]] = []
-        """Are told (receivers, message) of each message that leaves. Must not raise."""
+        """The active fault layer, if any. Use `set_faults` to change it."""
+        self.send_hooks: list[Callable[[tuple[NodeId, ...], Any], None]] = []
+        """Callbacks that receive (receivers, message) for each outgoing message. They must not raise."""
         self.receive = receive
         self.decode = msgspec.msgpack.Decoder(message_type).decode
-        self.have_sender = frozenset(kind for kind in self.kinds if "sender" in kind.__struct_fields__)
+        self.types_with_sender = frozenset(cls for cls in self.message_types if "sender" in cls.__struct_fields__)
         self.connections = connections
-        self._bytes_of_past_streams = dict.fromkeys(self.links, 0)
-        self._refusals: dict[NodeId, str] = {}
+        self._closed_stream_bytes = dict.fromkeys(self.links, 0)
+        self._inbound_rejections: dict[NodeId, str] = {}
         self._encode = msgspec.msgpack.Encoder().encode
-        self._injected = 0  # messages dropped by fault layers that have been taken out
-        self._held: HeldMessages[tuple[PeerLink, bytes, type[Any]]] = HeldMessages(
+        self._past_injected_drops = 0  # Messages dropped by previous fault layers.
+        self._delay_queue: DelayQueue[tuple[PeerLink, bytes, type[Any]]] = DelayQueue(
             connections.clock, lambda item: item[0].send(item[1], item[2])
         )
 
@@ -99,203 +108,222 @@ class PeerLinks:
     def stop(self) -> None:
         """Stop dialing and delivering messages, and close all connections after flushing pending writes."""
         self._is_stopped = True
-        self.receive = lambda sender, message: None  # whoever took them may be in the next epoch soon
-        self._held.clear()
+        self.receive = lambda sender, message: None  # The receiver may be about to switch epochs.
+        self._delay_queue.clear()
         for link in self.links.values():
             link.stop()
         for stream in list(self.streams.values()):
             stream.connection.finish()
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send a message at the end of this turn, encoded once. It may be lost; it never arrives changed."""
+        """Encode a message once and queue it for each receiver. Delivery is best effort."""
         payload = self._encode(message)
-        kind = type(message)
-        for tell in self.on_send:
-            tell(receivers, message)
-        if len(payload) > LIMITS.frame_bytes:  # the limits are such that this cannot be; better lost than a dead node
-            _log.error("a {kind} of {size} bytes is not sent", kind=kind.__name__, size=len(payload))
+        message_type = type(message)
+        for hook in self.send_hooks:
+            hook(receivers, message)
+        # The limits should rule this out; a lost message is better than a crash.
+        if len(payload) > LIMITS.frame_bytes:
+            _log.error(
+                "dropping oversized {kind} message ({size} bytes)", kind=message_type.__name__, size=len(payload)
+            )
             return
         if self.faults is not None:
             self._send_with_faults(self.faults, receivers, message, payload)
             return
         for node in receivers:
-            self.links[node].send(payload, kind)
+            self.links[node].send(payload, message_type)
 
     def set_faults(self, faults: FaultLayer | None) -> None:
-        """Put the message-fault layer in, or take it out. Messages that the layer before it holds go out at once."""
+        """Install or remove the fault layer, and immediately send the messages that the previous one delayed."""
         if self.faults is not None:
-            self._injected += self.faults.dropped
+            self._past_injected_drops += self.faults.dropped
         self.faults = faults
-        self._held.release_all()
+        self._delay_queue.release_all()
 
-    def dropped(self) -> dict[str, int]:
-        """Messages that were not sent, or not taken in, by reason."""
-        total = {"injected": self._injected + (self.faults.dropped if self.faults else 0)}
+    def drop_counts(self) -> dict[str, int]:
+        """Return the number of dropped messages by reason."""
+        total = {"injected": self._past_injected_drops + (self.faults.dropped if self.faults else 0)}
         for link in self.links.values():
             for reason, count in link.dropped.items():
                 total[reason] = total.get(reason, 0) + count
         return total
 
     def now_ms(self) -> int:
-        """The time that a `FaultLayer` for `set_faults` has to start with."""
-        return self._held.now_ms()
+        """Return the current time on the clock that a `FaultLayer` must be created with."""
+        return self._delay_queue.now_ms()
 
     def _send_with_faults(
         self, faults: FaultLayer, receivers: tuple[NodeId, ...], message: Any, payload: bytes
     ) -> None:
-        kind = type(message)
-        self._held.release_due()
-        now_ms = self._held.now_ms()
+        message_type = type(message)
+        self._delay_queue.release_due()
+        now_ms = self._delay_queue.now_ms()
         for node in receivers:
             link = self.links[node]
-            for delay_ms in faults.plan(self.local.node, node, message, now_ms):
+            for delay_ms in faults.plan(self.local_node.node, node, message, now_ms):
                 if not delay_ms:
-                    link.send(payload, kind)
-                elif not self._held.hold(now_ms + delay_ms, (link, payload, kind)):
+                    link.send(payload, message_type)
+                elif not self._delay_queue.schedule(now_ms + delay_ms, (link, payload, message_type)):
                     link.dropped["overflow"] += 1
 
     # Receiving
 
-    def welcome(self, connection: FrameConnection, hello: PeerHello) -> "PeerStream | None":
-        """Take a peer's stream, or reject it and return None."""
+    def accept_peer(self, connection: FrameConnection, hello: PeerHello) -> "PeerStream | None":
+        """Complete a peer's handshake and return its stream, or reject the connection and return None."""
         node = hello.sender
-        rejected = self.local.check_peer(hello, connection.who)
+        rejection = self.local_node.check_peer(hello, connection.principal)
         if self._is_stopped:
             connection.abort()
             return None
-        if rejected is not None:
-            self._reject(connection, node, rejected)
-            if rejected.reason == "epoch":
-                self._hear_of(hello.epoch)
-                (known, until_s), now_s = self._stranger, self.connections.clock.seconds()
-                if node not in self.links and hello.epoch > self.local.epoch and (node == known or now_s >= until_s):
-                    self._stranger = node, now_s + 3 * REDIAL_MAX_S
+        if rejection is not None:
+            self._reject(connection, node, rejection)
+            if rejection.reason == "epoch":
+                self._observe_epoch(hello.epoch)
+                (tracked_node, expires_s), now_s = self._unknown_peer, self.connections.clock.seconds()
+                if (
+                    node not in self.links
+                    and hello.epoch > self.local_node.epoch
+                    and (node == tracked_node or now_s >= expires_s)
+                ):
+                    self._unknown_peer = node, now_s + 3 * REDIAL_MAX_S
             return None
-        self._refusals.pop(node, None)
-        old = self.streams.get(node)
-        if old is not None:
-            # The peer has dialled again: it gave the old stream up, even if we have not noticed its end yet. What is
-            # still in there would come after newer messages.
-            old.connection.abort()
-            old.on_lost()
+        self._inbound_rejections.pop(node, None)
+        old_stream = self.streams.get(node)
+        if old_stream is not None:
+            # The peer has abandoned its old connection, even if it still looks open here. Data left on it would arrive
+            # after newer messages.
+            old_stream.connection.abort()
+            old_stream.on_connection_lost()
         connection.reader.bytes_max = LIMITS.frame_bytes
-        notice_silence(connection, PEER_SILENCE_S)
-        connection.send(self._encode(PeerWelcome(self.local.format, self.local.node)))
+        set_dead_peer_timeout(connection, PEER_TCP_USER_TIMEOUT_S)
+        connection.send(self._encode(PeerWelcome(self.local_node.format_version, self.local_node.node)))
         stream = PeerStream(self, connection, node)
         self.streams[node] = stream
-        # It hears us only on our stream to it. After a crash that would wait for its next turn to be dialled, up to a
-        # second: for so long our answers to its questions ("would you follow me?") would be lost.
-        self.links[node].hurry()
+        # Replies travel on the outbound link, which may be backing off for up to a second after the peer's crash.
+        # Redial now so that replies, such as those to pre-votes, are not dropped.
+        self.links[node].redial_now()
         return stream
 
-    def _hear_of(self, epoch: int) -> None:
-        if epoch > self._epoch_heard:
-            self._epoch_heard = epoch
+    def _observe_epoch(self, epoch: int) -> None:
+        if epoch > self._highest_epoch_seen:
+            self._highest_epoch_seen = epoch
             self.on_newer_epoch()
 
-    def forget(self, stream: "PeerStream") -> None:
-        """A peer's stream has ended."""
+    def remove_stream(self, stream: "PeerStream") -> None:
+        """Unregister a closed inbound connection."""
         if self.streams.get(stream.node) is stream:
             del self.streams[stream.node]
-            self._bytes_of_past_streams[stream.node] += stream.connection.bytes_in
+            self._closed_stream_bytes[stream.node] += stream.connection.bytes_in
 
     def bytes_received(self, node: NodeId) -> int:
-        """Bytes that came from this peer on streams that it dialled."""
+        """Return the total bytes received from a peer on inbound connections."""
         stream = self.streams.get(node)
-        return self._bytes_of_past_streams[node] + (stream.connection.bytes_in if stream else 0)
+        return self._closed_stream_bytes[node] + (stream.connection.bytes_in if stream else 0)
 
     @property
-    def is_in_other_epoch(self) -> bool:
-        """A peer has not heard of the same members as this node."""
-        return any(link.reason in ("epoch", "rescue") for link in self.links.values())
+    def has_epoch_mismatch(self) -> bool:
+        """Whether a peer rejected this node because their epochs or forced recovery IDs differ."""
+        return any(link.rejection_code in ("epoch", "forced-recovery") for link in self.links.values())
 
-    def rival(self, *, began_empty: bool) -> str:
-        """Why clients belong to other nodes, as long as one of these runs; empty: they do not. `began_empty`: this
-        cluster was not restored from a backup, so its nodes may only have lost their disks."""
+    def conflicting_cluster(self, *, bootstrapped_empty: bool) -> str:
+        """Describe a running cluster that should serve clients instead of this one, or return an empty string.
+
+        Args:
+            bootstrapped_empty: Whether this cluster was bootstrapped without a backup. If so, its nodes may be members
+                of an older cluster that lost their disks.
+        """
         for node, link in self.links.items():
-            if link.reason == "rescue":
-                return f"node {node} says: {link.rejection}"
-        if not began_empty or self.local.epoch:
+            if link.rejection_code == "forced-recovery":
+                return f"rejected by node {node}: {link.rejection}"
+        if not bootstrapped_empty or self.local_node.epoch:
             return ""
-        if self.is_in_other_epoch or 2 * sum(link.is_up for link in self.links.values()) < len(self.links):
-            return ""  # this node has only missed a change
-        return self._word_on_stranger()
+        if self.has_epoch_mismatch or 2 * sum(link.is_up for link in self.links.values()) < len(self.links):
+            return ""  # This node has only missed a membership change.
+        return self._describe_unknown_peer()
 
-    def obstacle(self) -> str:
-        """Why empty nodes may not begin a cluster now; empty: they may. Their file may be old, and lack members."""
-        return self._word_on_stranger() or (LISTENING if self.connections.clock.seconds() < self._listened_s else "")
+    def bootstrap_blocker(self) -> str:
+        """Return the reason a new cluster cannot bootstrap yet, or an empty string.
 
-    def _word_on_stranger(self) -> str:
-        node, until_s = self._stranger
-        if self.connections.clock.seconds() >= until_s:
+        A stale configuration may omit members of an existing cluster, so the node first waits for them to dial.
+        """
+        return self._describe_unknown_peer() or (
+            BOOTSTRAP_WAIT_REASON if self.connections.clock.seconds() < self._bootstrap_after_s else ""
+        )
+
+    def _describe_unknown_peer(self) -> str:
+        node, expires_s = self._unknown_peer
+        if self.connections.clock.seconds() >= expires_s:
             return ""
         return (
-            f"node {node} has data of this cluster that this node lacks. If this node's disk is new, empty it, start "
-            "the node with the newest file, and type: paxosctl members set. If a majority of the disks is lost, type: "
-            f"paxosctl rescue {node}. To begin without that data, stop node {node}"
+            f"node {node} has cluster data that this node lacks. If this node's disk was replaced, empty "
+            "its data directory, start it with the current configuration and run `paxosctl member "
+            f"apply`. If a majority of the disks is lost, run `paxosctl force-new-cluster {node}`. To "
+            f"bootstrap without that data, stop node {node}"
         )
 
     def rejections(self) -> list[str]:
-        """Sentences for people: which peers reject us, or are rejected by us, and why."""
-        out = [f"no link to node {node}: {link.rejection}" for node, link in self.links.items() if link.rejection]
-        return out + [f"node {node} is rejected: {text}" for node, text in sorted(self._refusals.items())]
+        """Return a description of each current handshake rejection, outbound ones first."""
+        outbound = [f"no link to node {node}: {link.rejection}" for node, link in self.links.items() if link.rejection]
+        return outbound + [
+            f"rejected node {node}: {detail}" for node, detail in sorted(self._inbound_rejections.items())
+        ]
 
-    def _reject(self, connection: FrameConnection, node: NodeId, rejected: Rejected) -> None:
-        connection.finish(self._encode(rejected))
-        if node not in self.links:  # whoever it is: only members are remembered
-            self.connections.count("peer", rejected.reason, f"{connection.address}: {rejected.text}")
+    def _reject(self, connection: FrameConnection, node: NodeId, rejection: HandshakeRejected) -> None:
+        connection.finish(self._encode(rejection))
+        if node not in self.links:  # Track only members, to bound memory.
+            self.connections.record_rejection("peer", rejection.reason, f"{connection.address}: {rejection.text}")
             return
-        key = ("peer", rejected.reason)
-        self.connections.rejected[key] = self.connections.rejected.get(key, 0) + 1
-        if self._refusals.get(node) != rejected.text:
-            self._refusals[node] = rejected.text
+        key = ("peer", rejection.reason)
+        self.connections.rejection_counts[key] = self.connections.rejection_counts.get(key, 0) + 1
+        if self._inbound_rejections.get(node) != rejection.text:
+            self._inbound_rejections[node] = rejection.text
             # Members enter an epoch at different times. The dialing node logs an error if the mismatch persists.
-            emit = _log.info if rejected.reason == "epoch" else _log.error
-            emit("rejected node {node} at {at}: {text}", node=node, at=connection.address, text=rejected.text)
+            emit = _log.info if rejection.reason == "epoch" else _log.error
+            emit("rejected node {node} at {at}: {text}", node=node, at=connection.address, text=rejection.text)
 
 
 class PeerStream:
-    """The role of a connection on which a peer sends us messages."""
+    """Frame handler for an inbound peer connection."""
 
-    def __init__(self, links: PeerLinks, connection: FrameConnection, node: NodeId) -> None:
+    def __init__(self, manager: PeerManager, connection: FrameConnection, node: NodeId) -> None:
         self.connection = connection
         self.node = node
-        self._links = links
+        self._manager = manager
 
-    def on_made(self) -> None:
-        """The connection was made before it had this role."""
+    def on_connection_made(self) -> None:
+        """Do nothing, because this handler is installed on an established connection."""
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
-        """Take messages."""
-        links, node = self._links, self.node
-        decode, receive, have_sender = links.decode, links.receive, links.have_sender
-        received = links.received[node]
+        """Decode, validate and deliver messages."""
+        manager, node = self._manager, self.node
+        decode, receive, types_with_sender = manager.decode, manager.receive, manager.types_with_sender
+        received = manager.received[node]
         for payload in frames:
             try:
                 message = decode(payload)
-            except Exception as error:  # whatever a decoder may find to raise: it is the stream's fault, not ours
-                self._fail(f"node {node} sent a frame that is no message: {error}")
+            except Exception as error:  # Any decoding error is a protocol error.
+                self._fail(f"node {node} sent an invalid message: {error}")
                 return
-            kind = type(message)
-            if kind in have_sender and message.sender != node:
-                self._fail(f"node {node} sent a {kind.__name__} in the name of node {message.sender}")
+            message_type = type(message)
+            if message_type in types_with_sender and message.sender != node:
+                self._fail(f"node {node} sent a {message_type.__name__} that claims to be from node {message.sender}")
                 return
-            received[kind] += 1
-            if links.faults is not None and links.faults.cuts(node, links.local.node, message):
+            received[message_type] += 1
+            if manager.faults is not None and manager.faults.drops_inbound(node, manager.local_node.node, message):
                 continue
             receive(node, message)
 
-    def on_bad_stream(self, text: str) -> None:
-        """The stream is broken."""
-        self._fail(f"node {self.node} sent {text}")
+    def on_framing_error(self, detail: str) -> None:
+        """Close the connection after malformed input."""
+        self._fail(f"framing error from node {self.node}: {detail}")
 
     def on_blocked(self, is_blocked: bool) -> None:
-        """We send nothing here but the greeting."""
+        """Ignore backpressure, because only the handshake reply is sent on this connection."""
 
-    def on_lost(self) -> None:
-        """The peer will dial again. That it is gone, our own stream to it tells."""
-        self._links.forget(self)
+    def on_connection_lost(self) -> None:
+        """Unregister the stream. Peer failures are reported by the outbound link."""
+        self._manager.remove_stream(self)
 
-    def _fail(self, text: str) -> None:
-        self._links.connections.count("peer", "frame", text)
+    def _fail(self, detail: str) -> None:
+        self._manager.connections.record_rejection("peer", "frame", detail)
         self.connection.abort()

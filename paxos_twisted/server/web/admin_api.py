@@ -1,4 +1,4 @@
-"""What an operator may order a running node to do: POST /admin/…"""
+"""Handlers for the admin API, `POST /admin/<action>`."""
 
 import random
 import re
@@ -16,128 +16,142 @@ from twisted.logger import Logger
 from paxos_twisted import __version__
 from paxos_twisted.admin.admin_client import MemberStatus
 from paxos_twisted.common.address import parse_address
-from paxos_twisted.common.format_version import NEWEST, USERS
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import (
-    CALLER_BEHIND_MS,
-    DATES_MAX,
+    CLOCK_SKEW_TOLERANCE_MS,
     NODE_ID_MAX,
     NODES_MAX,
-    RIGHT_CHARACTERS_MAX,
-    RIGHTS_MAX,
-    WRONG_CLOCK_MS,
+    PERMISSION_CHARACTERS_MAX,
+    PERMISSIONS_MAX,
+    REVOCATION_AGE_MS_MAX,
+    REVOKED_ISSUE_TIMES_MAX,
 )
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.event_log import Happenings
-from paxos_twisted.observability.trace_types import Story
+from paxos_twisted.observability.event_log import EventLog
+from paxos_twisted.observability.trace_types import TraceBatch
 from paxos_twisted.protocol.client import NoLeader
 from paxos_twisted.protocol.client import Reply as ClientReply
-from paxos_twisted.protocol.command import Seat, UserChange
-from paxos_twisted.replica.cluster_clock import AgreedTime
+from paxos_twisted.protocol.command import MemberInfo, UserChange
+from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.fail_stop import Inputs
-from paxos_twisted.security.identity import USERS as USER_NAMES
-from paxos_twisted.server.assemble import Parts
-from paxos_twisted.server.peers.faults import FaultLayer, format_rule, read_request
-from paxos_twisted.server.reconfiguration import Epochs, hold_clients
-from paxos_twisted.server.web.audit import Audit
-from paxos_twisted.server.web.authorization import RIGHTS, Guard
-from paxos_twisted.server.web.http import Action, Refusal, Reply, Undecided
-from paxos_twisted.server.web.stream import Stream
-from paxos_twisted.server.web.trace_stream import Watch
-from paxos_twisted.statemachine.replicated_state import Picture
-from paxos_twisted.statemachine.users import Outcome, Users
-from paxos_twisted.storage.archive import GONE, Passage, seal_passage
-from paxos_twisted.storage.backup import Head, stream
+from paxos_twisted.replica.fail_stop import FailStopDriver
+from paxos_twisted.security.identity import USER_NAME_PATTERN as USER_NAMES
+from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.peers.faults import FaultLayer, format_rule, parse_fault_request
+from paxos_twisted.server.reconfiguration import ReconfigurationService, pause_clients
+from paxos_twisted.server.web.audit import AuditLog
+from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS, Authorizer
+from paxos_twisted.server.web.http import AdminAction, AdminRequestError, HttpResponse, ProposalTimeoutError
+from paxos_twisted.server.web.stream import StreamingBody
+from paxos_twisted.server.web.trace_stream import TraceStream
+from paxos_twisted.statemachine.replicated_state import SnapshotBuilder
+from paxos_twisted.statemachine.users import UserChangeOutcome, UserTable
+from paxos_twisted.storage.archive import HTTP_GONE, LogSegment, encode_segment
+from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.transport.interfaces import Clock
 
 log = Logger()
 
-DECIDED_S: Final = 1.5
-"""A change that is not decided by then may be lost: whoever has ordered it is told so before he stops to listen."""
+PROPOSAL_TIMEOUT_S: Final = 1.5
+"""Maximum time to wait for a user change to be decided. It is shorter than the admin client's timeout."""
 
-NOT_DONE: Final = {
-    "unknown": "there is no user {name}",
-    "operator": "the operator may do everything, whatever others say",
-    "full": "there are as many users as there may be",
+USER_CHANGE_ERRORS: Final = {
+    "unknown": "user {name} does not exist",
+    "operator": "the operator's permissions cannot be changed",
+    "full": "the maximum number of users has been reached",
 }
-"""Why a change was not made."""
+"""Error message templates, by the outcome of a rejected user change."""
 
 
-class Orders:
-    """The admin actions of a node.
+class AdminApi:
+    """The admin actions of a node. Each handler takes the JSON request body as `params`.
 
     Args:
-        parts: the node's parts, or None while it is not running.
-        learned: see `Guard`.
-        epochs: knows of learners, and when the members change.
+        config: The cluster configuration.
+        clock: The clock for timeouts and streaming.
+        inputs: The fail-stop guard through which the driver is called.
+        get_components: Returns the node's components, or None during log recovery.
+        event_log: The source of events for traces.
+        audit_log: The log in which requests are recorded.
+        learner_users: Returns the user table that the node has replicated as a learner.
+        reconfiguration: The service that prepares membership changes.
     """
 
     def __init__(
         self,
         config: Config,
         clock: Clock,
-        inputs: Inputs,
-        parts: Callable[[], Parts | None],
-        happenings: Happenings,
-        audit: Audit,
-        learned: Callable[[], Users] = Users,
-        epochs: Epochs | None = None,
+        inputs: FailStopDriver,
+        get_components: Callable[[], NodeComponents | None],
+        event_log: EventLog,
+        audit_log: AuditLog,
+        learner_users: Callable[[], UserTable] = UserTable,
+        reconfiguration: ReconfigurationService | None = None,
     ) -> None:
         self._config = config
         self._clock = clock
         self._inputs = inputs
-        self._parts = parts
-        self._happenings = happenings
-        self._epochs = epochs
-        self._watch: Watch | None = None
-        self.guard = Guard(parts, audit, learned)
+        self._get_components = get_components
+        self._event_log = event_log
+        self._reconfiguration = reconfiguration
+        self._trace_stream: TraceStream | None = None
+        self.authorizer = Authorizer(get_components, audit_log, learner_users)
 
-    def actions(self) -> dict[str, Action]:
-        """By the name in the path."""
-        return {name: getattr(self, name) for name in RIGHTS}
+    def actions(self) -> dict[str, AdminAction]:
+        """Return the handlers, keyed by their path under `/admin/`."""
+        return {name: getattr(self, name) for name in ACTION_PERMISSIONS}
 
-    def snapshot(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Take a snapshot now. It is durable when /status shows a slot at or above the one answered here."""
-        driver = self._running(order).driver
-        self._inputs.call(driver.snapshots.take_soon)
+    def snapshot(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Start a snapshot. It is durable once `/status` reports a snapshot at or after the returned slot."""
+        driver = self._require_running(params).driver
+        self._inputs.call(driver.snapshots.request_snapshot)
         return {"slot": driver.state.applied}
 
-    def backup(self, order: dict[str, Any]) -> "Deferred[Reply]":
-        """The state of the cluster, as a stream (see `paxos_twisted.storage.backup`). It has everything that was
-        answered before (with EPaxos: a second before), unless {"stale": true} is content with what this node has, also
-        without a majority. With {"whole": true} another node can go on with it. For {"learner": an id} the log behind
-        it is kept.
+    def backup(self, params: dict[str, Any]) -> "Deferred[HttpResponse]":
+        """Stream a backup of the replicated state (see `paxos_twisted.storage.backup`).
+
+        By default, the backup contains every write acknowledged before the request. With EPaxos it can lag by a second.
+
+        Args:
+            params: Optional settings. `stale` accepts the local state, even without a quorum. `whole` includes the
+                engine state that another member needs to resume. `learner` is the ID of a node for which to retain the
+                subsequent log.
 
         Raises:
-            Refusal: this node cannot tell whether it has everything.
+            AdminRequestError: The node has no state, or cannot confirm that its state is current.
         """
-        is_stale, is_whole = order.pop("stale", False) is True, order.pop("whole", False) is True
-        learner = _learner_of(order)
-        driver = self._running(order, is_stale=is_stale).driver
-        done: Deferred[Reply] = Deferred()
+        allow_stale, include_engine_state = (
+            params.pop("stale", False) is True,
+            params.pop("include_engine_state", False) is True,
+        )
+        learner = _pop_learner_id(params)
+        driver = self._require_running(params, allow_stale=allow_stale).driver
+        result: Deferred[HttpResponse] = Deferred()
 
-        def take(_: object = None) -> None:
-            if is_whole:
-                driver.photograph(lambda picture: done.callback(self._stream(driver, picture)))
+        def start_backup(_: object = None) -> None:
+            if include_engine_state:
+                driver.begin_snapshot(lambda builder: result.callback(self._make_backup_response(driver, builder)))
             else:
-                done.callback(self._stream(driver, driver.state.photograph(), learner))
+                result.callback(self._make_backup_response(driver, driver.state.begin_snapshot(), learner))
 
-        if not driver.participation.standing.founders and driver.state.applied == NO_SLOT:
-            raise Refusal(f"node {driver.node} is no member yet, so it has nothing to give")
-        if not (is_stale or driver.is_ordered) and driver.lack:
-            raise Refusal(f"{driver.lack}; so this node cannot tell whether it has everything")
-        if is_stale or not driver.is_ordered:  # without a leader, a node knows only that it is not far behind
-            self._inputs.call(take)
+        if not driver.join_guard.metadata.initial_members and driver.state.applied == NO_SLOT:
+            raise AdminRequestError(f"node {driver.node} is not a member yet and has no state to back up")
+        if not (allow_stale or driver.is_ordered) and driver.not_ready_reason:
+            raise AdminRequestError(f"{driver.not_ready_reason}; cannot confirm that this node's state is current")
+        if allow_stale or not driver.is_ordered:  # A leaderless engine can only confirm that it is not far behind.
+            self._inputs.call(start_backup)
         else:
-            moment = _Moment()
-            moment.done.addCallbacks(take, done.errback)
-            self._inputs.on_reads(moment)
-        return done
+            barrier = _ReadBarrier()
+            barrier.passed.addCallbacks(start_backup, result.errback)
+            self._inputs.on_reads(barrier)
+        return result
 
-    def _stream(self, driver: Driver, picture: Picture, learner: NodeId = NO_NODE) -> Reply:
+    def _make_backup_response(
+        self, driver: Driver, builder: SnapshotBuilder, learner: NodeId = NO_NODE
+    ) -> HttpResponse:
         shared, state = self._config.shared, driver.state
-        head = Head(
+        header = BackupHeader(
             state.application.format,
             __version__,
             shared.cluster,
@@ -146,268 +160,295 @@ class Orders:
             state.applied,
             time.time_ns() // 1_000_000,
             state.epoch,
-            driver.tail.log,
-            shared.session_expiry,
-            shared.state_mib,
+            driver.tail.log_id,
+            shared.session_ttl_slots,
+            shared.state_quota_mib,
         )
-        pieces = stream(head, picture)
+        chunks = stream_backup(header, builder)
         if learner != NO_NODE:
-            pieces = driver.tail.learners.give_state(learner, picture.slot, pieces)
-        return Reply(200, "application/octet-stream", Stream(self._clock, pieces))
+            chunks = driver.tail.learners.track_snapshot(learner, builder.slot, chunks)
+        return HttpResponse(200, "application/octet-stream", StreamingBody(self._clock, chunks))
 
-    def archive(self, order: dict[str, Any]) -> Reply:
-        """What was applied behind a slot: {"log": as the backup says, "slot": …}. See `paxos_twisted.storage.archive`.
-        For {"learner": an id} the rest is kept.
+    def archive(self, params: dict[str, Any]) -> HttpResponse:
+        """Return the next segment of the applied log (see `paxos_twisted.storage.archive`).
+
+        Args:
+            params: `log` is the log name from the backup header, and `slot` is the last slot that the caller has. The
+                optional `learner` is the ID of a node for which to retain the remaining log.
 
         Raises:
-            Refusal: this node does not have it any more (410), or is not ready.
-            ValueError: the order is not complete.
+            AdminRequestError: The entries have been compacted (410), or the node is not ready.
+            ValueError: A parameter is missing or invalid.
         """
-        log_name, slot = order.pop("log", None), order.pop("slot", None)
+        log_name, slot = params.pop("log", None), params.pop("slot", None)
         if not isinstance(log_name, str) or type(slot) is not int:
-            raise ValueError("this order takes log and slot")
-        order.pop("wait", None)  # Ignored, but still part of the 0.2.0 request format.
-        learner = _learner_of(order)
-        driver = self._running(order).driver
-        behind = driver.tail.behind(log_name, Slot(slot), learner)
-        if driver.lack and driver.state.seal is None and (behind is None or behind.is_all):  # others may have more
-            raise Refusal(f"node {driver.node} is not ready: {driver.lack}")
-        if behind is None:
-            raise Refusal(f"node {driver.node} does not know any more what came behind slot {slot}", GONE)
-        passage = Passage(log_name, Slot(slot), time.monotonic_ns() // 1_000_000, *behind)
-        return Reply(200, "application/octet-stream", seal_passage(passage))
+            raise ValueError("log and slot are required")
+        params.pop("wait", None)  # Ignored, but still part of the 0.2.0 request format.
+        learner = _pop_learner_id(params)
+        driver = self._require_running(params).driver
+        entries = driver.tail.read_page(log_name, Slot(slot), learner)
+        # Other nodes may have newer entries.
+        if (
+            driver.not_ready_reason
+            and driver.state.reconfiguration is None
+            and (entries is None or entries.is_complete)
+        ):
+            raise AdminRequestError(f"node {driver.node} is not ready: {driver.not_ready_reason}")
+        if entries is None:
+            raise AdminRequestError(f"node {driver.node} no longer has the log after slot {slot}", HTTP_GONE)
+        segment = LogSegment(log_name, Slot(slot), time.monotonic_ns() // 1_000_000, *entries)
+        return HttpResponse(200, "application/octet-stream", encode_segment(segment))
 
-    def prepare(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Get ready for `members`, so that clients wait as little as possible: {"epoch", "members"} as there. It holds
-        for some seconds. It is to be repeated until all answer {"is_ready": true}.
+    def prepare(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Prepare for a membership change, to minimize the pause that clients see.
+
+        Preparation expires after a few seconds. Callers repeat the request until every node returns `{"is_ready":
+        true}`.
+
+        Args:
+            params: `epoch` and `members`, as for the `members` action.
 
         Raises:
-            Refusal: this member is in another epoch.
-            ValueError: the order is not complete.
+            AdminRequestError: This member is in a different epoch.
+            ValueError: A parameter is missing or invalid.
         """
-        epoch, seats = order.pop("epoch", None), _seats_of(order.pop("members", None))
+        epoch, new_members = params.pop("epoch", None), _parse_members(params.pop("members", None))
         if type(epoch) is not int:
-            raise ValueError("this order takes epoch and members")
-        parts = self._running(order)
-        if parts.driver.participation.standing.founders and epoch != parts.driver.state.epoch:
-            raise Refusal(f"node {parts.driver.node} is in epoch {parts.driver.state.epoch}")
-        return {"is_ready": self._epochs is None or self._epochs.prepare(parts, seats)}
+            raise ValueError("epoch and members are required")
+        components = self._require_running(params)
+        if components.driver.join_guard.metadata.initial_members and epoch != components.driver.state.epoch:
+            raise AdminRequestError(f"node {components.driver.node} is in epoch {components.driver.state.epoch}")
+        return {"is_ready": self._reconfiguration is None or self._reconfiguration.prepare(components, new_members)}
 
-    def members(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Let the cluster go on with other members: {"epoch": the one that ends, "members": [as in /status], "format":
-        theirs}.
+    def members(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Propose a reconfiguration.
+
+        Args:
+            params: `epoch` is the current epoch, `members` lists the new members as in `/status`, and `format` is the
+                format version of the new epoch.
 
         Raises:
-            Refusal: this node does not lead, or the members have changed meanwhile.
-            ValueError: the order is not complete.
+            AdminRequestError: The node cannot propose, the epoch is stale, or the format is unsupported.
+            ValueError: The member list is invalid.
         """
-        epoch = order.pop("epoch", None)
-        seats = _seats_of(order.pop("members", None))
-        format_no = order.pop("format", None)
-        parts = self._running(order)
-        driver = parts.driver
-        if type(format_no) is not int or not driver.state.application.format <= format_no <= NEWEST:
-            raise Refusal(f"node {driver.node} cannot go on in format {format_no}")
+        epoch = params.pop("epoch", None)
+        new_members = _parse_members(params.pop("members", None))
+        format_version = params.pop("format", None)
+        components = self._require_running(params)
+        driver = components.driver
+        if type(format_version) is not int or not driver.state.application.format <= format_version <= LATEST_FORMAT:
+            raise AdminRequestError(f"node {driver.node} cannot switch to format {format_version}")
         if epoch != driver.state.epoch:
-            raise Refusal(
-                f"the members have changed meanwhile (epoch {driver.state.epoch}): look at them and ask again"
+            raise AdminRequestError(
+                f"membership changed concurrently (now epoch {driver.state.epoch}); review it and retry"
             )
-        if not driver.engine.takes_commands:
-            raise Refusal(f"node {driver.node} takes no commands{_whoever(driver.leader)}")
-        for seat in seats:
-            if driver.state.users.called(f"node-{seat.node}") and seat.node not in driver.addresses:
-                raise ValueError(f"node {seat.node} was logged out, and its old key would fit again; take another id")
-        hold = partial(hold_clients, parts, self._inputs)  # behind the seal they would be void
-        self._inputs.call(driver.seal, seats, format_no, hold)
+        if not driver.engine.accepts_proposals:
+            raise AdminRequestError(f"node {driver.node} is not accepting commands{_format_leader_hint(driver.leader)}")
+        for member in new_members:
+            if driver.state.users.get_user_id(f"node-{member.node}") and member.node not in driver.addresses:
+                raise ValueError(f"node {member.node} was revoked; use another ID so that its old key stays invalid")
+        # Commands ordered after the reconfiguration would be discarded.
+        pause = partial(pause_clients, components, self._inputs)
+        self._inputs.call(driver.propose_reconfiguration, new_members, format_version, pause)
         return {"epoch": epoch + 1}
 
-    def handover(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Give up leadership, so that another node takes it.
+    def handover(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Resign leadership so that another node takes over.
 
         Raises:
-            Refusal: this node does not lead.
+            AdminRequestError: This node is not the leader.
         """
-        driver = self._running(order).driver
+        driver = self._require_running(params).driver
         if driver.leader != driver.node:
-            raise Refusal(f"node {driver.node} does not lead" + _whoever(driver.leader))
+            raise AdminRequestError(f"node {driver.node} is not the leader" + _format_leader_hint(driver.leader))
         self._inputs.call(self._resign)
-        log.info("leadership was given up, as ordered")
+        log.info("resigned leadership at the operator's request")
         return {"resigned": driver.node}
 
-    def fault(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Put the message-fault layer in, or take it out (no rules).
+    def fault(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Replace the message fault rules. An empty list disables fault injection.
 
         Raises:
-            FaultError: the rules make no sense.
+            FaultError: The rules are invalid.
         """
-        parts = self._running({})
-        if not parts.driver.participation.standing.founders:
-            raise Refusal(f"node {parts.driver.node} is no member yet, so it does not know who may order that")
-        links = parts.links
-        kinds = [kind.__name__ for kind in links.kinds]
-        seed, rules = read_request(order, links.local.members, kinds)
+        components = self._require_running({})
+        if not components.driver.join_guard.metadata.initial_members:
+            raise AdminRequestError(
+                f"node {components.driver.node} is not a member yet and cannot authorize this request"
+            )
+        links = components.links
+        message_types = [kind.__name__ for kind in links.message_types]
+        seed, rules = parse_fault_request(params, links.local_node.members, message_types)
         links.set_faults(FaultLayer(rules, random.Random(seed), links.now_ms()) if rules else None)
-        texts = [format_rule(rule) for rule in rules]
-        log.warn("message faults, as ordered: {rules} (seed {seed})", rules="; ".join(texts) or "none", seed=seed)
-        return {"rules": texts, "seed": seed}
+        rule_texts = [format_rule(rule) for rule in rules]
+        log.warn("message fault rules set: {rules} (seed {seed})", rules="; ".join(rule_texts) or "none", seed=seed)
+        return {"rules": rule_texts, "seed": seed}
 
-    def watch(self, order: dict[str, Any]) -> Story:
-        """Tell what this node says, decides and goes through: what is new since the answer before, of which `watch` and
-        `told` come back. `paxosctl watch` asks for it again and again."""
-        watch, after = order.get("watch", ""), order.get("told", 0)
-        if not isinstance(watch, str) or type(after) is not int or after < 0:
-            raise ValueError("this order takes watch and told, as the answer before had them")
-        parts = self._running({})
-        if self._watch is not None and self._watch.parts is not parts:  # the members have changed
-            self._watch.stop()
-        if self._watch is None or self._watch.is_over:
-            self._watch = Watch(parts, self._happenings, self._clock)
-        return self._watch.take(watch, after)
+    def watch(self, params: dict[str, Any]) -> TraceBatch:
+        """Return the trace lines after the stream ID and cursor from the previous response, for `paxosctl watch`."""
+        stream_id, cursor = params.get("stream_id", ""), params.get("total_lines", 0)
+        if not isinstance(stream_id, str) or type(cursor) is not int or cursor < 0:
+            raise ValueError("invalid trace stream ID or cursor; use the values from the previous response")
+        components = self._require_running({})
+        if self._trace_stream is not None and self._trace_stream.components is not components:  # The epoch has changed.
+            self._trace_stream.stop()
+        if self._trace_stream is None or self._trace_stream.is_stopped:
+            self._trace_stream = TraceStream(components, self._event_log, self._clock)
+        return self._trace_stream.read(stream_id, cursor)
 
-    def audit(self, order: dict[str, Any]) -> dict[str, Any]:
-        """Who has given which order to this node."""
-        self._running(order)
-        return {"orders": [*self.guard.audit.done, *self.guard.audit.refused]}
+    def audit(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Return the entries of this node's audit log."""
+        self._require_running(params)
+        return {"entries": [*self.authorizer.audit_log.accepted, *self.authorizer.audit_log.rejected]}
 
-    def users(self, order: dict[str, Any]) -> "dict[str, Any] | Deferred[dict[str, Any]]":
-        """Who may do what; or {"kind", "name", "rights"}: change that, see `UserChange`.
+    def users(self, params: dict[str, Any]) -> "dict[str, Any] | Deferred[dict[str, Any]]":
+        """List the users if `params` is empty, and otherwise propose the `UserChange` that it describes.
 
         Raises:
-            Refusal: this node takes no commands, or the cluster does not know users.
-            ValueError: the change makes no sense.
+            AdminRequestError: The node cannot propose, or the cluster format does not support users.
+            ValueError: The change is invalid.
         """
-        parts = self._running({})
-        change = _change_of(order, parts.date, parts.links.local.members) if order else None
-        driver = parts.driver
-        if not driver.takes_commands:
-            raise Refusal(f"node {driver.node} takes no commands{_whoever(driver.leader)}")
+        components = self._require_running({})
+        change = (
+            _parse_user_change(params, components.cluster_clock, components.links.local_node.members)
+            if params
+            else None
+        )
+        driver = components.driver
+        if not driver.accepts_commands:
+            raise AdminRequestError(f"node {driver.node} is not accepting commands{_format_leader_hint(driver.leader)}")
         users = driver.state.users
         if change is None:
             return {
                 "users": [
                     {
                         "name": user.name,
-                        "rights": user.rights,
-                        "bytes": driver.state.owners.used[number],
-                        "bytes_max": driver.state.owners.room_of(number),
+                        "permissions": user.permissions,
+                        "bytes": driver.state.quotas.used_bytes[user_id],
+                        "quota_bytes": driver.state.quotas.get_quota(user_id),
                     }
-                    for number, user in users.table.items()
-                    if number and user.rights is not None
+                    for user_id, user in users.table.items()
+                    if user_id and user.permissions is not None
                 ]
             }
-        if driver.state.application.format < USERS:
-            raise Refusal("this cluster does not know users yet; type: paxosctl members upgrade")
-        done: Deferred[Outcome] = Deferred()
-        self._inputs.call(driver.change_users, change, done.callback)
+        result: Deferred[UserChangeOutcome] = Deferred()
+        self._inputs.call(driver.change_users, change, result.callback)
 
-        def give_up(*_: object) -> NoReturn:
-            users.waiting.pop(change.word, None)
-            raise Undecided(f"node {driver.node} cannot tell whether this was decided; ask again", 503)
+        def on_timeout(*_: object) -> NoReturn:
+            users.pending_changes.pop(change.nonce, None)
+            raise ProposalTimeoutError(f"proposal timed out on node {driver.node} and may still be decided; retry", 503)
 
-        def tell(outcome: Outcome) -> dict[str, Any]:
+        def make_response(outcome: UserChangeOutcome) -> dict[str, Any]:
             if outcome != "done":
-                raise ValueError(NOT_DONE[outcome].format(name=change.name))
+                raise ValueError(USER_CHANGE_ERRORS[outcome].format(name=change.name))
             return {"done": change.name}
 
-        return done.addTimeout(DECIDED_S, cast(Any, self._clock), give_up).addCallback(tell)
+        return result.addTimeout(PROPOSAL_TIMEOUT_S, cast(Any, self._clock), on_timeout).addCallback(make_response)
 
     def _resign(self) -> None:
         driver = self._inputs.driver
-        driver.engine.resign("asked")
-        driver.shell.flush_soon()
+        driver.engine.resign("requested")
+        driver.host.flush_soon()
 
-    def _running(self, order: dict[str, Any], *, is_stale: bool = False) -> Parts:
-        if order:
-            raise ValueError(f"this order takes no {', '.join(map(repr, sorted(order)))}")
-        parts = self._parts()
-        if parts is None or self._inputs.is_stopped:
-            raise Refusal("the node is not running")
-        if parts.clients.rival and not is_stale:
-            raise Refusal(parts.clients.why_draining)
-        return parts
+    def _require_running(self, params: dict[str, Any], *, allow_stale: bool = False) -> NodeComponents:
+        if params:
+            raise ValueError(f"unexpected parameters: {', '.join(map(repr, sorted(params)))}")
+        components = self._get_components()
+        if components is None or self._inputs.is_stopped:
+            raise AdminRequestError("the node is not running")
+        if components.clients.cluster_conflict and not allow_stale:
+            raise AdminRequestError(components.clients.draining_reason)
+        return components
 
 
-def _learner_of(order: dict[str, Any]) -> NodeId:
-    learner = order.pop("learner", NO_NODE)
+def _pop_learner_id(params: dict[str, Any]) -> NodeId:
+    learner = params.pop("learner", NO_NODE)
     if type(learner) is not int or not (learner == NO_NODE or 1 <= learner <= NODE_ID_MAX):
-        raise ValueError("a learner is named by its id")
+        raise ValueError("learner must be a node ID")
     return NodeId(learner)
 
 
-def _seats_of(said: object) -> tuple[Seat, ...]:
-    """Once they are decided, every node must be able to start with them."""
+def _parse_members(value: object) -> tuple[MemberInfo, ...]:
+    """Validate a member list. An invalid list that was decided would prevent every node from starting."""
     try:
-        members = msgspec.convert(said, list[MemberStatus])
-        for one in members:
-            parse_address(one.address)
-            parse_address(one.http or one.address)
+        members = msgspec.convert(value, list[MemberStatus])
+        for member in members:
+            parse_address(member.address)
+            parse_address(member.http or member.address)
     except ValueError as error:
         raise ValueError(f"members: {error}") from error
-    if not 1 <= len({one.node for one in members if 1 <= one.node <= NODE_ID_MAX}) == len(members) <= NODES_MAX:
-        raise ValueError(f"members: 1 to {NODES_MAX} nodes are needed, with different ids from 1 to {NODE_ID_MAX}")
-    return tuple(Seat(NodeId(one.node), one.address, one.http, one.identity) for one in members)
+    if (
+        not 1
+        <= len({member.node for member in members if 1 <= member.node <= NODE_ID_MAX})
+        == len(members)
+        <= NODES_MAX
+    ):
+        raise ValueError(f"members: expected 1 to {NODES_MAX} nodes with distinct IDs from 1 to {NODE_ID_MAX}")
+    return tuple(MemberInfo(NodeId(member.node), member.address, member.http, member.storage_id) for member in members)
 
 
-class _Wish(msgspec.Struct, forbid_unknown_fields=True):
-    """What an operator says of a `UserChange`."""
+class _UserChangeRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """The request body from which a `UserChange` is built."""
 
-    kind: Literal["set", "remove", "log-out", "password", "token", "limit"]
+    kind: Literal["set", "delete", "revoke", "password", "token", "quota"]
     name: str
-    rights: Annotated[
-        tuple[Annotated[str, Meta(min_length=1, max_length=RIGHT_CHARACTERS_MAX)], ...], Meta(max_length=RIGHTS_MAX)
+    permissions: Annotated[
+        tuple[Annotated[str, Meta(min_length=1, max_length=PERMISSION_CHARACTERS_MAX)], ...],
+        Meta(max_length=PERMISSIONS_MAX),
     ] = ()
-    key: Annotated[str, Meta(pattern="^([0-9a-f]{64})?$")] = ""
-    ends_ms: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
-    bytes_max: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
-    issued_ms: Annotated[tuple[Annotated[int, Meta(ge=0, lt=1 << 53)], ...], Meta(max_length=DATES_MAX)] = ()
+    token_hash: Annotated[str, Meta(pattern="^([0-9a-f]{64})?$")] = ""
+    expires_ms: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
+    quota_bytes: Annotated[int, Meta(ge=0, lt=1 << 53)] = 0
+    issued_ms: Annotated[
+        tuple[Annotated[int, Meta(ge=0, lt=1 << 53)], ...], Meta(max_length=REVOKED_ISSUE_TIMES_MAX)
+    ] = ()
     caller_ms: Annotated[int, Meta(ge=0)] = 0
-    """The date at whoever orders it; 0: not told."""
+    """The caller's wall-clock time, or 0 if it was not provided."""
 
 
-def _change_of(order: dict[str, Any], date: AgreedTime, members: Sequence[NodeId]) -> UserChange:
+def _parse_user_change(params: dict[str, Any], cluster_clock: ClusterClock, members: Sequence[NodeId]) -> UserChange:
     try:
-        wish = msgspec.convert(order, _Wish)
+        request = msgspec.convert(params, _UserChangeRequest)
     except msgspec.ValidationError as error:
         raise ValueError(f"users: {error}") from error
-    if wish.kind == "log-out" and (node := re.fullmatch("node-([1-9][0-9]{0,2})", wish.name)):
+    if request.kind == "revoke" and (node := re.fullmatch("node-([1-9][0-9]{0,2})", request.name)):
         if int(node[1]) in members:
-            raise ValueError(f"node {node[1]} is a member; first type: paxosctl members replace {node[1]} NEW")
-    elif not USER_NAMES.fullmatch(wish.name):
-        raise ValueError(f"a user cannot be called {wish.name!r}; use small letters and digits")
-    if not date.is_known:
-        raise Refusal("the node has just started, and does not know yet what date it is")
+            raise ValueError(f"node {node[1]} is still a member; first run `paxosctl member replace {node[1]} NEW`")
+    elif not USER_NAMES.fullmatch(request.name):
+        raise ValueError(f"invalid user name {request.name!r}; use lowercase letters and digits")
+    if not cluster_clock.is_ready:
+        raise AdminRequestError("the node has just started and has not determined the cluster time yet")
     now_ms = time.time_ns() // 1_000_000
-    if abs(now_ms - date()) > WRONG_CLOCK_MS:
-        now_ms = date()
-    fields = msgspec.structs.asdict(wish)
-    # Certificates are dated by the caller's clock. A date far ahead of it would take back all that he makes later.
-    if 0 < (caller_ms := fields.pop("caller_ms")) < now_ms - CALLER_BEHIND_MS:
-        if wish.kind == "log-out":
+    if abs(now_ms - cluster_clock()) > CLOCK_SKEW_TOLERANCE_MS:
+        now_ms = cluster_clock()
+    fields = msgspec.structs.asdict(request)
+    # Certificates are dated by the caller's clock. A cutoff far ahead of it would revoke certificates that the caller
+    # issues later.
+    if 0 < (caller_ms := fields.pop("caller_ms")) < now_ms - REVOCATION_AGE_MS_MAX:
+        if request.kind == "revoke":
             ahead_s = (now_ms - caller_ms) // 1000
-            raise ValueError(f"the clocks of the nodes are {ahead_s} s ahead of yours; correct the wrong ones first")
+            raise ValueError(f"the cluster's clock is {ahead_s} s ahead of this host's; synchronize the clocks first")
         now_ms = caller_ms
     return UserChange(secrets.token_hex(8), now_ms, **fields)
 
 
-class _Moment:
-    """Reads nothing, but knows when the state has everything that was answered before. [replica.reads.Asked]"""
+class _ReadBarrier:
+    """An empty `ReadBatch` that completes once the state includes all previously acknowledged writes."""
 
     reads = ()
-    price = age_ms = 0
+    cost = max_staleness_ms = 0
 
     def __init__(self) -> None:
-        self.done: Deferred[None] = Deferred()
+        self.passed: Deferred[None] = Deferred()
 
-    def answer(self, results: Sequence[Any]) -> None:
-        """The state is there now."""
-        self.done.callback(None)
+    def send_results(self, results: Sequence[Any]) -> None:
+        self.passed.callback(None)
 
-    def turn_away(self, direction: Callable[[int, int], ClientReply]) -> None:
-        """Nobody can tell now."""
-        why = direction(0, 0)
-        text = why.text if isinstance(why, NoLeader) else "another node leads"
-        self.done.errback(Refusal(f"{text}; so this node cannot tell whether it has everything"))
+    def redirect(self, make_redirect: Callable[[int, int], ClientReply]) -> None:
+        reply = make_redirect(0, 0)
+        detail = reply.text if isinstance(reply, NoLeader) else "another node is the leader"
+        self.passed.errback(AdminRequestError(f"{detail}; cannot confirm that this node's state is current"))
 
 
-def _whoever(leader: int) -> str:
-    return f"; node {leader} does" if leader > 0 else ", and knows nobody who does"
+def _format_leader_hint(leader: int) -> str:
+    return f"; the leader is node {leader}" if leader > 0 else "; no leader is known"

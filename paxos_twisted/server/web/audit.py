@@ -1,4 +1,4 @@
-"""The last orders that were given to a node. Those that were carried out are kept in a file, too."""
+"""Audit log of recent admin requests. Requests that may have taken effect are also persisted."""
 
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -11,69 +11,70 @@ from twisted.logger import Logger
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.storage.directory import sync_directory
 
-FILE: Final = "orders.json"
-"""In the data directory."""
+AUDIT_FILE: Final = "audit.json"
+"""Name of the audit file in the data directory."""
 
-KEPT_MAX: Final = 1000
+ENTRIES_MAX: Final = 1000
 
 log = Logger()
 
 
-class Given(msgspec.Struct, frozen=True):
-    """An order that was given."""
+class AuditEntry(msgspec.Struct, frozen=True):
+    """One admin request and its outcome."""
 
     time_ms: int
-    """Since 1970."""
+    """Milliseconds since the Unix epoch."""
     user: str
-    """As the certificate or token names him; "anybody" where connections are in clear text."""
+    """The name from the certificate or token, or "anonymous" without TLS."""
     address: str
-    order: str
+    request: str
     outcome: str
-    """"done"; "unknown": it was proposed, and no decision came in time; or why it was refused."""
+    """Either "done", "unknown" if the proposal timed out, or the reason for rejection."""
 
     @property
-    def may_be_done(self) -> bool:
-        """It was not refused."""
+    def was_accepted(self) -> bool:
+        """Whether the request has taken effect or may still do so."""
         return self.outcome in ("done", "unknown")
 
 
-class Audit:
-    """Reads the file when it is made, and writes it in a thread. No node ends or waits because of this file."""
+class AuditLog:
+    """A bounded audit log that is saved in a background thread. I/O errors are logged and are never fatal."""
 
-    def __init__(self, folder: Path) -> None:
-        self.done: deque[Given] = deque(maxlen=KEPT_MAX)
-        self.refused: deque[Given] = deque(maxlen=KEPT_MAX)
-        """Apart from the others: any user can make many of these."""
-        self.saved: Future[None] | None = None
-        """Ends when the last order is on disk, or cannot be written."""
-        self._file = folder / FILE
-        self._thread = ThreadPoolExecutor(1, "audit")
+    def __init__(self, data_dir: Path) -> None:
+        self.accepted: deque[AuditEntry] = deque(maxlen=ENTRIES_MAX)
+        self.rejected: deque[AuditEntry] = deque(maxlen=ENTRIES_MAX)
+        """Rejected requests, kept separately so that a flood of them cannot displace accepted ones."""
+        self.save_future: Future[None] | None = None
+        """The latest save, which completes when the entries are durable or the write has failed."""
+        self._path = data_dir / AUDIT_FILE
+        self._executor = ThreadPoolExecutor(1, "audit")
         try:
-            self.done += msgspec.json.decode(self._file.read_bytes(), type=list[Given])
+            self.accepted += msgspec.json.decode(self._path.read_bytes(), type=list[AuditEntry])
         except FileNotFoundError:
             pass
         except (OSError, ValueError, msgspec.DecodeError) as error:
-            log.warn("earlier orders cannot be read from {file}: {error}", file=str(self._file), error=str(error))
-        self._to_save = tuple(self.done)  # for the thread: it never changes
+            log.warn("cannot read audit log {file}: {error}", file=str(self._path), error=str(error))
+        self._entries_to_save = tuple(self.accepted)  # An immutable copy for the writer thread.
 
-    def add(self, given: Given) -> None:
-        """Another order."""
-        if not given.may_be_done:
-            self.refused.append(given)
+    def add(self, entry: AuditEntry) -> None:
+        """Append an entry, and schedule a save if the request was accepted."""
+        if not entry.was_accepted:
+            self.rejected.append(entry)
             return
-        self.done.append(given)
-        self._to_save = tuple(self.done)
-        if self.saved is None or self.saved.running() or self.saved.done():  # else it has not begun, and will see this
-            self.saved = self._thread.submit(self._save)
+        self.accepted.append(entry)
+        self._entries_to_save = tuple(self.accepted)
+        # A save that has not started will include this entry.
+        if self.save_future is None or self.save_future.running() or self.save_future.done():
+            self.save_future = self._executor.submit(self._save)
 
     def _save(self) -> None:
-        unfinished = self._file.with_suffix(".new")
+        temp_path = self._path.with_suffix(".new")
         try:
-            with unfinished.open("wb") as out:
-                out.write(msgspec.json.encode(self._to_save))
-                out.flush()
-                sync_file(out.fileno())
-            unfinished.replace(self._file)
-            sync_directory(self._file.parent)
+            with temp_path.open("wb") as file:
+                file.write(msgspec.json.encode(self._entries_to_save))
+                file.flush()
+                sync_file(file.fileno())
+            temp_path.replace(self._path)
+            sync_directory(self._path.parent)
         except OSError as error:
-            log.warn("orders cannot be written to {file}: {error}", file=str(self._file), error=str(error))
+            log.warn("cannot write audit log {file}: {error}", file=str(self._path), error=str(error))

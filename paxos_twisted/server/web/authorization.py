@@ -1,4 +1,4 @@
-"""Who may look at this node or give it an order, and who has given which."""
+"""Authorization and auditing of HTTP requests."""
 
 import time
 from collections.abc import Callable
@@ -7,17 +7,17 @@ from typing import Any, Final
 import msgspec
 from twisted.logger import Logger
 
-from paxos_twisted.common.principal import NODE, OPERATOR, Stranger, Who
-from paxos_twisted.common.sanitize import visible
+from paxos_twisted.common.principal import NODE, OPERATOR, AuthenticationError, Principal
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.security.identity import GUEST, PROMETHEUS
-from paxos_twisted.server.assemble import Parts
-from paxos_twisted.server.web.audit import Audit, Given
-from paxos_twisted.server.web.http import LOOK, Refusal
-from paxos_twisted.statemachine.users import Users
+from paxos_twisted.security.identity import ANONYMOUS, PROMETHEUS_USER
+from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.web.audit import AuditEntry, AuditLog
+from paxos_twisted.server.web.http import READ_ACTION, AdminRequestError
+from paxos_twisted.statemachine.users import UserTable
 
-RIGHTS: Final = {
-    "watch": "backup",  # it tells commands, with their data
+ACTION_PERMISSIONS: Final = {
+    "watch": "backup",  # Traces include command payloads.
     "audit": "observe",
     "prepare": "members",
     "members": "members",
@@ -28,91 +28,125 @@ RIGHTS: Final = {
     "snapshot": "backup",
     "handover": "stop",
 }
-"""What each order needs."""
+"""The permission that each admin action requires."""
 
-SHOWS: Final = ("watch", "audit", "archive")
-"""Orders that change nothing and are given again and again: they are not written down."""
+UNAUDITED_ACTIONS: Final = ("watch", "audit", "archive")
+"""Read-only actions that are polled frequently, and are therefore not audited."""
 
-TELLS_DATA: Final = ("watch", "backup", "archive")
-"""Orders whose answers hold data of the application."""
+DATA_ACTIONS: Final = ("watch", "backup", "archive")
+"""Actions whose responses contain application data."""
 
-LAST_WORDS_MS: Final = 60_000
-"""So long a removed node tells archives how its epoch has ended: the new members may not know it."""
+ARCHIVE_GRACE_MS: Final = 60_000
+"""Time for which a removed node serves the end of its log to archivers, since new members may lack it."""
 
-UNTOLD: Final = ("key", "issued_ms", "caller_ms")
-"""Parts of orders that are not written down: one proves who somebody is, the others tell people nothing."""
+OMITTED_PARAMS: Final = ("token_hash", "issued_ms", "caller_ms")
+"""Parameters to omit from the audit log, because they are secret or uninformative."""
 
-WORDS_MAX: Final = 300
-"""So many characters of an order are kept. The log has all of one that may have been carried out."""
+AUDIT_TEXT_LENGTH_MAX: Final = 300
+"""Maximum length of text in an audit entry. The node's log has the full text of accepted requests."""
 
 log = Logger()
 
 
-class Guard:
-    """Looks at every order. The last ones are kept in `audit`, and all that were carried out are in the node's log.
+class Authorizer:
+    """Permission checker and auditor for HTTP requests.
 
     Args:
-        parts: the node's parts; None while it is not running.
-        learned: the users of whom it has heard as a learner.
+        get_components: Returns the node's components, or None during log recovery.
+        audit_log: The log in which admin requests are recorded.
+        learner_users: Returns the user table that the node has replicated as a learner.
     """
 
-    def __init__(self, parts: Callable[[], Parts | None], audit: Audit, learned: Callable[[], Users]) -> None:
-        self.audit = audit
-        self._parts = parts
-        self._learned = learned
-        self._prepared: object = None  # the last such order: it is repeated many times
+    def __init__(
+        self,
+        get_components: Callable[[], NodeComponents | None],
+        audit_log: AuditLog,
+        learner_users: Callable[[], UserTable],
+    ) -> None:
+        self.audit_log = audit_log
+        self._get_components = get_components
+        self._learner_users = learner_users
+        self._last_prepare: object = None  # Used to deduplicate polled `prepare` requests.
 
-    def check(self, who: Who | None, token: str, order: str) -> None:
-        """Whether somebody may give this order, or LOOK.
+    def check(self, principal: Principal | None, token: str, action: str) -> None:
+        """Check that the caller may perform an admin action or `READ_ACTION`.
 
         Raises:
-            Stranger: the cluster does not know him.
-            Refusal: he may not, or this node cannot tell yet.
+            AuthenticationError: The credentials are invalid.
+            AdminRequestError: The caller lacks permission, or this node cannot verify it.
         """
-        parts, right = self._parts(), "observe" if order == LOOK else RIGHTS[order]
-        is_scrape = order == LOOK and who is not None and who.name == PROMETHEUS
-        if parts is None:  # no order is carried out now, and pages tell only that the node starts
-            if who is None or who.kind == NODE or who.name == OPERATOR or is_scrape:
+        components, permission = (
+            self._get_components(),
+            "observe" if action == READ_ACTION else ACTION_PERMISSIONS[action],
+        )
+        is_scrape = action == READ_ACTION and principal is not None and principal.name == PROMETHEUS_USER
+        if components is None:  # During recovery, actions fail and endpoints reveal only that the node is starting.
+            if principal is None or principal.kind == NODE or principal.name == OPERATOR or is_scrape:
                 return
-            raise Refusal("the node reads its log, and knows no users yet", 503)
-        clients, standing = parts.clients, parts.driver.participation.standing
-        users = clients.users if standing.founders or clients.users.are_there else self._learned()
-        if is_scrape and not users.called(PROMETHEUS):
+            raise AdminRequestError("the node is recovering its log and cannot authenticate users yet", 503)
+        clients, metadata = components.clients, components.driver.join_guard.metadata
+        users = clients.users if metadata.initial_members or clients.users.has_users else self._learner_users()
+        if is_scrape and not users.get_user_id(PROMETHEUS_USER):
             return
         try:
-            number = clients.log_in.number_of(who, token, users=users)
-        except Stranger as error:
-            clients.connections.count("http", "certificate", str(error))
+            user_id = clients.authenticator.authenticate(principal, token, users=users)
+        except AuthenticationError as error:
+            clients.connections.record_rejection("http", "certificate", str(error))
             raise
-        if not users.may(number, (right,)):
-            raise Refusal(f"you may not do this: it needs the right {right!r}", 403)
-        if standing.forgotten and who is not None and order in TELLS_DATA and not _is_heir(parts.driver, who, order):
-            raise Refusal(f"node {parts.driver.node} is no member any more, so it gives no data; ask a member")
+        if not users.has_permission(user_id, (permission,)):
+            raise AdminRequestError(f"permission denied: requires the {permission!r} permission", 403)
+        if (
+            metadata.fence_reason
+            and principal is not None
+            and action in DATA_ACTIONS
+            and not _may_read_removed_node(components.driver, principal, action)
+        ):
+            raise AdminRequestError(
+                f"node {components.driver.node} is no longer a member; request data from a current member"
+            )
 
-    def note(self, who: Who | None, token: str, address: str, order: str, about: dict[str, Any], outcome: str) -> None:
-        """Write an order down."""
-        if order in SHOWS or (order == "users" and not about):
+    def record(
+        self, principal: Principal | None, token: str, address: str, action: str, params: dict[str, Any], outcome: str
+    ) -> None:
+        """Record an admin request in the audit log and the node's log."""
+        if action in UNAUDITED_ACTIONS or (action == "users" and not params):
             return
-        if order == "prepare":
-            before, self._prepared = self._prepared, (who, address, about, outcome)
-            if before == self._prepared:
+        if action == "prepare":
+            previous, self._last_prepare = self._last_prepare, (principal, address, params, outcome)
+            if previous == self._last_prepare:
                 return
-        first = sorted(about, key=lambda name: name not in ("kind", "name"))  # nothing long pushes them out
-        shown = {name: about[name] for name in first if about[name] and name not in UNTOLD}
-        words = " ".join((order, *(f"{name}={msgspec.json.encode(shown[name]).decode()}" for name in shown)))
-        name = token.partition(":")[0] if who is GUEST and token else str(who or "anybody").removeprefix("user ")
-        words, name = visible(words), visible(name)[:64]
-        short = words if len(words) <= WORDS_MAX else f"{words[: WORDS_MAX - 1]}…"
-        given = Given(time.time_ns() // 1_000_000, name, address, short, visible(outcome)[:WORDS_MAX])
-        self.audit.add(given)
-        fields = msgspec.structs.asdict(given) | {"order": words if given.may_be_done else short}
-        log.info("{user} at {address} has ordered {order}: {outcome}", is_record=given.may_be_done, **fields)
+        # Put these first so that they survive truncation.
+        param_names = sorted(params, key=lambda name: name not in ("kind", "name"))
+        logged_params = {name: params[name] for name in param_names if params[name] and name not in OMITTED_PARAMS}
+        description = " ".join(
+            (action, *(f"{name}={msgspec.json.encode(logged_params[name]).decode()}" for name in logged_params))
+        )
+        name = (
+            token.partition(":")[0]
+            if principal is ANONYMOUS and token
+            else str(principal or "anonymous").removeprefix("user ")
+        )
+        description, name = escape_control_chars(description), escape_control_chars(name)[:64]
+        summary = (
+            description if len(description) <= AUDIT_TEXT_LENGTH_MAX else f"{description[: AUDIT_TEXT_LENGTH_MAX - 1]}…"
+        )
+        entry = AuditEntry(
+            time.time_ns() // 1_000_000, name, address, summary, escape_control_chars(outcome)[:AUDIT_TEXT_LENGTH_MAX]
+        )
+        self.audit_log.add(entry)
+        fields = msgspec.structs.asdict(entry) | {"request": description if entry.was_accepted else summary}
+        log.info("admin request from {user} at {address}: {request}: {outcome}", is_record=entry.was_accepted, **fields)
 
 
-def _is_heir(driver: Driver, who: Who, order: str) -> bool:
-    """Whether a node that has left gives its data. It does not hear who is logged out, so a right is not enough."""
-    seats = driver.participation.standing.seats
-    has_seen_seal = driver.participation.identity not in [seat.identity for seat in seats]  # else these are old seats
-    if has_seen_seal and who.kind == NODE and who.name in [str(seat.node) for seat in seats]:
+def _may_read_removed_node(driver: Driver, principal: Principal, action: str) -> bool:
+    """Return whether a removed node may serve data to the caller.
+
+    A removed node does not learn of revocations, so a permission is not enough. It serves only the new members and, for
+    a short time, archivers.
+    """
+    members = driver.join_guard.metadata.members
+    # Otherwise the member list is stale.
+    has_applied_removal = driver.join_guard.storage_id not in [member.storage_id for member in members]
+    if has_applied_removal and principal.kind == NODE and principal.name in [str(member.node) for member in members]:
         return True
-    return order == "archive" and driver.tail.has_ended_since(time.monotonic_ns() // 1_000_000 - LAST_WORDS_MS)
+    return action == "archive" and driver.tail.has_ended_since(time.monotonic_ns() // 1_000_000 - ARCHIVE_GRACE_MS)

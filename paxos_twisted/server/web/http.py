@@ -1,9 +1,9 @@
-"""HTTP on each node: metrics, health, status, and the few orders that an operator may give.
+"""A node's HTTP server for metrics, health checks, status and admin requests.
 
-Everything is rendered on the reactor's thread from the objects given to `make_site`: no thread pool, no global reactor.
+All responses are rendered on the reactor thread, from the objects passed to `make_site`.
 """
 # mypy: disallow-untyped-calls=False
-# (twisted.web has few annotations, and its interfaces are zope's, which mypy does not know)
+# twisted.web is mostly unannotated, and mypy does not understand its Zope interfaces.
 
 import time
 from collections import Counter
@@ -25,231 +25,256 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 
 from paxos_twisted import __version__
-from paxos_twisted.common.limits import HTTP_ANSWER_S, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUEST_S
-from paxos_twisted.common.principal import Stranger, Who
-from paxos_twisted.common.sanitize import on_page, visible, visible_json
-from paxos_twisted.observability.metric_types import exposition
-from paxos_twisted.protocol.frames import frame
-from paxos_twisted.protocol.handshake import Rejected
-from paxos_twisted.server.web.stream import Stream
+from paxos_twisted.common.limits import (
+    HTTP_BODY_BYTES_MAX,
+    HTTP_CONNECTIONS_MAX,
+    HTTP_REQUEST_TIMEOUT_S,
+    HTTP_RESPONSE_TIMEOUT_S,
+)
+from paxos_twisted.common.principal import AuthenticationError, Principal
+from paxos_twisted.common.sanitize import escape_control_chars, escape_html, escape_json
+from paxos_twisted.observability.metric_types import render_exposition
+from paxos_twisted.protocol.frames import encode_frame
+from paxos_twisted.protocol.handshake import HandshakeRejected
+from paxos_twisted.server.web.stream import StreamingBody
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
-TEXT: Final = "text/plain; charset=utf-8"
+TEXT_CONTENT_TYPE: Final = "text/plain; charset=utf-8"
 
-LOOK: Final = "look"
-"""In place of an order: to see a page."""
+READ_ACTION: Final = "read"
+"""The pseudo-action under which GET requests are authorized."""
 
-PUBLIC_PAGES: Final = (b"livez", b"readyz", b"healthz", b"health", b"version")
+PUBLIC_ENDPOINTS: Final = (b"livez", b"readyz", b"healthz", b"health", b"version")
 """Endpoints that require neither TLS nor authentication."""
 
-PIECES_MAX: Final = 100
-"""Lines in the head of a request, and arguments in its first one. They are taken apart before we know who asks."""
+REQUEST_FIELDS_MAX: Final = 100
+"""Maximum number of header lines, and of query arguments. Both are parsed before authentication."""
 
 BRACKETS_MAX: Final = 300
-"""In an order. A much deeper one could be read and carried out, and then be too deep to be written down."""
+"""Maximum number of opening brackets in a request body.
+
+A much more deeply nested request could be decoded and executed, but then fail to encode for the audit log.
+"""
 
 log = Logger()
 
 
-class Refusal(Exception):
-    """An admin action cannot be done now. The caller gets the text and the code (409 unless said otherwise)."""
+class AdminRequestError(Exception):
+    """An admin request was rejected. The caller receives the message and the HTTP status `code`."""
 
     def __init__(self, text: str, code: int = 409) -> None:
         super().__init__(text)
         self.code = code
 
 
-class Undecided(Refusal):
-    """An order was proposed, and may still take effect."""
+class ProposalTimeoutError(AdminRequestError):
+    """A change was proposed but not decided in time. It may still take effect."""
 
 
-Action = Callable[[dict[str, Any]], Any]
-"""Does what POST /admin/<name> asks for, with the JSON object of the body ({} for an empty one). Returns what can be
-shown as JSON, a Reply, or a Deferred of one. ValueError: the body makes no sense (400). `Refusal`: not now."""
+AdminAction = Callable[[dict[str, Any]], Any]
+"""Handler for `POST /admin/<name>`.
+
+It takes the JSON body (`{}` if empty) and returns a JSON-serializable value, an `HttpResponse`, or a Deferred of
+either. It raises `ValueError` for an invalid body (400) and `AdminRequestError` for other rejections.
+"""
 
 
-class Guard(Protocol):
-    """Looks at those who ask."""
+class RequestAuthorizer(Protocol):
+    """The HTTP server's interface for authorization and auditing."""
 
-    def check(self, who: Who | None, token: str, order: str) -> None:
-        """Raises `Refusal` if somebody may not give this order, or LOOK; `Stranger` if nobody knows him. None: he need
-        not say who he is."""
+    def check(self, principal: Principal | None, token: str, action: str) -> None:
+        """Check that the caller may perform `action`. The principal is None if TLS is disabled.
+
+        Raises:
+            AuthenticationError: The credentials are invalid.
+            AdminRequestError: The caller lacks permission.
+        """
         ...
 
-    def note(self, who: Who | None, token: str, address: str, order: str, about: dict[str, Any], outcome: str) -> None:
-        """What has become of an order."""
+    def record(
+        self, principal: Principal | None, token: str, address: str, action: str, params: dict[str, Any], outcome: str
+    ) -> None:
+        """Record the outcome of an admin request."""
         ...
 
 
-class Reply(NamedTuple):
-    """What a page answers."""
+class HttpResponse(NamedTuple):
+    """The status, content type, body and additional headers of a response."""
 
     code: int
-    kind: str
-    body: bytes | Stream
-    """A stream only behind a Deferred."""
+    content_type: str
+    body: bytes | StreamingBody
+    """The body. A streaming body is allowed only in a response returned through a Deferred."""
     headers: tuple[tuple[str, str], ...] = ()
 
 
-def sentence(code: int, text: str, *headers: tuple[str, str]) -> Reply:
-    """One line of text."""
-    return Reply(code, TEXT, visible(text).encode() + b"\n", headers)
+def text_response(code: int, text: str, *headers: tuple[str, str]) -> HttpResponse:
+    """Build a one-line plain text response, with control characters escaped."""
+    return HttpResponse(code, TEXT_CONTENT_TYPE, escape_control_chars(text).encode() + b"\n", headers)
 
 
-def as_json(value: Any, code: int = 200) -> Reply:
-    """JSON, indented for people who use curl. What is a reply already stays as it is."""
-    if isinstance(value, Reply):
+def json_response(value: Any, code: int = 200) -> HttpResponse:
+    """Build an indented JSON response. An `HttpResponse` is returned unchanged."""
+    if isinstance(value, HttpResponse):
         return value
     body = msgspec.json.format(msgspec.json.encode(value, enc_hook=str), indent=2)
-    return Reply(code, "application/json", visible_json(body) + b"\n")
+    return HttpResponse(code, "application/json", escape_json(body) + b"\n")
 
 
-Answer = Callable[[Request], "Reply | Deferred[Reply]"]
+HttpHandler = Callable[[Request], "HttpResponse | Deferred[HttpResponse]"]
 
 
-class Page(Resource):
-    """One path with one method (GET implies HEAD). `answer` returns a Reply or a Deferred of one."""
+class HttpEndpoint(Resource):
+    """A resource that serves one HTTP method with `handler`. GET implies HEAD."""
 
     isLeaf = True
 
-    def __init__(self, method: str, answer: Answer) -> None:
+    def __init__(self, method: str, handler: HttpHandler) -> None:
         super().__init__()
         self.methods = ("GET", "HEAD") if method == "GET" else (method,)
-        self.answer = answer
+        self.handler = handler
 
     def render(self, request: Request) -> bytes | int:
-        """Called by Twisted for a request of this path."""
+        """Run the handler, converting unexpected errors into a 500 response."""
         try:
-            reply = self._reply(request)
+            response = self._dispatch(request)
         except Exception:
-            reply = self._failed(Failure())
-        if isinstance(reply, Reply):
-            return _filled(request, reply)
-        _finish_later(request, reply.addErrback(self._failed))
+            response = self._on_error(Failure())
+        if isinstance(response, HttpResponse):
+            return _prepare_response(request, response)
+        _finish_later(request, response.addErrback(self._on_error))
         return NOT_DONE_YET
 
-    def _reply(self, request: Request) -> "Reply | Deferred[Reply]":
+    def _dispatch(self, request: Request) -> "HttpResponse | Deferred[HttpResponse]":
         if request.postpath:
             return _not_found(request)
         method = request.method.decode("latin-1")
         if method not in self.methods:
-            return sentence(405, f"{_path(request)} answers {self.methods[0]} only", ("Allow", ", ".join(self.methods)))
-        return self.answer(request)
+            return text_response(
+                405, f"{_format_path(request)} supports only {self.methods[0]}", ("Allow", ", ".join(self.methods))
+            )
+        return self.handler(request)
 
-    def _failed(self, failure: Failure) -> Reply:
-        log.failure("an HTTP page failed", failure=failure)
-        return sentence(500, "the node could not make this page; its log says why")
+    def _on_error(self, failure: Failure) -> HttpResponse:
+        log.failure("HTTP handler failed", failure=failure)
+        return text_response(500, "internal server error; see the node's log")
 
 
-class _Missing(Resource):
-    """Every path that does not exist."""
+class _NotFoundResource(Resource):
+    """A resource that returns 404 for every request."""
 
     isLeaf = True
 
     def render(self, request: Request) -> bytes:
-        return _filled(request, _not_found(request))
+        return _prepare_response(request, _not_found(request))
 
 
-class _Folder(Resource):
-    """Pages by name; everything else is missing."""
+class _DirectoryResource(Resource):
+    """A container resource that returns 404 for itself and for unknown children."""
 
     def getChild(self, path: bytes, request: Request) -> Resource:
-        return _Missing()
+        return _NotFoundResource()
 
     def render(self, request: Request) -> bytes:
-        return _filled(request, _not_found(request))
+        return _prepare_response(request, _not_found(request))
 
 
 class _LimitedRequest(Request):
-    """A request that reads no long body, and none in chunks: each could hold a single byte."""
+    """A request that rejects large bodies and chunked encoding, whose tiny chunks are expensive to parse."""
 
-    _refused = False
+    _is_rejected = False
 
     def gotLength(self, length: int | None) -> None:
         super().gotLength(0)
         if length is None:
-            self._refuse("411 Length Required", "a body needs the header Content-Length")
+            self._reject("411 Length Required", "the Content-Length header is required")
         elif length > HTTP_BODY_BYTES_MAX:
-            self._refuse("413 Content Too Large", f"the body is longer than {HTTP_BODY_BYTES_MAX} bytes")
+            self._reject("413 Content Too Large", f"the request body exceeds {HTTP_BODY_BYTES_MAX} bytes")
 
     def process(self) -> None:
-        if not self._refused:
-            cast(_Visit, self.channel.transport).on_request()
+        if not self._is_rejected:
+            cast(_HttpConnection, self.channel.transport).on_request()
             super().process()
 
-    def _refuse(self, status: str, text: str) -> None:
-        self._refused = True
-        head = f"HTTP/1.1 {status}\r\nContent-Type: {TEXT}\r\nContent-Length: {len(text) + 1}\r\n"
+    def _reject(self, status: str, text: str) -> None:
+        self._is_rejected = True
+        head = f"HTTP/1.1 {status}\r\nContent-Type: {TEXT_CONTENT_TYPE}\r\nContent-Length: {len(text) + 1}\r\n"
         self.channel.write(f"{head}Connection: close\r\n\r\n{text}\n".encode())
         self.channel.loseConnection()
 
 
-class _Visit(ProtocolWrapper):
-    """One connection: one request, and one answer. The request has to be complete, and then the answer to be read, each
-    within its time, however slowly the bytes trickle."""
+class _HttpConnection(ProtocolWrapper):
+    """A single-request connection with absolute deadlines for sending the request and reading the response."""
 
     stage = 0
-    """0: its request is not complete. 1: its answer is not read. 2: it waits for its answer."""
+    """Eviction rank: 0 while receiving the request, 1 while sending the response, 2 while processing."""
     _timer: DelayedCall | None = None
 
     def connectionMade(self) -> None:
-        self._end_within(HTTP_REQUEST_S, "timeout", "has not sent a whole request")
+        self._set_timeout(HTTP_REQUEST_TIMEOUT_S, "timeout", "did not complete its request")
         super().connectionMade()
 
     def dataReceived(self, data: bytes) -> None:
-        # Behind a line that twisted.web has refused it would stumble, and write a traceback into the log.
+        # More input after a rejected line would make twisted.web log a traceback.
         if self.disconnecting:
             return
-        if data.startswith(b"\0") and self.stage == 0:  # no HTTP, but the length of a greeting: see wire.frames
-            self.write(frame(msgspec.msgpack.encode(Rejected("port", self._door.not_here))))
+        # A frame length prefix: a client or peer has dialed the wrong port.
+        if data.startswith(b"\0") and self.stage == 0:
+            self.write(
+                encode_frame(
+                    msgspec.msgpack.encode(HandshakeRejected("port", self._limiting_factory.wrong_port_message))
+                )
+            )
             self.loseConnection()
             return
         try:
             super().dataReceived(data)
-        except Exception as error:  # pages catch theirs: this is a request over which twisted.web stumbles
-            self.turn_away("frame", f"has sent a request that cannot be read ({type(error).__name__})")
+        except Exception as error:  # Endpoints catch their own errors, so this is a parser failure.
+            self.abort("frame", f"sent a malformed request ({type(error).__name__})")
 
     def on_request(self) -> None:
-        """The request is complete."""
+        """Cancel the request deadline once the request is complete."""
         self.stage = 2
-        self._end_within(None)
+        self._set_timeout(None)
 
     def loseConnection(self) -> None:
-        """The answer is written: nothing else will be."""
+        """Close the connection once the response has been read, or abort it at the deadline."""
         if not self.disconnecting:
             self.stage = 1
-            self._end_within(HTTP_ANSWER_S, "slow", "has not read its answer")
+            self._set_timeout(HTTP_RESPONSE_TIMEOUT_S, "slow", "did not read its response")
         super().loseConnection()
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
-        self._end_within(None)
-        door = self._door
-        door.visits.pop(self, None)
+        self._set_timeout(None)
+        factory = self._limiting_factory
+        factory.connections.pop(self, None)
         super().connectionLost(reason)
 
-    def turn_away(self, reason: str, text: str) -> None:
-        """Close the connection at once."""
-        self._end_within(None)
-        door = self._door
-        door.visits.pop(self, None)
-        door.count(reason, f"{self.getPeer()} {text}")
+    def abort(self, reason: str, text: str) -> None:
+        """Record a rejection and close the connection immediately."""
+        self._set_timeout(None)
+        factory = self._limiting_factory
+        factory.connections.pop(self, None)
+        factory.on_rejection(reason, f"{self.getPeer()} {text}")
         self.disconnecting = 1
         self.abortConnection()
 
     @property
-    def _door(self) -> "_Door":
-        assert isinstance(self.factory, _Door)
+    def _limiting_factory(self) -> "_LimitingFactory":
+        assert isinstance(self.factory, _LimitingFactory)
         return self.factory
 
-    def _end_within(self, seconds: float | None, reason: str = "", text: str = "") -> None:
+    def _set_timeout(self, seconds: float | None, reason: str = "", text: str = "") -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._timer = None
         if seconds is not None:
-            self._timer = self._door.clock.callLater(seconds, self.turn_away, reason, f"{text} for {seconds:g} s")
+            self._timer = self._limiting_factory.clock.callLater(
+                seconds, self.abort, reason, f"{text} within {seconds:g} s"
+            )
 
 
-class _Door(WrappingFactory):
+class _LimitingFactory(WrappingFactory):
     """Factory that evicts a connection when HTTP_CONNECTIONS_MAX are open, so that health checks are answered.
 
     Connections with a request in progress are evicted last. Otherwise the address with the most connections loses its
@@ -257,36 +282,47 @@ class _Door(WrappingFactory):
     """
 
     noisy = False
-    protocol = _Visit
+    protocol = _HttpConnection
 
-    def __init__(self, site: Site, clock: Clock, count: Callable[[str, str], None], not_here: str) -> None:
+    def __init__(
+        self, site: Site, clock: Clock, on_rejection: Callable[[str, str], None], wrong_port_message: str
+    ) -> None:
         super().__init__(site)
-        self.not_here = not_here
-        """What clients and nodes are told that have taken this for their port."""
+        self.wrong_port_message = wrong_port_message
+        """The error for clients and peers that send a binary handshake to the HTTP port."""
         self.clock = clock
-        self.count = count
-        self.visits: dict[_Visit, str] = {}
-        """And where they come from; the oldest first."""
+        self.on_rejection = on_rejection
+        self.connections: dict[_HttpConnection, str] = {}
+        """The remote host of each open connection, oldest first."""
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
-        if len(self.visits) >= HTTP_CONNECTIONS_MAX:
-            hosts = Counter(self.visits.values())
-            first = min(self.visits, key=lambda visit: (visit.stage == 2, -hosts[self.visits[visit]], visit.stage))
-            first.turn_away("full", f"gives way: {HTTP_CONNECTIONS_MAX} connections are open")
-        visit = super().buildProtocol(addr)
-        assert isinstance(visit, _Visit)
-        self.visits[visit] = getattr(addr, "host", "")
-        return visit
+        if len(self.connections) >= HTTP_CONNECTIONS_MAX:
+            counts_by_host = Counter(self.connections.values())
+            victim = min(
+                self.connections,
+                key=lambda connection: (
+                    connection.stage == 2,
+                    -counts_by_host[self.connections[connection]],
+                    connection.stage,
+                ),
+            )
+            victim.abort("full", f"evicted: HTTP connection limit of {HTTP_CONNECTIONS_MAX} reached")
+        connection = super().buildProtocol(addr)
+        assert isinstance(connection, _HttpConnection)
+        self.connections[connection] = getattr(addr, "host", "")
+        return connection
 
 
-class _Channel(http.HTTPChannel):
-    """Answers one request: what else was sent with it is not even read."""
+class _SingleRequestChannel(http.HTTPChannel):
+    """An HTTP channel that serves one request and ignores pipelined ones."""
 
-    _lines = 0
+    _line_count = 0
 
     def lineReceived(self, line: bytes) -> None:
-        self._lines += 1
-        if self._lines > PIECES_MAX or (self._lines <= 2 and line.count(b"&") + line.count(b";") > PIECES_MAX):
+        self._line_count += 1
+        if self._line_count > REQUEST_FIELDS_MAX or (
+            self._line_count <= 2 and line.count(b"&") + line.count(b";") > REQUEST_FIELDS_MAX
+        ):
             self._respondToBadRequestAndDisconnect()
         else:
             super().lineReceived(line)
@@ -296,340 +332,367 @@ class _Channel(http.HTTPChannel):
         return False
 
 
-PAGE_SHARE: Final = 0.1
-"""Of a node's time that may go into one page, in the long run."""
+RENDER_TIME_SHARE: Final = 0.1
+"""Maximum long-term fraction of the node's time spent rendering one endpoint."""
 
-PAGE_BURST_S: Final = 0.1
-"""Time that may go into it at once, when nobody has asked for long."""
+RENDER_BURST_S: Final = 0.1
+"""Maximum rendering budget that an idle endpoint can accumulate."""
 
-PAGE_TURN_S: Final = 0.001
-"""A long page is written for this time, and then the node serves its clients and peers …"""
+RENDER_SLICE_S: Final = 0.001
+"""Time for which a large response is rendered before yielding to the reactor."""
 
-PAGE_PAUSE_S: Final = 0.002
-"""… for this time. A single turn would not do: a command takes several, and the thread of the disk needs Python too."""
+RENDER_PAUSE_S: Final = 0.002
+"""Pause between rendering slices.
 
-
-class Kept:
-    """A page that is made anew for whoever asks now and then, so that it tells what has just happened. If many ask for
-    it, they are shown the last one again, until the time that it has taken is a small share of all."""
-
-    def __init__(self, clock: Clock, make: Callable[[], "Reply | Deferred[Reply]"]) -> None:
-        self._clock = clock
-        self._make = make
-        self._reply: Reply | None = None
-        self._spare_s = PAGE_BURST_S
-        """Time that may go into the page now."""
-        self._asked = clock.seconds()
-
-    def __call__(self) -> "Reply | Deferred[Reply]":
-        """The page; a Deferred of it when something that takes no time of ours is still to come."""
-        start = self._clock.seconds()
-        self._spare_s = min(self._spare_s + PAGE_SHARE * (start - self._asked), PAGE_BURST_S)
-        self._asked = start
-        if self._reply is not None and self._spare_s <= 0:
-            return self._reply
-        made = self._make()
-        self._spare_s -= self._clock.seconds() - start
-        reply = made.result if isinstance(made, Deferred) and made.called else made
-        self._reply = reply if isinstance(reply, Reply) else None
-        return made
+One reactor turn is not enough, because a command takes several turns and the storage thread needs the GIL.
+"""
 
 
-class KeptInParts(Kept):
-    """A page that takes too long for one turn. Those who ask while it is being made get the same one.
+class CachedResponse:
+    """A response whose rendering time is limited by a token bucket.
 
-    Args:
-        kind: its content type.
-        parts: makes its body, a short part at a time.
+    Occasional requests always get a fresh response. Once the budget is exhausted, the previous response is reused.
     """
 
-    def __init__(self, clock: Clock, kind: str, parts: Callable[[], Iterator[bytes]]) -> None:
-        super().__init__(clock, self._ask)
-        self._kind = kind
-        self._parts = parts
-        self._waiting: list[Deferred[Reply]] = []
+    def __init__(self, clock: Clock, render: Callable[[], "HttpResponse | Deferred[HttpResponse]"]) -> None:
+        self._clock = clock
+        self._render = render
+        self._cached: HttpResponse | None = None
+        self._budget_s = RENDER_BURST_S
+        """The remaining rendering budget."""
+        self._last_request_at = clock.seconds()
 
-    def _ask(self) -> "Deferred[Reply]":
-        done: Deferred[Reply] = Deferred()
-        self._waiting.append(done)
-        if len(self._waiting) == 1:
-            self._write(self._parts(), [])
-        return done
+    def __call__(self) -> "HttpResponse | Deferred[HttpResponse]":
+        """Return a fresh or cached response. Time spent waiting for a Deferred is not charged."""
+        start = self._clock.seconds()
+        self._budget_s = min(self._budget_s + RENDER_TIME_SHARE * (start - self._last_request_at), RENDER_BURST_S)
+        self._last_request_at = start
+        if self._cached is not None and self._budget_s <= 0:
+            return self._cached
+        result = self._render()
+        self._budget_s -= self._clock.seconds() - start
+        response = result.result if isinstance(result, Deferred) and result.called else result
+        self._cached = response if isinstance(response, HttpResponse) else None
+        return result
 
-    def _write(self, parts: Iterator[bytes], body: list[bytes]) -> None:
-        until = self._clock.seconds() + PAGE_TURN_S
-        outcome: Reply | Failure
+
+class IncrementalCachedResponse(CachedResponse):
+    """A cached response that is rendered over several turns. Concurrent requests share one rendering.
+
+    Args:
+        clock: The clock on which rendering is scheduled.
+        content_type: The response's content type.
+        generate_chunks: Returns an iterator over the body. Each step must be short.
+    """
+
+    def __init__(self, clock: Clock, content_type: str, generate_chunks: Callable[[], Iterator[bytes]]) -> None:
+        super().__init__(clock, self._start_render)
+        self._content_type = content_type
+        self._generate_chunks = generate_chunks
+        self._waiters: list[Deferred[HttpResponse]] = []
+
+    def _start_render(self) -> "Deferred[HttpResponse]":
+        waiter: Deferred[HttpResponse] = Deferred()
+        self._waiters.append(waiter)
+        if len(self._waiters) == 1:
+            self._render_slice(self._generate_chunks(), [])
+        return waiter
+
+    def _render_slice(self, chunks: Iterator[bytes], body: list[bytes]) -> None:
+        deadline = self._clock.seconds() + RENDER_SLICE_S
+        outcome: HttpResponse | Failure
         try:
-            for part in parts:
-                body.append(part)
-                if self._clock.seconds() >= until:
-                    self._clock.callLater(PAGE_PAUSE_S, self._go_on, parts, body)
+            for chunk in chunks:
+                body.append(chunk)
+                if self._clock.seconds() >= deadline:
+                    self._clock.callLater(RENDER_PAUSE_S, self._resume_render, chunks, body)
                     return
-            outcome = self._reply = Reply(200, self._kind, b"".join(body))
+            outcome = self._cached = HttpResponse(200, self._content_type, b"".join(body))
         except Exception:
             outcome = Failure()
-        waiting, self._waiting = self._waiting, []
-        for done in waiting:
-            done.callback(outcome)
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            waiter.callback(outcome)
 
-    def _go_on(self, parts: Iterator[bytes], body: list[bytes]) -> None:
+    def _resume_render(self, chunks: Iterator[bytes], body: list[bytes]) -> None:
         start = self._clock.seconds()
-        self._write(parts, body)
-        self._spare_s -= self._clock.seconds() - start
+        self._render_slice(chunks, body)
+        self._budget_s -= self._clock.seconds() - start
 
 
-class _Site(Site):
-    """No access log: a scrape every second would fill it."""
+class _QuietSite(Site):
+    """A site without an access log, which frequent scrapes would flood."""
 
     noisy = False
     displayTracebacks = False
-    protocol = _Channel  # type: ignore[assignment]  # without HTTP/2, which has nothing to offer here
+    protocol = _SingleRequestChannel  # type: ignore[assignment]  # Disable HTTP/2 negotiation.
 
     def startFactory(self) -> None:
-        """Do not begin to format the time of log entries once a second."""
+        """Skip starting the timer that formats access log timestamps."""
 
     def log(self, request: http.Request) -> None:
-        """Nothing."""
+        """Discard the access log entry."""
 
 
 def make_site(
     reactor: IReactorTime,
     *,
     registry: CollectorRegistry,
-    ready: Callable[[], str | None],
+    not_ready_reason: Callable[[], str | None],
     status: Callable[[], Any],
-    admin: Mapping[str, Action],
+    admin: Mapping[str, AdminAction],
     title: str = "paxosnode",
     address: str = "another port",
     events: Callable[[], Any] = dict,
-    count: Callable[[str, str], None] = lambda reason, text: None,
-    pages: Mapping[str, Page] = MappingProxyType({}),
-    needs_tls: bool = False,
-    is_open: bool = False,
-    guard: Guard | None = None,
+    on_rejection: Callable[[str, str], None] = lambda reason, text: None,
+    extra_endpoints: Mapping[str, HttpEndpoint] = MappingProxyType({}),
+    require_tls: bool = False,
+    anonymous_read: bool = False,
+    authorizer: RequestAuthorizer | None = None,
 ) -> WrappingFactory:
-    """Return the factory to listen with.
+    """Create the protocol factory for a node's HTTP port.
 
     Args:
-        registry: what /metrics shows.
-        ready: None when the node has recovered, knows a leader and is where a majority is; else why not.
-        status: what /status shows as JSON, or a Deferred of it.
-        admin: the action behind POST /admin/<name>.
-        title: heads the page of links.
-        address: where clients and peers connect.
-        events: what /events shows as JSON.
-        count: is told (reason, text) of connections that were closed: "full", "timeout", "slow".
-        pages: further ones, by name.
-        needs_tls: serve only PUBLIC_PAGES over plaintext connections.
-        is_open: all pages that only show something answer everybody nevertheless.
-        guard: decides who may give which order; None: everybody may give all.
+        reactor: The clock for timeouts and rendering budgets.
+        registry: The metrics to serve at `/metrics`.
+        not_ready_reason: Returns the reason the node is not ready, or None if it is.
+        status: Returns the JSON value for `/status`, or a Deferred of it.
+        admin: The handlers for `POST /admin/<name>`, by name.
+        title: The title of the index page.
+        address: The address for clients and peers, shown to those that dial the HTTP port by mistake.
+        events: Returns the JSON value for `/events`.
+        on_rejection: Called with (reason, detail) for each aborted connection. The reason is "full", "timeout", "slow"
+            or "frame".
+        extra_endpoints: Additional endpoints, by path.
+        require_tls: Whether to restrict plaintext connections to `PUBLIC_ENDPOINTS`.
+        anonymous_read: Whether to exempt all GET endpoints from TLS and authentication.
+        authorizer: The permission checker, or None to allow every request.
     """
     clock = cast(Clock, reactor)
-    orders = {name: _Order(name, action, needs_tls, guard) for name, action in admin.items()}
-    root = make_root(clock, registry, ready, status, orders, title=title, events=events)
-    for name, page in pages.items():
-        _put(root, name.encode(), page)
-    if needs_tls and not is_open:
+    admin_handlers = {name: _AdminHandler(name, action, require_tls, authorizer) for name, action in admin.items()}
+    root = make_root(clock, registry, not_ready_reason, status, admin_handlers, title=title, events=events)
+    for name, endpoint in extra_endpoints.items():
+        _put_child(root, name.encode(), endpoint)
+    if require_tls and not anonymous_read:
         for path, child in cast(dict[bytes, Resource], root.children).items():
-            if isinstance(child, Page) and path not in PUBLIC_PAGES:
-                child.answer = partial(_guarded, guard, child.answer)
-    not_here = f"this is the HTTP port of {title}; clients and nodes connect to {address}"
-    site = _Site(root, requestFactory=_LimitedRequest, timeout=None, reactor=reactor, parsePOSTFormSubmission=False)
-    return _Door(site, clock, count, not_here)
+            if isinstance(child, HttpEndpoint) and path not in PUBLIC_ENDPOINTS:
+                child.handler = partial(_handle_with_auth, authorizer, child.handler)
+    wrong_port_message = f"this is the HTTP port of {title}; clients and nodes connect to {address}"
+    site = _QuietSite(
+        root, requestFactory=_LimitedRequest, timeout=None, reactor=reactor, parsePOSTFormSubmission=False
+    )
+    return _LimitingFactory(site, clock, on_rejection, wrong_port_message)
 
 
 def make_root(
     clock: Clock,
     registry: CollectorRegistry,
-    ready: Callable[[], str | None],
+    not_ready_reason: Callable[[], str | None],
     status: Callable[[], Any],
-    admin: "Mapping[str, _Order]",
+    admin: "Mapping[str, _AdminHandler]",
     *,
     title: str,
     events: Callable[[], Any],
 ) -> Resource:
-    """The tree of pages, see `make_site`."""
+    """Build the resource tree. See `make_site` for the parameters."""
 
-    def show_status() -> "Reply | Deferred[Reply]":
+    def render_status() -> "HttpResponse | Deferred[HttpResponse]":
         result = status()
-        return result.addCallback(as_json) if isinstance(result, Deferred) else as_json(result)
+        return result.addCallback(json_response) if isinstance(result, Deferred) else json_response(result)
 
-    metrics_page = KeptInParts(clock, CONTENT_TYPE_PLAIN_0_0_4, partial(exposition, registry))
-    status_page, events_page = Kept(clock, show_status), Kept(clock, lambda: as_json(events()))
-    root, orders = _Folder(), _Folder()
-    _put(root, b"", Page("GET", lambda request: Reply(200, "text/html; charset=utf-8", _index(title, admin))))
-    _put(root, b"metrics", Page("GET", lambda request: metrics_page()))
-    _put(root, b"livez", Page("GET", lambda request: sentence(200, "alive")))
+    cached_metrics = IncrementalCachedResponse(clock, CONTENT_TYPE_PLAIN_0_0_4, partial(render_exposition, registry))
+    cached_status, cached_events = (
+        CachedResponse(clock, render_status),
+        CachedResponse(clock, lambda: json_response(events())),
+    )
+    root, admin_root = _DirectoryResource(), _DirectoryResource()
+    _put_child(
+        root,
+        b"",
+        HttpEndpoint("GET", lambda request: HttpResponse(200, "text/html; charset=utf-8", _render_index(title, admin))),
+    )
+    _put_child(root, b"metrics", HttpEndpoint("GET", lambda request: cached_metrics()))
+    _put_child(root, b"livez", HttpEndpoint("GET", lambda request: text_response(200, "alive")))
     for path in (b"readyz", b"healthz", b"health"):
-        _put(root, path, Page("GET", lambda request: _readiness(ready())))
-    _put(root, b"version", Page("GET", lambda request: as_json({"version": __version__})))
-    _put(root, b"status", Page("GET", lambda request: status_page()))
-    _put(root, b"events", Page("GET", lambda request: events_page()))
-    _put(root, b"clock", Page("GET", lambda request: as_json(_clock())))
-    for name, order in admin.items():
-        _put(orders, name.encode(), Page("POST", order))
-    _put(root, b"admin", orders)
+        _put_child(root, path, HttpEndpoint("GET", lambda request: _readiness_response(not_ready_reason())))
+    _put_child(root, b"version", HttpEndpoint("GET", lambda request: json_response({"version": __version__})))
+    _put_child(root, b"status", HttpEndpoint("GET", lambda request: cached_status()))
+    _put_child(root, b"events", HttpEndpoint("GET", lambda request: cached_events()))
+    _put_child(root, b"clock", HttpEndpoint("GET", lambda request: json_response(_read_clocks())))
+    for name, handler in admin.items():
+        _put_child(admin_root, name.encode(), HttpEndpoint("POST", handler))
+    _put_child(root, b"admin", admin_root)
     return root
 
 
-def _put(folder: Resource, name: bytes, page: Resource) -> None:
-    folder.putChild(name, page)  # type: ignore[arg-type]
+def _put_child(parent: Resource, name: bytes, endpoint: Resource) -> None:
+    parent.putChild(name, endpoint)  # type: ignore[arg-type]
 
 
-def _asker(request: Request) -> tuple[Who | None, str]:
-    """Whom the certificate names (None: it came in clear text), and the token."""
+def _get_credentials(request: Request) -> tuple[Principal | None, str]:
+    """Return the certificate's principal (None without TLS) and the bearer token."""
     token = (request.getHeader(b"authorization") or b"").decode("latin-1").removeprefix("Bearer ")
-    return getattr(request.channel.transport, "who", None), token
+    return getattr(request.channel.transport, "principal", None), token
 
 
-def _guarded(guard: Guard | None, answer: Answer, request: Request) -> "Reply | Deferred[Reply]":
-    """A page behind the check of name and rights."""
-    who, token = _asker(request)
-    if who is None:
-        return sentence(403, "this page needs TLS and the right 'observe'; try paxosctl status, or paxosctl live")
+def _handle_with_auth(
+    authorizer: RequestAuthorizer | None, handler: HttpHandler, request: Request
+) -> "HttpResponse | Deferred[HttpResponse]":
+    """Call `handler` if the request uses TLS and the caller has read permission."""
+    principal, token = _get_credentials(request)
+    if principal is None:
+        return text_response(
+            403, "this endpoint requires TLS and the 'observe' permission; try `paxosctl status` or `paxosctl ui`"
+        )
     try:
-        if guard is not None:
-            guard.check(who, token, LOOK)
-    except (Stranger, Refusal) as error:
-        return sentence(error.code if isinstance(error, Refusal) else 403, str(error))
-    return answer(request)
+        if authorizer is not None:
+            authorizer.check(principal, token, READ_ACTION)
+    except (AuthenticationError, AdminRequestError) as error:
+        return text_response(error.code if isinstance(error, AdminRequestError) else 403, str(error))
+    return handler(request)
 
 
-class _Order:
-    """An admin action behind the check of name and rights."""
+class _AdminHandler:
+    """HTTP handler that validates, authorizes, runs and audits one admin action."""
 
-    def __init__(self, name: str, action: Action, needs_tls: bool, guard: Guard | None) -> None:
+    def __init__(self, name: str, action: AdminAction, require_tls: bool, authorizer: RequestAuthorizer | None) -> None:
         self.name = name
-        self.guard = guard
+        self.authorizer = authorizer
         self.action = action
-        self.needs_tls = needs_tls
+        self.require_tls = require_tls
 
-    def __call__(self, request: Request) -> "Reply | Deferred[Reply]":
-        """Answer one POST."""
-        who, token = _asker(request)
-        if self.needs_tls and who is None:
-            return sentence(403, "admin calls need TLS and a certificate of this cluster: paxosctl has both")
-        if request.getHeader(b"content-type") != b"application/json":  # no page of others can make a browser send that
-            return sentence(415, "admin calls need the header Content-Type: application/json")
+    def __call__(self, request: Request) -> "HttpResponse | Deferred[HttpResponse]":
+        principal, token = _get_credentials(request)
+        if self.require_tls and principal is None:
+            return text_response(403, "admin requests require TLS and credentials for this cluster; use paxosctl")
+        # Prevents CSRF: browsers cannot send this type cross-origin without a preflight.
+        if request.getHeader(b"content-type") != b"application/json":
+            return text_response(415, "admin requests require the header Content-Type: application/json")
         assert request.content is not None
         body = request.content.read()
         if body.count(b"[") + body.count(b"{") > BRACKETS_MAX:
-            return sentence(400, f"the body is not a JSON object: it has more than {BRACKETS_MAX} brackets")
+            return text_response(400, f"the body is not a JSON object: it has more than {BRACKETS_MAX} brackets")
         try:
-            order = msgspec.json.decode(body, type=dict[str, Any]) if body.strip() else {}
+            params = msgspec.json.decode(body, type=dict[str, Any]) if body.strip() else {}
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            return sentence(400, f"the body is not a JSON object: {error}")
-        about = dict(order)  # actions take it to pieces
+            return text_response(400, f"the body is not a JSON object: {error}")
+        audit_params = dict(params)  # Actions consume `params`.
 
-        def note(outcome: str) -> None:
-            if self.guard is not None:
-                self.guard.note(who, token, str(request.getClientAddress().host), self.name, about, outcome)
+        def record(outcome: str) -> None:
+            if self.authorizer is not None:
+                self.authorizer.record(
+                    principal, token, str(request.getClientAddress().host), self.name, audit_params, outcome
+                )
 
-        def refused(error: BaseException) -> Reply:
-            code = error.code if isinstance(error, Refusal) else 400
-            if isinstance(error, Undecided):
-                note("unknown")
-            elif code < 409:  # else it may be given again, or to another node
-                note(str(error))
-            return sentence(code, str(error))
+        def on_rejected(error: BaseException) -> HttpResponse:
+            code = error.code if isinstance(error, AdminRequestError) else 400
+            if isinstance(error, ProposalTimeoutError):
+                record("unknown")
+            elif code < 409:  # Retryable errors are not audited.
+                record(str(error))
+            return text_response(code, str(error))
 
-        def done(result: Any) -> Reply:
-            note("done")
-            return as_json(result)
+        def on_success(result: Any) -> HttpResponse:
+            record("done")
+            return json_response(result)
 
-        def failed(failure: Failure) -> Reply | Failure:
-            return refused(failure.value) if isinstance(failure.value, (ValueError, Refusal)) else failure
+        def on_failure(failure: Failure) -> HttpResponse | Failure:
+            return on_rejected(failure.value) if isinstance(failure.value, (ValueError, AdminRequestError)) else failure
 
         try:
-            if self.guard is not None:
-                self.guard.check(who, token, self.name)
-            result = self.action(order)
-        except Stranger as error:  # not noted: he could write any name, and push all others out of the record
-            return sentence(403, str(error))
-        except (ValueError, Refusal) as error:
-            return refused(error)
-        return result.addCallbacks(done, failed) if isinstance(result, Deferred) else done(result)
+            if self.authorizer is not None:
+                self.authorizer.check(principal, token, self.name)
+            result = self.action(params)
+        except (
+            AuthenticationError
+        ) as error:  # Not audited: an unauthenticated caller could forge names and flood the log.
+            return text_response(403, str(error))
+        except (ValueError, AdminRequestError) as error:
+            return on_rejected(error)
+        return result.addCallbacks(on_success, on_failure) if isinstance(result, Deferred) else on_success(result)
 
 
-def _readiness(why_not: str | None) -> Reply:
-    return sentence(200, "ready") if why_not is None else sentence(503, f"not ready: {why_not}")
+def _readiness_response(reason: str | None) -> HttpResponse:
+    return text_response(200, "ready") if reason is None else text_response(503, f"not ready: {reason}")
 
 
-def _clock() -> dict[str, int]:
+def _read_clocks() -> dict[str, int]:
     return {"unix_ns": time.time_ns(), "monotonic_ns": time.monotonic_ns()}
 
 
-def _not_found(request: Request) -> Reply:
-    return sentence(404, f"there is nothing at {_path(request)}; / lists what there is")
+def _not_found(request: Request) -> HttpResponse:
+    return text_response(404, f"not found: {_format_path(request)}; see / for a list of endpoints")
 
 
-def _path(request: Request) -> str:
-    """The path as it may stand in a sentence: on one line, not too long."""
+def _format_path(request: Request) -> str:
+    """Return the request path, truncated and escaped for use in an error message."""
     path = request.path.decode("latin-1")
-    return visible(path[:100])
+    return escape_control_chars(path[:100])
 
 
-def _filled(request: Request, reply: Reply) -> bytes:
-    """Set code and headers; returns the body."""
-    _begin(request, reply)
-    assert isinstance(reply.body, bytes)
-    return reply.body
+def _prepare_response(request: Request, response: HttpResponse) -> bytes:
+    """Set the status and headers on `request`, and return the body."""
+    _set_headers(request, response)
+    assert isinstance(response.body, bytes)
+    return response.body
 
 
-def _begin(request: Request, reply: Reply) -> None:
-    request.setResponseCode(reply.code)
+def _set_headers(request: Request, response: HttpResponse) -> None:
+    request.setResponseCode(response.code)
     request.setHeader("server", "paxosnode")
-    request.setHeader("content-type", reply.kind)
+    request.setHeader("content-type", response.content_type)
     request.setHeader("cache-control", "no-store")
     request.setHeader("x-content-type-options", "nosniff")
     request.setHeader("content-security-policy", "default-src 'none'; style-src 'unsafe-inline'")
-    for name, value in reply.headers:
+    for name, value in response.headers:
         request.setHeader(name, value)
 
 
-def _finish_later(request: Request, reply: "Deferred[Reply]") -> None:
-    gone: list[Failure] = []
-    request.notifyFinish().addErrback(gone.append)
+def _finish_later(request: Request, response: "Deferred[HttpResponse]") -> None:
+    disconnects: list[Failure] = []
+    request.notifyFinish().addErrback(disconnects.append)
 
-    def send(reply: Reply) -> None:
-        if not gone:
-            _begin(request, reply)
-            if isinstance(reply.body, Stream):
-                reply.body.start(request)
+    def send(response: HttpResponse) -> None:
+        if not disconnects:
+            _set_headers(request, response)
+            if isinstance(response.body, StreamingBody):
+                response.body.start(request)
                 return
-            request.setHeader("content-length", str(len(reply.body)))
-            request.write(reply.body)
+            request.setHeader("content-length", str(len(response.body)))
+            request.write(response.body)
             request.finish()
 
-    reply.addCallback(send).addErrback(lambda failure: log.failure("an answer was not sent", failure=failure))
+    response.addCallback(send).addErrback(lambda failure: log.failure("cannot send HTTP response", failure=failure))
 
 
-_PAGES: Final = (
-    ("/live", "the cluster, as a film that goes on"),
-    ("/status", "what the node is doing, as JSON"),
-    ("/members", "who and where the members are, once they have changed, as JSON"),
-    ("/events", "the last changes of leader and links with their exact times, as JSON"),
-    ("/clock", "what time it is here, so that the clocks of machines can be compared"),
-    ("/metrics", "numbers for Prometheus"),
-    ("/readyz", "whether the node serves: recovered, leader known, as far as a majority"),
-    ("/livez", "whether the process is alive"),
+_INDEX_LINKS: Final = (
+    ("/live", "live view of the cluster"),
+    ("/status", "node status, as JSON"),
+    ("/members", "the members set by the last reconfiguration, as JSON"),
+    ("/events", "recent leader and link changes with timestamps, as JSON"),
+    ("/clock", "the node's clocks, for measuring clock skew"),
+    ("/metrics", "Prometheus metrics"),
+    ("/readyz", "readiness: the node has recovered, has a leader and has caught up with a quorum"),
+    ("/livez", "liveness: the process is responding"),
     ("/healthz", "an alias of /readyz, also available as /health"),
     ("/version", "the software version, as JSON"),
 )
 
 
-def _index(title: str, admin: Iterable[str]) -> bytes:
-    rows = "".join(f'<li><a href="{path}">{path}</a> &ndash; {meaning}</li>\n' for path, meaning in _PAGES)
-    orders = "".join(f"<li>POST /admin/{on_page(name)}</li>\n" for name in sorted(admin))
+def _render_index(title: str, admin: Iterable[str]) -> bytes:
+    rows = "".join(
+        f'<li><a href="{path}">{path}</a> &ndash; {description}</li>\n' for path, description in _INDEX_LINKS
+    )
+    action_rows = "".join(f"<li>POST /admin/{escape_html(name)}</li>\n" for name in sorted(admin))
     return f"""<!doctype html>
-<html lang="en"><head><meta charset="utf-8"><title>{on_page(title)}</title>
+<html lang="en"><head><meta charset="utf-8"><title>{escape_html(title)}</title>
 <meta name="viewport" content="width=device-width">
 <style>body {{ font: 16px/1.6 sans-serif; max-width: 40em; margin: 3em auto; padding: 0 1em }}</style></head>
-<body><h1>{on_page(title)}</h1>
+<body><h1>{escape_html(title)}</h1>
 <ul>
 {rows}</ul>
-<p>Orders, which <code>paxosctl</code> sends:</p>
+<p>Admin API, used by <code>paxosctl</code>:</p>
 <ul>
-{orders}</ul>
+{action_rows}</ul>
 </body></html>
 """.encode()

@@ -1,8 +1,8 @@
-"""The live page: GET /live shows the cluster as a film that goes on, and /reels is what it is made of.
+"""Endpoints for the live web UI and the recording segments that it displays.
 
-A node tells only what itself has noted. The page asks all nodes some times a second, as `paxosctl` does, and puts
-their reels together; so it goes on when the node dies from which it came. Each reel is made once, for all who look,
-and only if somebody does. For those who ask afterwards, there is a sample of each second of the last minute.
+Each node serves only its own recording. The UI polls all nodes several times per second and merges their segments, so
+it survives the failure of the node that served it. Segments are built on demand and shared by all viewers. Per-second
+samples of the last minute are kept for later inspection.
 """
 
 import time
@@ -12,113 +12,132 @@ from typing import Final
 import msgspec
 from twisted.web.server import Request
 
-from paxos_twisted.admin.ui_actions import trouble_of
+from paxos_twisted.admin.ui_actions import action_for_rules
 from paxos_twisted.common.address import Address, parse_address
-from paxos_twisted.common.clock import date_ns
+from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.recording import LIVE_POLICY, Film
-from paxos_twisted.observability.recording_segment import Reel
-from paxos_twisted.server.flight_recorder import Tape
-from paxos_twisted.server.web.http import Page, Reply
+from paxos_twisted.observability.recording import LIVE_UI_CSP, Recording
+from paxos_twisted.observability.recording_segment import RecordingSegment
+from paxos_twisted.server.flight_recorder import FlightRecorder
+from paxos_twisted.server.web.http import HttpEndpoint, HttpResponse
 from paxos_twisted.transport.interfaces import Clock
 
-REEL_S: Final = 0.1
-"""A reel is at least so long, whoever asks."""
+SEGMENT_DURATION_MIN_S: Final = 0.1
+"""Minimum duration of a segment, regardless of the polling rate."""
 
-REELS_BYTES_MAX: Final = 1024 * 1024
-"""Reels are kept for those who come later, or ask seldom: a minute of an idle node, some seconds of a busy one."""
+SEGMENT_CACHE_BYTES_MAX: Final = 1024 * 1024
+"""Size of the segment cache, which covers about a minute on an idle node and a few seconds on a busy one."""
 
-SAMPLES_KEPT: Final = 61
-"""One for each second, so a whole minute. A sample takes some 5 KB, and twenty times as much when leaders change."""
+SAMPLES_MAX: Final = 61
+"""Number of per-second samples to keep. Each takes about 5 KB, or 100 KB during a leader change."""
 
 MICROSECONDS_DIGITS_MAX: Final = 20
 
 
-class Live:
-    """The pages that show what happens now."""
+class LiveUi:
+    """The live UI's endpoints and segment caches."""
 
     def __init__(self, config: Config, clock: Clock) -> None:
-        self.tape: Tape | None = None
-        """None until the node takes part."""
+        self.recorder: FlightRecorder | None = None
+        """The flight recorder, or None during log recovery."""
         self.config = config
         self._clock = clock
-        self._reels: deque[tuple[int, bytes]] = deque()  # (end, JSON)
-        self._bytes = 0
-        self._made = 0.0
-        self._samples: deque[bytes] = deque(maxlen=SAMPLES_KEPT)  # JSON
-        self._second = 0
+        self._segments: deque[tuple[int, bytes]] = deque()  # (end time in microseconds, JSON)
+        self._cached_bytes = 0
+        self._last_segment_at = 0.0
+        self._samples: deque[bytes] = deque(maxlen=SAMPLES_MAX)  # Encoded as JSON.
+        self._current_second = 0
 
     def on_tick(self) -> None:
-        """Keep a sample when a second of the date has ended: so all nodes do it together."""
-        before, self._second = self._second, date_ns(time.monotonic_ns()) // 1_000_000_000
-        if self.tape is not None and self._second != before:
-            if self._second < before:  # the clock was set back
+        """Take a sample at each wall-clock second boundary, so that all nodes sample the same intervals."""
+        previous_second, self._current_second = (
+            self._current_second,
+            to_wall_time_ns(time.monotonic_ns()) // 1_000_000_000,
+        )
+        if self.recorder is not None and self._current_second != previous_second:
+            if self._current_second < previous_second:  # The clock stepped backward.
                 self._samples.clear()
-            self._samples.append(msgspec.json.encode(self.tape.sample()))
+            self._samples.append(msgspec.json.encode(self.recorder.take_sample()))
 
-    def pages(self) -> dict[str, Page]:
-        """By their names."""
-        return {"live": Page("GET", self.page), "reels": Page("GET", self.reels)}
+    def endpoints(self) -> dict[str, HttpEndpoint]:
+        """Return the endpoints, keyed by path."""
+        return {"live": HttpEndpoint("GET", self.render_page), "segments": HttpEndpoint("GET", self.render_segments)}
 
-    def page(self, request: Request) -> Reply:
-        """The page. It may run its script, and ask the nodes; nothing else."""
+    def render_page(self, request: Request) -> HttpResponse:
+        """Render the UI, with a content security policy that allows connections only to the cluster's nodes."""
         shared = self.config.shared
         nodes = {node.id: f"http://{node.http}" if node.http else "" for node in self.config.nodes}
-        film = Film(shared.cluster, shared.engine, shared.application, self.config.members, 0)
-        policy = " ".join((LIVE_POLICY, *(_source(node.http) for node in self.config.nodes if node.http)))
-        return Reply(
+        recording = Recording(shared.cluster, shared.engine, shared.application, self.config.members, 0)
+        policy = " ".join((LIVE_UI_CSP, *(_csp_source(node.http) for node in self.config.nodes if node.http)))
+        return HttpResponse(
             200,
             "text/html; charset=utf-8",
-            film.live_page(nodes).encode(),
+            recording.render_live_html(nodes).encode(),
             (("Content-Security-Policy", policy),),
         )
 
-    def reels(self, request: Request) -> Reply:
-        """The reels that ended after ?after=…, in microseconds since 1970. Who asks for the first time gets all events,
-        too. With ?minute=1: the samples instead. Only pages of this cluster may read them."""
-        if self.tape is not None and b"minute" in (request.args or {}):
-            newest = self.tape.sample(goes_on=True)
-            return self._reply(request, newest.end, [*self._samples, msgspec.json.encode(newest)], has_story=True)
-        word = (request.args or {}).get(b"after", [b"0"])[0]
-        after = int(word) if word.isdigit() and len(word) < MICROSECONDS_DIGITS_MAX else 0
+    def render_segments(self, request: Request) -> HttpResponse:
+        """Return the segments that ended after `?after=`, in microseconds since the Unix epoch.
+
+        Without `after`, the response includes all retained events. With `?minute=1`, it contains the samples instead.
+        Cross-origin access is limited to the cluster's nodes.
+        """
+        if self.recorder is not None and b"minute" in (request.args or {}):
+            newest = self.recorder.take_sample(peek=True)
+            return self._make_response(
+                request, newest.end, [*self._samples, msgspec.json.encode(newest)], include_events=True
+            )
+        argument = (request.args or {}).get(b"after", [b"0"])[0]
+        after_us = int(argument) if argument.isdigit() and len(argument) < MICROSECONDS_DIGITS_MAX else 0
         now = self._clock.seconds()
-        if self.tape is not None and now - self._made >= REEL_S:
-            self._made = now
-            self._add(self.tape.reel())
-        now_us = date_ns(time.monotonic_ns()) // 1000
-        if after > now_us:  # the clock was set back
-            after = self._reels[-1][0] - 1 if self._reels else 0
-        told_us = now_us if self.tape is None else self._reels[-1][0]
-        return self._reply(request, told_us, [reel for end, reel in self._reels if end > after], has_story=not after)
+        if self.recorder is not None and now - self._last_segment_at >= SEGMENT_DURATION_MIN_S:
+            self._last_segment_at = now
+            self._cache_segment(self.recorder.take_segment())
+        now_us = to_wall_time_ns(time.monotonic_ns()) // 1000
+        if after_us > now_us:  # The clock stepped backward.
+            after_us = self._segments[-1][0] - 1 if self._segments else 0
+        end_us = now_us if self.recorder is None else self._segments[-1][0]
+        return self._make_response(
+            request, end_us, [segment for end, segment in self._segments if end > after_us], include_events=not after_us
+        )
 
-    def _reply(self, request: Request, told_us: int, told: list[bytes], *, has_story: bool) -> Reply:
-        """See `Reels`."""
-        now_us, reels = date_ns(time.monotonic_ns()) // 1000, b",".join(told)
-        story = msgspec.json.encode(self.tape.story() if has_story and self.tape is not None else [])
-        trouble = msgspec.json.encode("" if self.tape is None else trouble_of(self.tape.faults()))
-        body = b'{"now":%d,"told":%d,"trouble":%s,"story":%s,"reels":[%s]}' % (now_us, told_us, trouble, story, reels)
-        return Reply(200, "application/json", body, self._sharing(request))
+    def _make_response(
+        self, request: Request, end_us: int, encoded_segments: list[bytes], *, include_events: bool
+    ) -> HttpResponse:
+        """Build the JSON form of `RecordingUpdate` from segments that are already encoded."""
+        now_us, segments = to_wall_time_ns(time.monotonic_ns()) // 1000, b",".join(encoded_segments)
+        events = msgspec.json.encode(self.recorder.all_events() if include_events and self.recorder is not None else [])
+        fault = msgspec.json.encode("" if self.recorder is None else action_for_rules(self.recorder.fault_rules()))
+        body = b'{"now":%d,"complete_until":%d,"fault":%s,"event_history":%s,"segments":[%s]}' % (
+            now_us,
+            end_us,
+            fault,
+            events,
+            segments,
+        )
+        return HttpResponse(200, "application/json", body, self._cors_headers(request))
 
-    def _add(self, reel: Reel) -> None:
-        if self._reels and reel.end < self._reels[-1][0]:  # the clock was set back: they would be told again and again
-            self._reels.clear()
-            self._bytes = 0
-        text = msgspec.json.encode(reel)
-        self._reels.append((reel.end, text))
-        self._bytes += len(text)
-        while self._bytes > REELS_BYTES_MAX and len(self._reels) > 1:
-            self._bytes -= len(self._reels.popleft()[1])
+    def _cache_segment(self, segment: RecordingSegment) -> None:
+        # After a backward clock step, old segments would be resent on every poll.
+        if self._segments and segment.end < self._segments[-1][0]:
+            self._segments.clear()
+            self._cached_bytes = 0
+        encoded = msgspec.json.encode(segment)
+        self._segments.append((segment.end, encoded))
+        self._cached_bytes += len(encoded)
+        while self._cached_bytes > SEGMENT_CACHE_BYTES_MAX and len(self._segments) > 1:
+            self._cached_bytes -= len(self._segments.popleft()[1])
 
-    def _sharing(self, request: Request) -> tuple[tuple[str, str], ...]:
+    def _cors_headers(self, request: Request) -> tuple[tuple[str, str], ...]:
         origin = (request.getHeader(b"origin") or b"").decode("latin-1")
         try:
-            place = parse_address(origin.removeprefix("http://")).place
+            origin_key = parse_address(origin.removeprefix("http://")).normalized
         except ValueError:
             return ()
-        is_ours = any(node.http is not None and node.http.place == place for node in self.config.nodes)
-        return (("Access-Control-Allow-Origin", origin),) if is_ours else ()
+        is_member = any(node.http is not None and node.http.normalized == origin_key for node in self.config.nodes)
+        return (("Access-Control-Allow-Origin", origin),) if is_member else ()
 
 
-def _source(address: Address) -> str:
-    """An address in a Content-Security-Policy, which cannot name hosts with an underscore, or IPv6 addresses."""
+def _csp_source(address: Address) -> str:
+    """Format a Content-Security-Policy source. CSP cannot express underscores or IPv6, so those use a wildcard."""
     return f"http://*:{address.port}" if "_" in address.host or ":" in address.host else f"http://{address}"

@@ -1,4 +1,4 @@
-"""What a node answers over HTTP: its pages, and the orders of operators."""
+"""Wiring of a node's HTTP endpoints, and the service that listens for them."""
 # mypy: disallow-untyped-calls=False
 
 from collections.abc import Callable
@@ -10,65 +10,68 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.address import Address
-from paxos_twisted.server.web.admin_api import Orders
-from paxos_twisted.server.web.http import Page, make_site
-from paxos_twisted.server.web.status import members_page, status
+from paxos_twisted.server.web.admin_api import AdminApi
+from paxos_twisted.server.web.http import HttpEndpoint, make_site
+from paxos_twisted.server.web.status import get_status, render_members
 from paxos_twisted.transport.interfaces import ListeningPort
-from paxos_twisted.transport.transport import Sockets
+from paxos_twisted.transport.transport import SocketFactory
 
 if TYPE_CHECKING:
     from paxos_twisted.server.service import NodeService
 
 
-def site_of(node: "NodeService") -> Any:
-    """All pages of a node."""
-    config, happenings = node.config, node.events.happenings
-    orders = Orders(
+def make_node_site(node: "NodeService") -> Any:
+    """Create the HTTP factory with all of a node's endpoints."""
+    config, event_log = node.config, node.events.event_log
+    admin_api = AdminApi(
         config,
         node.reactor,
         node.inputs,
-        lambda: node.parts,
-        happenings,
-        node.audit,
-        learned=lambda: node.epochs.learner.users,
-        epochs=node.epochs,
+        lambda: node.components,
+        event_log,
+        node.audit_log,
+        learner_users=lambda: node.reconfiguration.learner.users,
+        reconfiguration=node.reconfiguration,
     )
     return make_site(
         cast(IReactorTime, node.reactor),
         registry=node.registry,
-        ready=node.ready,
-        status=partial(status, node),
-        events=lambda: {"node": node.node, "events": happenings.as_json()},
-        admin=orders.actions(),
-        count=partial(node.connections.count, "http"),
+        not_ready_reason=node.not_ready_reason,
+        status=partial(get_status, node),
+        events=lambda: {"node": node.node, "events": event_log.as_json()},
+        admin=admin_api.actions(),
+        on_rejection=partial(node.connections.record_rejection, "http"),
         title=f"node {node.node} of {config.shared.cluster}",
         address=str(config.node(node.node).address),
-        pages={**node.live.pages(), "members": Page("GET", lambda _: members_page(node.parts))},
-        needs_tls=node.identity is not None,
-        is_open=config.has_open_pages,
-        guard=orders.guard,
+        extra_endpoints={
+            **node.live_ui.endpoints(),
+            "members": HttpEndpoint("GET", lambda _: render_members(node.components)),
+        },
+        require_tls=node.identity is not None,
+        anonymous_read=config.http_anonymous_read,
+        authorizer=admin_api.authorizer,
     )
 
 
 class HttpService(Service):
-    """Listens for HTTP."""
+    """Service that owns the HTTP listening port."""
 
     name = "http"
 
-    def __init__(self, sockets: Sockets, where: Address, site: Any, on_failure: Callable[[str], None]) -> None:
+    def __init__(self, sockets: SocketFactory, address: Address, site: Any, on_failure: Callable[[str], None]) -> None:
         self.port: ListeningPort | None = None
         self._sockets = sockets
-        self._where = where
+        self._address = address
         self._site = site
         self._on_failure = on_failure
 
     def startService(self) -> None:
-        """Listen."""
+        """Start listening, or report a bind error to `on_failure`."""
         super().startService()
         try:
-            self.port = self._sockets.listen(self._where, self._site, 512)
+            self.port = self._sockets.listen(self._address, self._site, 512)
         except CannotListenError as error:
-            self._on_failure(f"cannot listen for HTTP on {self._where}: {error.socketError}")
+            self._on_failure(f"cannot listen for HTTP on {self._address}: {error.socketError}")
 
     def stopService(self) -> Any:
         """Stop listening."""

@@ -1,4 +1,4 @@
-"""What a node says of itself: /status, /readyz, and the gauges of /metrics."""
+"""Collection of node state for `/status`, `/readyz`, `/members` and `/metrics`."""
 
 import os
 from typing import TYPE_CHECKING, Any
@@ -7,97 +7,99 @@ import msgspec
 
 import paxos_twisted
 from paxos_twisted.admin.admin_client import MemberStatus
-from paxos_twisted.common.address import REFUSED
-from paxos_twisted.common.format_version import NEWEST
-from paxos_twisted.common.nonblocking_output import dropped_lines
+from paxos_twisted.common.address import CONNECTION_REFUSED
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.nonblocking_output import count_dropped_lines
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.metrics import Metrics
-from paxos_twisted.protocol.command import Seat
+from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.join_guard import Part
-from paxos_twisted.server.assemble import Parts
+from paxos_twisted.replica.join_guard import JoinState
+from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.peers.faults import format_rule
-from paxos_twisted.server.peers.manager import PeerLinks
+from paxos_twisted.server.peers.manager import PeerManager
 from paxos_twisted.server.state_hash import StateHash
-from paxos_twisted.server.web.http import Reply, as_json, sentence
+from paxos_twisted.server.web.http import HttpResponse, json_response, text_response
 from paxos_twisted.storage.sqlite_store import SqliteStore
 
 if TYPE_CHECKING:
     from paxos_twisted.server.service import NodeService
 
 
-def not_ready(parts: Parts | None) -> str | None:
-    """Why the node does not serve, or None."""
-    if parts is None:
-        return "the node reads its log"
-    driver, links = parts.driver, parts.links
-    if parts.clients.is_draining:
-        return parts.clients.rival or "the members change"
-    if driver.participation.part is Part.FORGOTTEN:
-        return driver.participation.problem()
+def not_ready_reason(components: NodeComponents | None) -> str | None:
+    """Return the reason the node cannot serve requests, or None if it is ready."""
+    if components is None:
+        return "the node is recovering its log"
+    driver, links = components.driver, components.links
+    if components.clients.is_draining:
+        return components.clients.cluster_conflict or "membership change in progress"
+    if driver.join_guard.state is JoinState.FENCED:
+        return driver.join_guard.describe_problem()
     rejections = links.rejections()
     if rejections and not any(link.is_up for link in links.links.values()):
         return rejections[0]
-    if not driver.participation.takes_part:
-        return f"{driver.participation.problem()}{_troubles(links)}"
-    others, connected = len(links.links), sum(map(driver.participation.speaks_with, links.links))
-    if driver.lack and connected + 1 <= (others + 1) // 2:
-        reason = f"this node is connected with {connected} of {others} others, and a majority of all is needed"
-        return f"{reason}{_troubles(links)}"
-    return driver.lack or None
+    if not driver.join_guard.is_participating:
+        return f"{driver.join_guard.describe_problem()}{_format_link_errors(links)}"
+    peer_count, connected_count = len(links.links), sum(map(driver.join_guard.is_established, links.links))
+    if driver.not_ready_reason and connected_count + 1 <= (peer_count + 1) // 2:
+        reason = f"no quorum: connected to {connected_count} of {peer_count} peers"
+        return f"{reason}{_format_link_errors(links)}"
+    return driver.not_ready_reason or None
 
 
-def _troubles(links: PeerLinks) -> str:
-    """Why there are no links to peers, in brackets. That nobody listens there yet is no news."""
-    reasons = {peer: link.rejection or link.trouble for peer, link in links.links.items()}
-    troubles = {peer: reason for peer, reason in reasons.items() if reason not in ("", REFUSED)}
-    told = [f"node {peer}: {trouble}" for peer, trouble in troubles.items()]
-    return f" ({'; '.join(told)})" if told else ""
+def _format_link_errors(links: PeerManager) -> str:
+    """Format link errors as a parenthesized suffix. Refused connections are omitted as normal during startup."""
+    reasons = {peer: link.rejection or link.connect_error for peer, link in links.links.items()}
+    errors = {peer: reason for peer, reason in reasons.items() if reason not in ("", CONNECTION_REFUSED)}
+    descriptions = [f"node {peer}: {error}" for peer, error in errors.items()]
+    return f" ({'; '.join(descriptions)})" if descriptions else ""
 
 
-def status(node: "NodeService") -> Any:
-    """The JSON of /status, or a Deferred of it."""
-    parts = node.parts
-    if parts is None:
+def get_status(node: "NodeService") -> Any:
+    """Return the JSON value for `/status`, or a Deferred of it."""
+    components = node.components
+    if components is None:
         return {"cluster": node.config.shared.cluster, "node": node.node, "pid": os.getpid(), "ready": False}
-    return parts.hasher.get(may_begin=not parts.clients.arrivals.is_held).addCallback(_status, node, parts)
+    return components.hasher.get(may_compute=not components.clients.admission.is_paused).addCallback(
+        _build_status, node, components
+    )
 
 
-def _status(state_hash: StateHash, node: "NodeService", parts: Parts) -> dict[str, Any]:
-    """What driver and engine say of themselves, and what only the shell knows."""
+def _build_status(state_hash: StateHash, node: "NodeService", components: NodeComponents) -> dict[str, Any]:
+    """Combine the driver's status with process, network and storage details."""
     config, store = node.config, node.store
-    driver, links, clients = parts.driver, parts.links, parts.clients
-    found = driver.status()
-    peers: dict[str, dict[str, Any]] = found.get("peers", {})
-    found["peers"] = {
+    driver, links, clients = components.driver, components.links, components.clients
+    driver_status = driver.status()
+    peers: dict[str, dict[str, Any]] = driver_status.get("peers", {})
+    driver_status["peers"] = {
         str(peer): {
             "suspected": False,
             "adu": NO_SLOT,
             **peers.get(str(peer), {}),
-            "up": driver.participation.speaks_with(peer),
+            "up": driver.join_guard.is_established(peer),
             "rtt_ms": link.rtt_ms(),
             "dropped": sum(link.dropped.values()),
-            "trouble": link.trouble,
+            "error": link.connect_error,
         }
         for peer, link in links.links.items()
     }
-    found["commands"]["from_snapshot"] = driver.state.from_snapshot
-    why_not = not_ready(parts)
+    driver_status["commands"]["from_snapshot"] = driver.state.slots_from_snapshot
+    reason = not_ready_reason(components)
     return {
         "cluster": config.shared.cluster,
         "node": driver.node,
         "version": paxos_twisted.__version__,
         "pid": os.getpid(),
         "uptime_s": round(node.reactor.seconds() - node.started_s, 3),
-        **found,
-        "leader_address": found["leader_address"] or "",
-        "ready": why_not is None,
-        "not_ready": why_not or "",
+        **driver_status,
+        "leader_address": driver_status["leader_address"] or "",
+        "ready": reason is None,
+        "not_ready": reason or "",
         "disk": {
-            "state": driver.disk_state.value if driver.reports.has_room else "full",
-            "write_no": driver.writes.last_no,
-            "durable_write_no": driver.writes.durable_no,
+            "state": driver.disk_state.value if driver.progress_reporter.has_free_space else "full",
+            "write_no": driver.writes.last_write_no,
+            "durable_write_no": driver.writes.durable_write_no,
             "bytes": store.metrics.size_bytes + store.metrics.wal_bytes,
             "free_bytes": store.metrics.free_bytes,
         },
@@ -105,101 +107,101 @@ def _status(state_hash: StateHash, node: "NodeService", parts: Parts) -> dict[st
         "leader_changes": node.events.leader_changes,
         "state_hash": {"slot": state_hash.slot, "digest": state_hash.digest, "coverage": state_hash.coverage},
         "faults": None if links.faults is None else [format_rule(rule) for rule in links.faults.rules],
-        "identity": driver.participation.identity,
-        "epoch": driver.participation.standing.epoch,
+        "storage_id": driver.join_guard.storage_id,
+        "epoch": driver.join_guard.metadata.epoch,
         "format": driver.state.application.format,
-        "newest_format": NEWEST,
+        "newest_format": LATEST_FORMAT,
         "settings": config.shared.digest_without_members(),
-        "rescue": driver.participation.standing.rescue,
+        "recovery_id": driver.join_guard.metadata.forced_recovery_id,
         "address": str(config.node(node.node).address),
         "http": str(config.node(node.node).http or ""),
-        "members": _members(config, driver),
-        "later_members": _as_members(node.later.seats(driver.participation.standing)),
-        "since_ms": node.epochs.since_ms(),
-        "learner": node.epochs.learner_status(),
-        "findings": [*node.findings, *driver.participation.problems(), *links.rejections()],
+        "members": _list_members(config, driver),
+        "last_known_members": _to_member_statuses(node.last_known_members.get_members(driver.join_guard.metadata)),
+        "since_ms": node.reconfiguration.join_times_ms(),
+        "learner": node.reconfiguration.learner_status(),
+        "findings": [*node.recovery_warnings, *driver.join_guard.list_problems(), *links.rejections()],
     }
 
 
-def members_page(parts: Parts | None) -> Reply:
-    """/members: those that the cluster has decided on. Only a node that serves tells: others may have missed that."""
-    why_not = not_ready(parts)
-    if parts is None or why_not is not None:
-        return sentence(503, f"not ready: {why_not}")
-    seats = sorted(parts.driver.participation.standing.seats, key=lambda seat: seat.node)
-    return as_json([msgspec.structs.asdict(seat) for seat in seats])
+def render_members(components: NodeComponents | None) -> HttpResponse:
+    """Render the decided membership, or 503 if the node is not ready and may have missed a change."""
+    reason = not_ready_reason(components)
+    if components is None or reason is not None:
+        return text_response(503, f"not ready: {reason}")
+    members = sorted(components.driver.join_guard.metadata.members, key=lambda member: member.node)
+    return json_response([msgspec.structs.asdict(member) for member in members])
 
 
-def _members(config: Config, driver: Driver) -> list[MemberStatus]:
-    standing = driver.participation.standing
-    if standing.seats:  # this node may be none of them any more. Who has missed the seal needs their order
-        return _as_members(standing.seats)
-    identities = dict(standing.founders)
+def _list_members(config: Config, driver: Driver) -> list[MemberStatus]:
+    metadata = driver.join_guard.metadata
+    if metadata.members:  # Preserve the decided order, which nodes that missed the reconfiguration need.
+        return _to_member_statuses(metadata.members)
+    storage_ids = dict(metadata.initial_members)
     return [
-        MemberStatus(node.id, str(node.address), str(node.http or ""), identities.get(node.id, ""))
+        MemberStatus(node.id, str(node.address), str(node.http or ""), storage_ids.get(node.id, ""))
         for node in config.nodes
     ]
 
 
-def _as_members(seats: tuple[Seat, ...]) -> list[MemberStatus]:
-    return [MemberStatus(*msgspec.structs.astuple(seat)) for seat in seats]
+def _to_member_statuses(members: tuple[MemberInfo, ...]) -> list[MemberStatus]:
+    return [MemberStatus(*msgspec.structs.astuple(member)) for member in members]
 
 
-def refresh(node: "NodeService") -> None:
-    """Set the gauges and counters that are cheaper to ask for than to keep. Called before each scrape."""
-    node.metrics.log_lines_dropped = dropped_lines()
+def refresh_metrics(node: "NodeService") -> None:
+    """Update the metrics that are polled instead of maintained incrementally. This runs before each scrape."""
+    node.metrics.log_lines_dropped = count_dropped_lines()
     if node.identity is not None:
-        node.metrics.certificate_end = node.identity.papers.ends_s
+        node.metrics.certificate_expiry = node.identity.credentials.expires_s
     _refresh_disk(node.metrics, node.store)
-    if node.parts is not None:
-        _refresh_parts(node.metrics, node.parts)
+    if node.components is not None:
+        _refresh_components(node.metrics, node.components)
 
 
-def _refresh_parts(metrics: Metrics, parts: Parts) -> None:
-    driver, links, clients = parts.driver, parts.links, parts.clients
+def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
+    driver, links, clients = components.driver, components.links, components.clients
     node = driver.node
     engine: Any = driver.engine
     state = driver.state
     metrics.is_leader = int(driver.leader == node)
     metrics.known_leader_id = driver.leader
-    metrics.round = _promised(engine)
+    metrics.round = _promised_round(engine)
     metrics.decided_slot = engine.adu
     metrics.applied_slot = state.applied
-    metrics.first_slot = getattr(engine, "log_first", 0)
+    metrics.first_slot = getattr(engine, "first_log_slot", 0)
     metrics.slots_decided["command"] = state.commands_applied + state.duplicates
     metrics.slots_decided["noop"] = state.noops
-    metrics.proposals_open = engine.waiting
+    metrics.proposals_pending = engine.pending_count
     metrics.buffered_decisions = engine.status()["log"].get("buffered_slots", 0)
     metrics.sessions = len(state.sessions)
-    metrics.snapshot_slot = NO_SLOT if driver.snapshots.newest is None else driver.snapshots.newest.slot
+    metrics.snapshot_slot = NO_SLOT if driver.snapshots.latest is None else driver.snapshots.latest.slot
     metrics.client_connections = len(clients.streams)
-    for reason, count in links.dropped().items():
+    for reason, count in links.drop_counts().items():
         metrics.messages_dropped[reason] = count
     for peer, link in links.links.items():
         name = str(peer)
-        metrics.peer_up[name] = int(driver.participation.speaks_with(peer))
-        metrics.peer_reconnects[name] = max(0, link.connects - 1)
+        metrics.peer_up[name] = int(driver.join_guard.is_established(peer))
+        metrics.peer_reconnects[name] = max(0, link.connect_count - 1)
         metrics.network_bytes[name, "sent"] = link.bytes_sent
         metrics.network_bytes[name, "received"] = links.bytes_received(peer)
-        for kind, count in link.sent.items():
-            metrics.messages_sent[name, kind.__name__] = count
-        for kind, count in links.received[peer].items():
-            metrics.messages_received[name, kind.__name__] = count
+        for message_type, count in link.sent.items():
+            metrics.messages_sent[name, message_type.__name__] = count
+        for message_type, count in links.received[peer].items():
+            metrics.messages_received[name, message_type.__name__] = count
 
 
 def _refresh_disk(metrics: Metrics, store: SqliteStore) -> None:
-    """The store counts in its own thread."""
-    stored = store.metrics
-    metrics.wal_size = stored.size_bytes + stored.wal_bytes
-    metrics.disk_free = stored.free_bytes
-    metrics.wal_errors = stored.errors
+    """Copy the statistics that the store maintains in its own thread."""
+    store_metrics = store.metrics
+    metrics.wal_size = store_metrics.size_bytes + store_metrics.wal_bytes
+    metrics.disk_free = store_metrics.free_bytes
+    metrics.wal_errors = store_metrics.errors
     metrics.write_queue = store.queued_bytes
     durations = metrics.fsync_duration
-    if len(durations.counts) == len(stored.commit_seconds):
-        durations.counts[:] = stored.commit_seconds
-        durations.sum = stored.commit_seconds_sum
+    if len(durations.counts) == len(store_metrics.commit_seconds):
+        durations.counts[:] = store_metrics.commit_seconds
+        durations.sum = store_metrics.commit_seconds_sum
 
 
-def _promised(engine: Any) -> int:
+def _promised_round(engine: Any) -> int:
     rnd: int = getattr(engine, "round", NO_ROUND)
     return getattr(getattr(engine, "acceptor", None), "rnd", rnd)

@@ -1,6 +1,7 @@
-"""Lets people watch a node: POST /admin/watch. It tells its story from the first question on, until nobody asks.
+"""On-demand message tracing for `POST /admin/watch`.
 
-While nobody watches, this costs a node nothing: it looks three times whether somebody is there, as it does anyway.
+Tracing starts with the first request and stops when polling ends. It uses existing hooks, so it adds no overhead while
+inactive.
 """
 
 import secrets
@@ -13,83 +14,85 @@ from typing import Any, Final
 import msgspec
 from twisted.logger import Logger
 
-from paxos_twisted.common.clock import date_ns
-from paxos_twisted.observability.event_log import Happenings
-from paxos_twisted.observability.trace_formatter import Narrator
-from paxos_twisted.observability.trace_types import Line, Story
-from paxos_twisted.server.assemble import Parts
+from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.observability.event_log import EventLog
+from paxos_twisted.observability.trace_formatter import TraceFormatter
+from paxos_twisted.observability.trace_types import TraceBatch, TraceLine
+from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
-LINES_KEPT: Final = 1000
-"""Between two questions, which come some times a second. The oldest go first: nobody reads faster."""
+LINES_MAX: Final = 1000
+"""Maximum number of lines to buffer between polls. The oldest are dropped first."""
 
-SILENCE_S: Final = 30.0
-"""Who has not asked for so long watches no more."""
+IDLE_TIMEOUT_S: Final = 30.0
+"""Time without a poll after which tracing stops."""
 
 log = Logger()
 
 
-class Watch:
-    """The story of one node, for all who watch it now. Made by the first of them."""
+class TraceStream:
+    """A node's active message trace, shared by all watchers."""
 
-    def __init__(self, parts: Parts, happenings: Happenings, clock: Clock) -> None:
-        self.is_over = False
-        self._name = secrets.token_hex(8)
-        self._lines: deque[Line] = deque(maxlen=LINES_KEPT)
-        self._told = 0
-        self.parts = parts
-        self._happenings = happenings
+    def __init__(self, components: NodeComponents, event_log: EventLog, clock: Clock) -> None:
+        self.is_stopped = False
+        self._stream_id = secrets.token_hex(8)
+        self._lines: deque[TraceLine] = deque(maxlen=LINES_MAX)
+        self._line_count = 0
+        self.components = components
+        self._event_log = event_log
         self._clock = clock
-        self._end: DelayedCall | None = None
-        driver = parts.driver
-        self._before = driver.on_applied
-        narrator = Narrator(driver.node, driver.state, time.monotonic_ns, self._add)
-        self._applied_too = narrator.applied
-        self._on_send = partial(self._tell, narrator.sent)
-        parts.links.on_send.append(self._on_send)
-        happenings.listener = partial(self._tell, narrator.happened)
-        if driver.is_ordered:  # else there is no order that all share; Commits say what is decided
+        self._idle_timer: DelayedCall | None = None
+        driver = components.driver
+        self._previous_on_applied = driver.on_applied
+        formatter = TraceFormatter(driver.node, driver.state, time.monotonic_ns, self._add)
+        self._trace_applied = formatter.on_applied
+        self._on_send = partial(self._call_formatter, formatter.on_send)
+        components.links.send_hooks.append(self._on_send)
+        event_log.listener = partial(self._call_formatter, formatter.on_event)
+        if driver.is_ordered:  # Without a total order, Commit messages show the decisions.
             driver.on_applied = self._on_applied
 
-    def take(self, watch: str, after: int) -> Story:
-        """The lines behind number `after` of the story `watch`; of another story all."""
-        if self._end is not None and self._end.active():
-            self._end.cancel()
-        self._end = self._clock.callLater(SILENCE_S, self.stop)
-        ahead_ns = date_ns(0)
-        new = min(self._told - after if watch == self._name else self._told, len(self._lines))
-        lines = list(self._lines)[len(self._lines) - new :]
-        return Story(
-            self._name,
-            self._told,
-            time.monotonic_ns() + ahead_ns,
-            tuple(msgspec.structs.replace(line, time_ns=line.time_ns + ahead_ns) for line in lines),
+    def read(self, stream_id: str, cursor: int) -> TraceBatch:
+        """Return the lines after `cursor`, or all buffered lines if `stream_id` belongs to another stream."""
+        if self._idle_timer is not None and self._idle_timer.active():
+            self._idle_timer.cancel()
+        self._idle_timer = self._clock.callLater(IDLE_TIMEOUT_S, self.stop)
+        wall_offset_ns = to_wall_time_ns(0)
+        unread_count = min(
+            self._line_count - cursor if stream_id == self._stream_id else self._line_count, len(self._lines)
+        )
+        lines = list(self._lines)[len(self._lines) - unread_count :]
+        return TraceBatch(
+            self._stream_id,
+            self._line_count,
+            time.monotonic_ns() + wall_offset_ns,
+            tuple(msgspec.structs.replace(line, time_ns=line.time_ns + wall_offset_ns) for line in lines),
         )
 
-    def _add(self, line: Line) -> None:
+    def _add(self, line: TraceLine) -> None:
         self._lines.append(line)
-        self._told += 1
+        self._line_count += 1
 
     def _on_applied(self, slot: int, commands: Any) -> None:
-        if self._before is not None:
-            self._before(slot, commands)
-        self._tell(self._applied_too, slot, commands)
+        if self._previous_on_applied is not None:
+            self._previous_on_applied(slot, commands)
+        self._call_formatter(self._trace_applied, slot, commands)
 
-    def _tell(self, narrate: Callable[..., None], *about: Any) -> None:
-        """A mistake in the telling ends it, and not the node."""
+    def _call_formatter(self, method: Callable[..., None], *args: Any) -> None:
+        """Call a formatter method. An exception stops the trace instead of the node."""
         try:
-            narrate(*about)
+            method(*args)
         except Exception:
-            log.failure("watching this node has failed")
+            log.failure("message tracing failed")
             self.stop()
 
     def stop(self) -> None:
-        """Tell nothing more."""
-        if self.is_over:
+        """Stop tracing and remove the hooks."""
+        if self.is_stopped:
             return
-        self.is_over = True
-        if self._end is not None and self._end.active():
-            self._end.cancel()
-        self.parts.links.on_send.remove(self._on_send)
-        self._happenings.listener = None
-        self.parts.driver.on_applied = self._before
+        self.is_stopped = True
+        if self._idle_timer is not None and self._idle_timer.active():
+            self._idle_timer.cancel()
+        self.components.links.send_hooks.remove(self._on_send)
+        self._event_log.listener = None
+        self.components.driver.on_applied = self._previous_on_applied

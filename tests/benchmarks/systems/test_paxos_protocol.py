@@ -1,22 +1,28 @@
-"""Our own client protocol as the load generator writes it, held against the types that nodes decode it with."""
+"""Tests that check the load generator's hand-written codec against the production message types."""
 
 import msgspec
 import pytest
 
-from benchmarks.compiled import ragged
-from benchmarks.load import LoadError, Moved
-from benchmarks.systems.paxos_protocol import PaxosSession, SeriesSession, deposits, puts, series
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp, BankResult, BankSeries
-from paxos_twisted.apps.kv.state_machine import Done, Put
+from benchmarks.compiled import pack_ragged
+from benchmarks.load import LoadError, RedirectError
+from benchmarks.systems.paxos_protocol import (
+    BatchSession,
+    PaxosSession,
+    encode_deposit_batch,
+    encode_deposits,
+    encode_puts,
+)
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp, BankOpBatch, BankResult
+from paxos_twisted.apps.kv.state_machine import Put, Stored
 from paxos_twisted.common.types import ClientId, NodeId, Slot
-from paxos_twisted.protocol.client import Answer, AnswerBundle, Answers, Bundle, Redirect, Refused
-from paxos_twisted.protocol.command import Command, Series
-from paxos_twisted.protocol.frames import FrameReader, frame
+from paxos_twisted.protocol.client import OpBatchReply, OpReply, Redirect, ReplyBatch, RequestBatch, RequestRejected
+from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientWelcome
-from tests.benchmarks.fake_socket import plug
-from tests.benchmarks.protocol_helpers import taken, written
+from tests.benchmarks.fake_socket import install_fake_socket
+from tests.benchmarks.protocol_helpers import encode_requests, parse_replies
 
-BIG = 2**62 - 1
+LARGE_CLIENT_ID = 2**62 - 1
 RESULTS = [
     BankResult(70_000, 2**40),
     BankResult(1, -1, "not enough funds: 1 is less than 2, and that is why nothing has changed at all", 5),
@@ -25,84 +31,92 @@ RESULTS = [
 
 
 def encode(message: object) -> bytes:
-    """As nodes do it."""
-    return frame(msgspec.msgpack.encode(message))
+    """Encode and frame a message as a node does."""
+    return encode_frame(msgspec.msgpack.encode(message))
 
 
-def greeted(
-    monkeypatch: pytest.MonkeyPatch, kind: type[PaxosSession] = PaxosSession, rest: bytes = b""
+def open_session(
+    monkeypatch: pytest.MonkeyPatch, session_class: type[PaxosSession] = PaxosSession, trailing: bytes = b""
 ) -> PaxosSession:
-    """A session whose node has said welcome, and perhaps more."""
-    fake = plug(monkeypatch)
-    session = kind(("h", 1), 1.0, "c", "bank", ragged([b"?"]), 0)
-    session._client = ClientId(BIG)
-    fake.arriving = [encode(ClientWelcome(PROTOCOL_VERSION, "c", NodeId(1), Slot(300), 100)) + rest]
-    session.greet()
+    """Return a session that has completed its handshake and also received `trailing`."""
+    fake = install_fake_socket(monkeypatch)
+    session = session_class(("h", 1), 1.0, "c", "bank", pack_ragged([b"?"]), 0)
+    session._client = ClientId(LARGE_CLIENT_ID)
+    fake.incoming = [encode(ClientWelcome(PROTOCOL_VERSION, "c", NodeId(1), Slot(300), 100)) + trailing]
+    session.finish_handshake()
     return session
 
 
-def payloads(data: bytes) -> list[bytes]:
-    """Of each frame."""
+def split_frames(data: bytes) -> list[bytes]:
+    """Return the payload of each frame in `data`."""
     return list(FrameReader(2**20).feed(data))
 
 
-def test_one_request_is_a_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    session = greeted(monkeypatch)
-    (payload,) = payloads(written(session.wire, session.head, deposits([1000, 1001]), first=6, count=1, open_=3))
+def test_single_request_decodes_as_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    session = open_session(monkeypatch)
+    (payload,) = split_frames(
+        encode_requests(session.codec, session.header, encode_deposits([1000, 1001]), first=6, count=1, outstanding=3)
+    )
     command = msgspec.msgpack.decode(payload, type=Command[BankOp])
-    assert command == Command(ClientId(BIG), 300, 7, 5, BankOp(DEPOSIT, 1000, 1))
+    assert command == Command(ClientId(LARGE_CLIENT_ID), 300, 7, 5, BankOp(DEPOSIT, 1000, 1))
 
 
-def test_several_requests_are_a_bundle(monkeypatch: pytest.MonkeyPatch) -> None:
-    session = greeted(monkeypatch)
-    (payload,) = payloads(written(session.wire, session.head, puts(["a", "b"], b"v"), first=0, count=300, open_=300))
-    commands = msgspec.msgpack.decode(payload, type=Bundle[Put]).commands
+def test_multiple_requests_share_one_frame(monkeypatch: pytest.MonkeyPatch) -> None:
+    session = open_session(monkeypatch)
+    (payload,) = split_frames(
+        encode_requests(
+            session.codec, session.header, encode_puts(["a", "b"], b"v"), first=0, count=300, outstanding=300
+        )
+    )
+    commands = msgspec.msgpack.decode(payload, type=RequestBatch[Put]).commands
     assert [command.seq for command in commands] == list(range(1, 301))
     assert {command.ack for command in commands} == {1}
     assert [command.op.key for command in commands[:3]] == ["a", "b", "a"]
 
 
-def test_a_batch_is_a_series(monkeypatch: pytest.MonkeyPatch) -> None:
-    session = greeted(monkeypatch, SeriesSession)
-    bodies = [series(range(1000, 1400))]
-    (payload,) = payloads(written(session.wire, session.head, bodies, first=4, count=1))
-    sent = msgspec.msgpack.decode(payload, type=Series[BankSeries])
+def test_batch_session_sends_operation_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    session = open_session(monkeypatch, BatchSession)
+    bodies = [encode_deposit_batch(range(1000, 1400))]
+    (payload,) = split_frames(encode_requests(session.codec, session.header, bodies, first=4, count=1))
+    sent = msgspec.msgpack.decode(payload, type=OpBatch[BankOpBatch])
     assert (sent.seq, sent.ack, len(sent.ops), sent.ops[399]) == (5, 5, 400, BankOp(DEPOSIT, 1399, 1))
 
 
 @pytest.mark.parametrize(
-    ("data", "numbers"),
+    ("data", "request_ids"),
     [
         pytest.param(
-            [Answer(ClientId(BIG), seq, result) for seq, result in enumerate(RESULTS, 1)], [0, 1, 2], id="bank"
+            [OpReply(ClientId(LARGE_CLIENT_ID), seq, result) for seq, result in enumerate(RESULTS, 1)],
+            [0, 1, 2],
+            id="bank",
         ),
-        pytest.param([Answer(ClientId(7), seq, Done()) for seq in (9, 300, 70_000)], [8, 299, 69_999], id="kv"),
-        pytest.param([Answers(ClientId(7), 3, (*RESULTS, 2**40, 0, 17) * 20)], [2], id="a series"),
+        pytest.param([OpReply(ClientId(7), seq, Stored()) for seq in (9, 300, 70_000)], [8, 299, 69_999], id="kv"),
+        pytest.param([OpBatchReply(ClientId(7), 3, (*RESULTS, 2**40, 0, 17) * 20)], [2], id="operation batch"),
         pytest.param(
-            [AnswerBundle(tuple(Answer(ClientId(7), seq, RESULTS[0]) for seq in range(1, n))) for n in (4, 40)],
+            [ReplyBatch(tuple(OpReply(ClientId(7), seq, RESULTS[0]) for seq in range(1, n))) for n in (4, 40)],
             [*range(3), *range(39)],
-            id="bundles, a short and a long one",
+            id="short and long reply batches",
         ),
     ],
 )
-def test_answers_are_found(data: list[object], numbers: list[int]) -> None:
+def test_replies_are_parsed(data: list[object], request_ids: list[int]) -> None:
     stream = b"".join(map(encode, data))
-    assert taken(PaxosSession.wire, stream + stream[:9]) == (numbers, stream[:9], b"")
+    assert parse_replies(PaxosSession.codec, stream + stream[:9]) == (request_ids, stream[:9], b"")
 
 
-def test_a_refusal_is_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    refused = encode(Refused(ClientId(7), 1, "overloaded", "too much"))
-    assert taken(PaxosSession.wire, refused) is None
-    error = greeted(monkeypatch).refusal(refused)
+def test_rejection_is_reported_as_load_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    rejection = encode(RequestRejected(ClientId(7), 1, "overloaded", "too much"))
+    assert parse_replies(PaxosSession.codec, rejection) is None
+    error = open_session(monkeypatch).decode_error(rejection)
     assert type(error) is LoadError
     assert "too much" in str(error)
 
 
-def test_a_node_that_does_not_lead_names_the_one_that_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_redirect_reports_leader_address(monkeypatch: pytest.MonkeyPatch) -> None:
     redirect = encode(Redirect(ClientId(0), 0, NodeId(2), "host:7"))
-    session = greeted(monkeypatch, rest=redirect)
-    assert session.rest == redirect
-    assert taken(session.wire, redirect) is None
-    error = session.refusal(redirect)
-    assert isinstance(error, Moved)
+    session = open_session(monkeypatch, trailing=redirect)
+    assert session.unparsed == redirect
+    assert parse_replies(session.codec, redirect) is None
+    error = session.decode_error(redirect)
+    assert isinstance(error, RedirectError)
     assert error.address == ("host", 7)

@@ -1,4 +1,4 @@
-"""A wait of a client is cut into phases that follow each other without gap or overlap."""
+"""Tests for splitting client outages into failover phases."""
 
 from itertools import pairwise
 from typing import Any
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from paxos_twisted.checker.failover.breakdown import (
     CLIENT_TIMEOUT,
     DETECT,
-    DETECTOR,
+    DETECTOR_TIMER,
     DOWN,
     ELECT,
     FILL,
@@ -18,25 +18,25 @@ from paxos_twisted.checker.failover.breakdown import (
     PHASE1,
     PHASES,
     RECONNECT,
-    NoFailover,
-    split,
+    NoFailoverError,
+    split_outage,
 )
-from paxos_twisted.checker.failover.model import NOBODY, Event, Facts, Fault, Step, Wait
+from paxos_twisted.checker.failover.model import NO_LEADER, ClientOutage, Event, Fault, OutageContext, Step
 
-MS = 1_000_000
+NS_PER_MS = 1_000_000
 ADDRESSES = {"a:1": 1, "a:2": 2, "a:3": 3}
 
 
 def ns(ms: float) -> int:
-    return round(ms * MS)
+    return round(ms * NS_PER_MS)
 
 
-def event(ms: float, node: int, name: str, peer: int | None = None, **more: Any) -> Event:
-    return Event(ns(ms), node, name, peer, more.get("rnd"), more.get("cause", ""))
+def event(ms: float, node: int, name: str, peer: int | None = None, **fields: Any) -> Event:
+    return Event(ns(ms), node, name, peer, fields.get("rnd"), fields.get("cause", ""))
 
 
-def elected(start: float, winner: int = 2) -> list[Event]:
-    """3 ms of pre-vote, 10 ms of phase 1, 5 ms of filling."""
+def election_events(start: float, winner: int = 2) -> list[Event]:
+    """Return the events of an election with 3 ms of pre-vote, 10 ms of phase 1 and 5 ms of gap filling."""
     return [
         event(start, winner, "campaign"),
         event(start + 3, winner, "phase1", rnd=2002),
@@ -46,51 +46,51 @@ def elected(start: float, winner: int = 2) -> list[Event]:
     ]
 
 
-BEFORE_IT = [event(-5000, node, "leader", 3, rnd=1003, cause="round") for node in (1, 2, 3)]
-"""Node 3 leads."""
+INITIAL_EVENTS = [event(-5000, node, "leader", 3, rnd=1003, cause="round") for node in (1, 2, 3)]
+"""Events that establish node 3 as the leader before the fault."""
 
-KILLED = [
-    *BEFORE_IT,
+KILLED_LEADER_EVENTS = [
+    *INITIAL_EVENTS,
     event(11, 1, "link_lost", 3),
     event(12, 2, "link_lost", 3),
     event(14, 2, "link_refused", 3),
-    event(14, 2, "leader", NOBODY, cause="suspect"),
-    *elected(14),
+    event(14, 2, "leader", NO_LEADER, cause="suspect"),
+    *election_events(14),
 ]
-SILENT = [
-    *BEFORE_IT,
-    event(800, 1, "leader", NOBODY, cause="suspect"),
-    event(805, 2, "leader", NOBODY, cause="suspect"),
-    *elected(805),
+UNRESPONSIVE_LEADER_EVENTS = [
+    *INITIAL_EVENTS,
+    event(800, 1, "leader", NO_LEADER, cause="suspect"),
+    event(805, 2, "leader", NO_LEADER, cause="suspect"),
+    *election_events(805),
 ]
 
 
-def facts(
+def make_context(
     events: list[Event], end: float, sent: float, *steps: Step, start: float = 0, fault: Fault | None = None
-) -> Facts:
-    wait = Wait("1", ns(start), ns(end), ns(sent), steps)
-    return Facts(wait, tuple(events), fault or Fault(ns(1), ns(1.5), frozenset({3})), 0, ADDRESSES)
+) -> OutageContext:
+    outage = ClientOutage("1", ns(start), ns(end), ns(sent), steps)
+    return OutageContext(outage, tuple(events), fault or Fault(ns(1), ns(1.5), frozenset({3})), 0, ADDRESSES)
 
 
-def step(ms: float, what: str, address: str = "", cause: str = "") -> Step:
-    return Step(ns(ms), what, address, cause)
+def step(ms: float, action: str, address: str = "", cause: str = "") -> Step:
+    return Step(ns(ms), action, address, cause)
 
 
-FOUND = (step(2, "left", "a:3", "closed"), step(2, "dial", "a:2"), step(4, "welcome", "a:2"))
+RECONNECT_STEPS = (step(2, "left", "a:3", "closed"), step(2, "dial", "a:2"), step(4, "welcome", "a:2"))
 
 
-def test_a_killed_leader() -> None:
-    anatomy = split(facts(KILLED, 36, 4, *FOUND))
-    assert anatomy.phases_ms == {
+def test_killed_leader_is_detected_without_timeouts() -> None:
+    breakdown = split_outage(make_context(KILLED_LEADER_EVENTS, 36, 4, *RECONNECT_STEPS))
+    assert breakdown.phases_ms == {
         DETECT: 13, ELECT: 3, PHASE1: 10, FILL: 5, CLIENT_TIMEOUT: 0, RECONNECT: 0, FIRST_COMMIT: 4,
     }  # fmt: skip
-    assert (anatomy.old_leader, anatomy.new_leader, anatomy.rnd, anatomy.attempts) == (3, 2, 2002, 1)
-    assert anatomy.timer_share == 0
-    assert anatomy.remainder_ms == 1  # the request that was under way when the fault came
-    assert anatomy.is_explained
+    assert (breakdown.old_leader, breakdown.new_leader, breakdown.rnd, breakdown.attempts) == (3, 2, 2002, 1)
+    assert breakdown.timer_share == 0
+    assert breakdown.remainder_ms == 1  # The time before the fault.
+    assert breakdown.is_explained
 
 
-def test_a_silent_leader_costs_the_detectors_delay_and_the_clients_patience() -> None:
+def test_unresponsive_leader_incurs_detector_and_client_timeouts() -> None:
     steps = (
         step(1000, "left", "a:3", "timeout_read"),
         step(1000, "dial", "a:1"),
@@ -99,115 +99,140 @@ def test_a_silent_leader_costs_the_detectors_delay_and_the_clients_patience() ->
         step(1003, "dial", "a:2"),
         step(1005, "welcome", "a:2"),
     )
-    anatomy = split(facts(SILENT, 1010, 1005, *steps))
-    assert anatomy.phases_ms == {
+    breakdown = split_outage(make_context(UNRESPONSIVE_LEADER_EVENTS, 1010, 1005, *steps))
+    assert breakdown.phases_ms == {
         DETECT: 799, ELECT: 8, PHASE1: 10, FILL: 5, CLIENT_TIMEOUT: 177, RECONNECT: 5, FIRST_COMMIT: 5,
     }  # fmt: skip
-    assert anatomy.timers_ms == {DETECTOR: 799 + 5, "client's read timeout": 177}
-    assert [part.text for part in anatomy.parts if part.phase == RECONNECT] == [
+    assert breakdown.timers_ms == {DETECTOR_TIMER: 799 + 5, "client read timeout": 177}
+    assert [segment.text for segment in breakdown.segments if segment.phase == RECONNECT] == [
         "the client connects to node 1",
-        "the client asks node 1 and is redirected",
+        "the client is redirected by node 1",
         "the client connects to node 2",
     ]
 
 
-def test_what_the_client_does_while_nobody_leads_costs_nothing() -> None:
-    """It pauses and asks around, but is at the new leader before that one is ready."""
-    steps = (*FOUND, step(5, "left", "a:2", "no_leader"), step(5, "pause"), step(20, "resume"), step(20, "use", "a:2"))
-    anatomy = split(facts(KILLED, 36, 20, *steps))
-    assert anatomy.phases_ms[CLIENT_TIMEOUT] == anatomy.phases_ms[RECONNECT] == 0
+def test_client_activity_during_election_is_not_counted() -> None:
+    """The client backs off and retries, but reaches the new leader before it is ready."""
+    steps = (
+        *RECONNECT_STEPS,
+        step(5, "left", "a:2", "no_leader"),
+        step(5, "pause"),
+        step(20, "resume"),
+        step(20, "use", "a:2"),
+    )
+    breakdown = split_outage(make_context(KILLED_LEADER_EVENTS, 36, 20, *steps))
+    assert breakdown.phases_ms[CLIENT_TIMEOUT] == breakdown.phases_ms[RECONNECT] == 0
 
 
-def test_a_pause_that_outlasts_the_election_is_a_timer() -> None:
-    steps = (*FOUND, step(5, "left", "a:2", "no_leader"), step(5, "pause"), step(50, "resume"), step(51, "use", "a:2"))
-    anatomy = split(facts(KILLED, 55, 51, *steps))
-    assert anatomy.phases_ms[CLIENT_TIMEOUT] == 50 - 32
-    assert anatomy.timers_ms == {"client's pause": 18}
+def test_client_backoff_after_election_counts_as_timer() -> None:
+    steps = (
+        *RECONNECT_STEPS,
+        step(5, "left", "a:2", "no_leader"),
+        step(5, "pause"),
+        step(50, "resume"),
+        step(51, "use", "a:2"),
+    )
+    breakdown = split_outage(make_context(KILLED_LEADER_EVENTS, 55, 51, *steps))
+    assert breakdown.phases_ms[CLIENT_TIMEOUT] == 50 - 32
+    assert breakdown.timers_ms == {"client backoff": 18}
 
 
-def test_waiting_for_ones_turn_is_a_timer() -> None:
-    events = [*KILLED[:7], event(14, 1, "leader", NOBODY, cause="suspect"), *elected(55)]
-    anatomy = split(facts(events, 80, 4, *FOUND))
-    assert anatomy.timers_ms == {"turn to campaign": 41}
+def test_election_backoff_counts_as_timer() -> None:
+    events = [*KILLED_LEADER_EVENTS[:7], event(14, 1, "leader", NO_LEADER, cause="suspect"), *election_events(55)]
+    breakdown = split_outage(make_context(events, 80, 4, *RECONNECT_STEPS))
+    assert breakdown.timers_ms == {"election backoff": 41}
 
 
-def test_a_campaign_that_came_to_nothing_belongs_to_the_election() -> None:
-    lost = [event(15, 1, "campaign"), event(17, 1, "phase1", rnd=2001), event(25, 1, "phase1_failed", rnd=2001)]
-    anatomy = split(facts([*KILLED[:7], *lost, *elected(40)], 70, 4, *FOUND))
-    assert anatomy.attempts == 2
-    assert anatomy.phases_ms[ELECT] == 43 - 14
+def test_failed_campaign_counts_toward_election() -> None:
+    failed_campaign = [
+        event(15, 1, "campaign"),
+        event(17, 1, "phase1", rnd=2001),
+        event(25, 1, "phase1_failed", rnd=2001),
+    ]
+    breakdown = split_outage(
+        make_context([*KILLED_LEADER_EVENTS[:7], *failed_campaign, *election_events(40)], 70, 4, *RECONNECT_STEPS)
+    )
+    assert breakdown.attempts == 2
+    assert breakdown.phases_ms[ELECT] == 43 - 14
 
 
-def test_a_leader_that_hands_over_is_no_timeout() -> None:
-    events = [*BEFORE_IT, event(3, 2, "leader", NOBODY, cause="handover"), *elected(3)]
-    anatomy = split(facts(events, 30, 4, *FOUND))
-    assert anatomy.phases_ms[DETECT] == 2
-    assert anatomy.timer_share == 0
+def test_leadership_transfer_involves_no_timer() -> None:
+    events = [*INITIAL_EVENTS, event(3, 2, "leader", NO_LEADER, cause="handover"), *election_events(3)]
+    breakdown = split_outage(make_context(events, 30, 4, *RECONNECT_STEPS))
+    assert breakdown.phases_ms[DETECT] == 2
+    assert breakdown.timer_share == 0
 
 
-def test_policy_lab_has_no_pre_vote() -> None:
-    events = [*BEFORE_IT, event(800, 2, "leader", NOBODY, cause="suspect"), *elected(797)[1:]]
-    anatomy = split(facts(events, 820, 4, *FOUND))
-    assert anatomy.phases_ms[DETECT] == 799
-    assert anatomy.phases_ms[ELECT] == 0
+def test_monarchical_election_has_no_pre_vote() -> None:
+    events = [*INITIAL_EVENTS, event(800, 2, "leader", NO_LEADER, cause="suspect"), *election_events(797)[1:]]
+    breakdown = split_outage(make_context(events, 820, 4, *RECONNECT_STEPS))
+    assert breakdown.phases_ms[DETECT] == 799
+    assert breakdown.phases_ms[ELECT] == 0
 
 
-def test_time_in_which_the_nodes_are_not_there_is_told_apart() -> None:
-    events = [*BEFORE_IT, event(2000, 2, "started"), *elected(2100)]
-    anatomy = split(facts(events, 2130, 2125))
-    assert sum(part.ms for part in anatomy.parts if part.phase == DOWN) == 1999
-    assert anatomy.is_explained
+def test_node_downtime_is_reported_separately() -> None:
+    events = [*INITIAL_EVENTS, event(2000, 2, "started"), *election_events(2100)]
+    breakdown = split_outage(make_context(events, 2130, 2125))
+    assert sum(segment.duration_ms for segment in breakdown.segments if segment.phase == DOWN) == 1999
+    assert breakdown.is_explained
 
 
 @pytest.mark.parametrize(
-    ("events", "words"),
+    ("events", "message"),
     [
-        pytest.param(BEFORE_IT, "did not move", id="nobody was elected"),
-        pytest.param([], "no events were collected", id="nothing is known"),
-        pytest.param([*BEFORE_IT, *elected(500)], "did not move", id="later"),
+        pytest.param(INITIAL_EVENTS, "did not change", id="no election"),
+        pytest.param([], "no events were collected", id="no events"),
+        pytest.param([*INITIAL_EVENTS, *election_events(500)], "did not change", id="election after the outage"),
     ],
 )
-def test_without_a_change_of_leader_there_is_nothing_to_split(events: list[Event], words: str) -> None:
-    with pytest.raises(NoFailover, match=words):
-        split(facts(events, 30, 4))
+def test_outage_without_leader_change_raises(events: list[Event], message: str) -> None:
+    with pytest.raises(NoFailoverError, match=message):
+        split_outage(make_context(events, 30, 4))
 
 
-def test_a_wait_that_ended_before_the_fault_is_not_its_effect() -> None:
-    with pytest.raises(NoFailover, match="before the fault"):
-        split(facts(KILLED, 30, 4, fault=Fault(ns(40), ns(41))))
+def test_outage_that_ends_before_fault_raises() -> None:
+    with pytest.raises(NoFailoverError, match="before the fault"):
+        split_outage(make_context(KILLED_LEADER_EVENTS, 30, 4, fault=Fault(ns(40), ns(41))))
 
 
 @pytest.mark.parametrize(
-    ("begun", "done", "expected"),
+    ("start_ms", "done_ms", "expected"),
     [
-        pytest.param(2, 3, 2, id="known exactly"),
-        pytest.param(-100, 3, 0, id="a slow command: answers had stopped"),
-        pytest.param(-100, 60, 0, id="a slower one"),
-        pytest.param(5, 60, 5, id="not before it was ordered"),
-        pytest.param(13, 60, 13, id="nor"),
+        pytest.param(2, 3, 2, id="fast injection"),
+        pytest.param(-100, 3, 0, id="slow injection uses the outage start"),
+        pytest.param(-100, 60, 0, id="injection spans the outage"),
+        pytest.param(5, 60, 5, id="not before the injection starts"),
+        pytest.param(13, 60, 13, id="earlier link losses are ignored"),
     ],
 )
-def test_when_the_fault_struck(begun: float, done: float, expected: float) -> None:
-    anatomy = split(facts(KILLED, 36, 4, *FOUND, fault=Fault(ns(begun), ns(done), frozenset({3}))))
-    assert anatomy.fault_ms == expected
+def test_fault_time_estimate(start_ms: float, done_ms: float, expected: float) -> None:
+    breakdown = split_outage(
+        make_context(
+            KILLED_LEADER_EVENTS, 36, 4, *RECONNECT_STEPS, fault=Fault(ns(start_ms), ns(done_ms), frozenset({3}))
+        )
+    )
+    assert breakdown.fault_ms == expected
 
 
-def test_clocks_of_other_machines_are_known_to_a_few_milliseconds() -> None:
-    """Node 2 seems to be elected before the fault, by its clock: parts are cut short, none is negative."""
-    shifted = [Event(each.time_ns - ns(20), each.node, each.event, each.peer, each.rnd, each.cause) for each in KILLED]
-    given = facts(shifted, 36, 4, *FOUND)
-    anatomy = split(Facts(given.wait, given.events, given.fault, ns(25), ADDRESSES))
-    assert anatomy.uncertainty_ms == 25
-    assert all(part.ms > 0 for part in anatomy.parts)
-    assert any("clocks" in note for note in anatomy.notes)
+def test_clock_skew_produces_no_negative_segments() -> None:
+    """Skew makes node 2's campaign appear to start before the fault."""
+    shifted = [
+        Event(item.time_ns - ns(20), item.node, item.event, item.peer, item.rnd, item.cause)
+        for item in KILLED_LEADER_EVENTS
+    ]
+    context = make_context(shifted, 36, 4, *RECONNECT_STEPS)
+    breakdown = split_outage(OutageContext(context.outage, context.events, context.fault, ns(25), ADDRESSES))
+    assert breakdown.uncertainty_ms == 25
+    assert all(segment.duration_ms > 0 for segment in breakdown.segments)
+    assert any("clocks" in note for note in breakdown.notes)
 
 
 times = st.integers(-50, 1200).map(float)
 names = st.sampled_from(
     ["link_lost", "link_refused", "campaign", "phase1", "promised", "filled", "started", "phase1_failed", "leader"]
 )
-some_events = st.lists(st.builds(event, times, st.integers(1, 3), names, st.integers(1, 3)))
-some_steps = st.lists(
+event_lists = st.lists(st.builds(event, times, st.integers(1, 3), names, st.integers(1, 3)))
+step_lists = st.lists(
     st.builds(
         step,
         times,
@@ -218,58 +243,66 @@ some_steps = st.lists(
 )
 
 
-@given(some_events, some_steps, times, times, st.floats(1, 1200), st.floats(-50, 1200))
-def test_parts_follow_each_other_and_make_up_the_wait(
-    events: list[Event], steps: list[Step], begun: float, done: float, end: float, sent: float
+@given(event_lists, step_lists, times, times, st.floats(1, 1200), st.floats(-50, 1200))
+def test_segments_are_contiguous_and_cover_outage(
+    events: list[Event], steps: list[Step], start_ms: float, done_ms: float, end: float, sent: float
 ) -> None:
-    """Whatever nodes and clients say, in whatever order."""
-    given_steps = sorted(steps, key=lambda each: each.time_ns)
-    given_events = sorted([*events, *elected(100)], key=lambda each: each.time_ns)
+    sorted_steps = sorted(steps, key=lambda item: item.time_ns)
+    sorted_events = sorted([*events, *election_events(100)], key=lambda item: item.time_ns)
     try:
-        anatomy = split(
-            facts(given_events, end, sent, *given_steps, fault=Fault(ns(begun), ns(begun + abs(done)), frozenset({3})))
+        breakdown = split_outage(
+            make_context(
+                sorted_events,
+                end,
+                sent,
+                *sorted_steps,
+                fault=Fault(ns(start_ms), ns(start_ms + abs(done_ms)), frozenset({3})),
+            )
         )
-    except NoFailover:
+    except NoFailoverError:
         return
-    assert anatomy.parts[0].start_ms == 0
-    assert anatomy.parts[-1].stop_ms == anatomy.gap_ms
-    assert all(before.stop_ms == after.start_ms for before, after in pairwise(anatomy.parts))
-    assert all(part.ms > 0 for part in anatomy.parts)
-    assert sum(part.ms for part in anatomy.parts) == pytest.approx(anatomy.gap_ms)
-    assert set(anatomy.phases_ms) == set(PHASES)
-    assert 0 <= anatomy.timer_share <= 1 + 1e-9
+    assert breakdown.segments[0].start_ms == 0
+    assert breakdown.segments[-1].stop_ms == breakdown.gap_ms
+    assert all(before.stop_ms == after.start_ms for before, after in pairwise(breakdown.segments))
+    assert all(segment.duration_ms > 0 for segment in breakdown.segments)
+    assert sum(segment.duration_ms for segment in breakdown.segments) == pytest.approx(breakdown.gap_ms)
+    assert set(breakdown.phases_ms) == set(PHASES)
+    assert 0 <= breakdown.timer_share <= 1 + 1e-9
 
 
-def test_primary_backup_has_a_view_instead_of_a_round() -> None:
+def test_view_change_maps_to_failover_phases() -> None:
     events = [
-        *BEFORE_IT[:2],
+        *INITIAL_EVENTS[:2],
         event(14, 2, "link_lost", 3),
         event(16, 2, "link_refused", 3),
-        event(16, 2, "leader", NOBODY, cause="suspect"),
+        event(16, 2, "leader", NO_LEADER, cause="suspect"),
         event(17, 2, "view_asked", rnd=7),
         event(30, 2, "view", 2, rnd=7),
         event(30, 2, "leader", 2, rnd=7, cause="view"),
         event(33, 2, "filled", rnd=7),
     ]
-    anatomy = split(facts(events, 36, 4, *FOUND))
-    assert [anatomy.phases_ms[phase] for phase in (DETECT, ELECT, PHASE1, FILL, FIRST_COMMIT)] == [15, 1, 13, 3, 3]
+    breakdown = split_outage(make_context(events, 36, 4, *RECONNECT_STEPS))
+    assert [breakdown.phases_ms[phase] for phase in (DETECT, ELECT, PHASE1, FILL, FIRST_COMMIT)] == [15, 1, 13, 3, 3]
 
 
-def test_without_a_leader_the_client_finds_another_replica() -> None:
-    """EPaxos: nobody is elected."""
+def test_leaderless_failover_has_no_election() -> None:
     events = [event(2, 1, "link_lost", 3), event(3, 2, "suspected", 3, cause="link")]
-    anatomy = split(facts(events, 40, 4, *FOUND))
-    assert anatomy.phases_ms[RECONNECT] == 3
-    assert anatomy.phases_ms[FIRST_COMMIT] == 36
-    assert anatomy.new_leader == 2
-    assert anatomy.is_explained
-    assert split(facts(events, 40, 4)).phases_ms[FILL] == 39, "a client of another replica waits for conflicts"
+    breakdown = split_outage(make_context(events, 40, 4, *RECONNECT_STEPS))
+    assert breakdown.phases_ms[RECONNECT] == 3
+    assert breakdown.phases_ms[FIRST_COMMIT] == 36
+    assert breakdown.new_leader == 2
+    assert breakdown.is_explained
+    assert split_outage(make_context(events, 40, 4)).phases_ms[FILL] == 39, (
+        "a client of a healthy replica waits for conflicting commands"
+    )
 
 
-def test_without_a_leader_nodes_may_all_be_down() -> None:
+def test_leaderless_downtime_is_reported_separately() -> None:
     events = [event(2000, 2, "started"), event(2100, 2, "link_up", 3)]
     steps = [step(5, "left", "a:3", "closed"), *(step(ms, "pause") for ms in range(6, 2200, 100))]
-    anatomy = split(facts(events, 2300, 2250, *steps, step(2210, "dial", "a:2"), step(2240, "welcome", "a:2")))
-    assert [part.text for part in anatomy.parts][1] == "node 2 is not running"
-    assert sum(part.ms for part in anatomy.parts if part.phase == DOWN) == 1999
-    assert anatomy.is_explained
+    breakdown = split_outage(
+        make_context(events, 2300, 2250, *steps, step(2210, "dial", "a:2"), step(2240, "welcome", "a:2"))
+    )
+    assert [segment.text for segment in breakdown.segments][1] == "node 2 is not running"
+    assert sum(segment.duration_ms for segment in breakdown.segments if segment.phase == DOWN) == 1999
+    assert breakdown.is_explained

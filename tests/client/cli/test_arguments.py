@@ -1,4 +1,4 @@
-"""Unknown options are rejected instead of being treated as data."""
+"""Tests that unknown options are rejected instead of being treated as data."""
 
 import subprocess
 from collections.abc import Iterator
@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from paxos_twisted_client.cli import kvclient
-from paxos_twisted_client.cli.arguments import parse_prompt_words, parse_slash_command
-from tests.relaxed_timeouts import program
+from paxos_twisted_client.cli.arguments import parse_prompt_tokens, parse_slash_command
+from tests.relaxed_timeouts import program_argv
 
 PROGRAMS = [
     *(f"paxos_twisted_client.cli.{name}client" for name in ("bank", "kv", "chat", "auction", "paxos")),
@@ -65,13 +65,13 @@ def test_invalid_option_between_arguments_exits_with_2(line: str, message: str) 
     ],
 )
 def test_values_may_start_with_a_dash(line: str, expected: dict[str, object]) -> None:
-    name, *words = line.split()
-    params = kvclient.cli.commands[name].make_context(name, words, make_context(kvclient.cli)).params
+    name, *args = line.split()
+    params = kvclient.cli.commands[name].make_context(name, args, make_context(kvclient.cli)).params
     assert {key: params[key] for key in expected} == expected
 
 
 def test_prompt_values_may_start_with_a_dash() -> None:
-    assert parse_prompt_words(["cas", "-1", "--", "--all", "--"]) == ["cas", "-1", "--all", "--"]
+    assert parse_prompt_tokens(["cas", "-1", "--", "--all", "--"]) == ["cas", "-1", "--all", "--"]
     assert parse_slash_command("/join -- --all") == ("/join", "--all")
     assert parse_slash_command("try --help") == ("try", "--help")
 
@@ -83,7 +83,7 @@ def test_prompt_values_may_start_with_a_dash() -> None:
 )
 def test_prompt_rejects_unknown_options(name: str, command: str, tmp_path: Path) -> None:
     result = subprocess.run(
-        [*program(name), "--nodes", "127.0.0.1:1", "--identity", "clear"],
+        [*program_argv(name), "--endpoints", "127.0.0.1:1", "--plaintext"],
         input=f"{command} --bogus\n",
         cwd=tmp_path,
         capture_output=True,

@@ -1,4 +1,4 @@
-"""`bankclient` as a process against real sockets: every way in which a node can fail, and what the user gets to see."""
+"""Integration tests that run `bankclient` against a fake cluster over real sockets."""
 
 import json
 import os
@@ -17,26 +17,26 @@ import pexpect
 import pytest
 from twisted.internet.selectreactor import SelectReactor
 
-from paxos_twisted.apps.bank.cli import BANK
+from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.common.address import Address
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.cli.bench import Bench, BenchPlan
 from paxos_twisted_client.cli.cli_options import parse_addresses
 from paxos_twisted_client.limits import OUTSTANDING_MAX
 from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.timeouts import Patience
-from tests.relaxed_timeouts import program
+from paxos_twisted_client.timeouts import Timeouts
+from tests.relaxed_timeouts import program_argv
 
 pytestmark = pytest.mark.integration
 
-BANKCLIENT = program("bankclient")
-ONE_NODE = Path(__file__).parents[1] / "single_node_server.py"
-LIMIT_S = 60
+BANKCLIENT = program_argv("bankclient")
+SERVER_SCRIPT = Path(__file__).parents[1] / "single_node_server.py"
+TIMEOUT_S = 60
 
 
 @dataclass
-class Live:
-    """Three ports in front of one state, see single_node_server.py."""
+class ServerProcess:
+    """A running `single_node_server.py` with three fake nodes."""
 
     process: "subprocess.Popen[str]"
     ports: list[int]
@@ -45,11 +45,11 @@ class Live:
     def address(self, number: int) -> str:
         return f"127.0.0.1:{self.ports[number - 1]}"
 
-    def nodes(self, *numbers: int) -> str:
+    def endpoints(self, *numbers: int) -> str:
         return ",".join(self.address(number) for number in numbers or (1, 2, 3))
 
-    def obey(self, *lines: str) -> None:
-        """Set moods, and wait until they are set."""
+    def send_commands(self, *lines: str) -> None:
+        """Send control commands and wait until they have taken effect."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         for line in lines:
@@ -58,8 +58,8 @@ class Live:
         self.process.stdin.flush()
         assert self.process.stdout.readline() == "done\n"
 
-    def totals(self) -> dict[str, int]:
-        """Stop, and say how many requests came and how many commands were applied."""
+    def stop_and_get_totals(self) -> dict[str, int]:
+        """Stop the server and return its final counters."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.close()
@@ -68,55 +68,55 @@ class Live:
 
 
 @pytest.fixture
-def live(tmp_path: Path) -> Iterator[Live]:
+def server(tmp_path: Path) -> Iterator[ServerProcess]:
     control = tmp_path / "control"
     with subprocess.Popen(
-        [sys.executable, str(ONE_NODE), "--nodes", "3", "--control", str(control)],
+        [sys.executable, str(SERVER_SCRIPT), "--nodes", "3", "--control", str(control)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     ) as process:
         try:
             assert process.stdout is not None
-            yield Live(process, json.loads(process.stdout.readline())["ports"], control)
+            yield ServerProcess(process, json.loads(process.stdout.readline())["ports"], control)
         finally:
             process.kill()
 
 
-def environment(home: Path, **more: str) -> dict[str, str]:
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "XDG_"))}
-    return kept | {"HOME": str(home), "NO_COLOR": "1", "COLUMNS": "80", "PAXOS_IDENTITY": "clear"} | more
+def make_env(home: Path, **extra_env: str) -> dict[str, str]:
+    base_env = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "XDG_"))}
+    return base_env | {"HOME": str(home), "NO_COLOR": "1", "COLUMNS": "80", "PAXOS_PLAINTEXT": "1"} | extra_env
 
 
-def run(home: Path, *arguments: str, stdin: str = "", **more: str) -> "subprocess.CompletedProcess[str]":
+def run(home: Path, *arguments: str, stdin: str = "", **extra_env: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
         [*BANKCLIENT, *arguments],
         input=stdin,
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=TIMEOUT_S,
         cwd=home,
-        env=environment(home, **more),
+        env=make_env(home, **extra_env),
         check=False,
     )
 
 
-def in_bash(home: Path, line: str) -> "subprocess.CompletedProcess[str]":
-    """For redirections. `bankclient` is one word there."""
-    start = shlex.join(BANKCLIENT)
+def run_in_bash(home: Path, line: str) -> "subprocess.CompletedProcess[str]":
+    """Run a Bash command line in which `bankclient` is defined, to test redirections."""
+    executable = shlex.join(BANKCLIENT)
     return subprocess.run(
-        ["bash", "-c", f'bankclient() {{ {start} "$@"; }}\n{line}'],
-        capture_output=True, text=True, timeout=LIMIT_S, env=environment(home), check=False,
+        ["bash", "-c", f'bankclient() {{ {executable} "$@"; }}\n{line}'],
+        capture_output=True, text=True, timeout=TIMEOUT_S, env=make_env(home), check=False,
     )  # fmt: skip
 
 
-FULL = "could not be written: No space left on device\n"
+DISK_FULL_MESSAGE = "could not be written: No space left on device\n"
 
 
-# One transaction.
+# Single transactions
 
 
-def test_single_transactions_and_their_exit_codes(live: Live, tmp_path: Path) -> None:
+def test_transaction_output_and_exit_codes(server: ServerProcess, tmp_path: Path) -> None:
     for arguments, code, out, err in [
         (("deposit", "17", "100"), 0, "account 17: balance 100\n", ""),
         (("withdraw", "17", "30"), 0, "account 17: balance 70\n", ""),
@@ -126,130 +126,154 @@ def test_single_transactions_and_their_exit_codes(live: Live, tmp_path: Path) ->
             ("withdraw", "17", "51"),
             1,
             "",
-            "refused: not enough funds: account 17 holds 50, 51 was requested\n",
+            "rejected: insufficient funds: account 17 has 50, requested 51\n",
         ),
-        (("deposit", "17", "-5"), 1, "", "refused: cannot deposit a negative amount (-5)\n"),
+        (("deposit", "17", "-5"), 1, "", "rejected: cannot deposit a negative amount (-5)\n"),
     ]:
-        done = run(tmp_path, *arguments, PAXOS_NODES=live.nodes())
-        assert (done.returncode, done.stdout, done.stderr) == (code, out, err)
+        result = run(tmp_path, *arguments, PAXOS_ENDPOINTS=server.endpoints())
+        assert (result.returncode, result.stdout, result.stderr) == (code, out, err)
 
 
 @pytest.mark.parametrize(
     ("arguments", "stdout", "code", "err"),
     [
-        pytest.param("deposit 17 1", ">/dev/full", 5, f"done, but the answer {FULL}", id="a full disk"),
-        pytest.param("deposit 17 1", ">&-", 5, "done, but the answer could not be written: Bad file descriptor\n",
-                     id="closed"),
-        pytest.param("deposit 17 1", "> >(exec true)", 5, "done, but the answer could not be written: Broken pipe\n",
-                     id="a reader that has gone"),
-        pytest.param("withdraw 17 1 --output json", ">/dev/full", 1, f"the answer {FULL}", id="refused is still 1"),
+        pytest.param(
+            "deposit 17 1",
+            ">/dev/full",
+            5,
+            f"the request was applied, but the result {DISK_FULL_MESSAGE}",
+            id="disk full",
+        ),
+        pytest.param(
+            "deposit 17 1",
+            ">&-",
+            5,
+            "the request was applied, but the result could not be written: Bad file descriptor\n",
+            id="closed",
+        ),
+        pytest.param(
+            "deposit 17 1",
+            "> >(exec true)",
+            5,
+            "the request was applied, but the result could not be written: Broken pipe\n",
+            id="broken pipe",
+        ),
+        pytest.param("withdraw 17 1 --output json", ">/dev/full", 1, f"the result {DISK_FULL_MESSAGE}", id="rejected"),
     ],
-)  # fmt: skip
-def test_a_transaction_whose_answer_cannot_be_written(
-    live: Live, tmp_path: Path, arguments: str, stdout: str, code: int, err: str
+)
+def test_output_error_after_transaction(
+    server: ServerProcess, tmp_path: Path, arguments: str, stdout: str, code: int, err: str
 ) -> None:
-    done = in_bash(tmp_path, f"bankclient {arguments} --nodes {live.nodes()} {stdout}")
-    assert (done.returncode, done.stderr) == (code, err)
-    assert live.totals()["commands"] == 1
+    result = run_in_bash(tmp_path, f"bankclient {arguments} --endpoints {server.endpoints()} {stdout}")
+    assert (result.returncode, result.stderr) == (code, err)
+    assert server.stop_and_get_totals()["commands"] == 1
 
 
-def test_lines_whose_answers_cannot_be_written_are_not_carried_out_unseen(live: Live, tmp_path: Path) -> None:
-    done = in_bash(tmp_path, f"yes deposit 17 1 | head -9 | bankclient --nodes {live.nodes()} >/dev/full")
-    assert (done.returncode, done.stderr) == (5, f"stopped: the last answer {FULL}")
-    assert live.totals()["commands"] == 1
+def test_output_error_stops_piped_commands(server: ServerProcess, tmp_path: Path) -> None:
+    result = run_in_bash(
+        tmp_path, f"yes deposit 17 1 | head -9 | bankclient --endpoints {server.endpoints()} >/dev/full"
+    )
+    assert (result.returncode, result.stderr) == (5, f"stopped: the last result {DISK_FULL_MESSAGE}")
+    assert server.stop_and_get_totals()["commands"] == 1
 
 
-def test_json_of_a_transaction(live: Live, tmp_path: Path) -> None:
-    done = run(tmp_path, "transfer", "1", "2", "5", "--nodes", live.nodes(), "--output", "json")
-    told = json.loads(done.stdout)
-    assert done.returncode == 1
-    assert told["outcome"] == "ok"
-    assert told["op"] == {"kind": "transfer", "account": 1, "amount": 5, "to": 2}
-    assert told["result"]["error"] == "funds"
-    assert told["text"].startswith("refused: not enough funds")
-    assert told["node"] == f"node 1 at {live.address(1)}"
-    assert (told["seq"], told["attempts"]) == (1, 1)
+def test_json_output(server: ServerProcess, tmp_path: Path) -> None:
+    result = run(tmp_path, "transfer", "1", "2", "5", "--endpoints", server.endpoints(), "--output", "json")
+    output = json.loads(result.stdout)
+    assert result.returncode == 1
+    assert output["outcome"] == "ok"
+    assert output["op"] == {"kind": "transfer", "account": 1, "amount": 5, "to": 2}
+    assert output["result"]["error"] == "funds"
+    assert output["text"].startswith("rejected: insufficient funds")
+    assert output["node"] == f"node 1 at {server.address(1)}"
+    assert (output["seq"], output["attempts"]) == (1, 1)
 
 
-def test_nobody_is_there(live: Live, tmp_path: Path) -> None:
-    live.obey("1 down", "2 down", "3 down")
-    done = run(tmp_path, "balance", "17", "--timeout", "2s", "--nodes", live.nodes())
-    assert done.returncode == 4
-    assert done.stdout == ""
-    assert re.fullmatch(r"not done: no answer within 2 s \(127\.0\.0\.1:\d+: .*refused.*\)\n", done.stderr)
+def test_unreachable_cluster_times_out(server: ServerProcess, tmp_path: Path) -> None:
+    server.send_commands("1 down", "2 down", "3 down")
+    result = run(tmp_path, "balance", "17", "--timeout", "2s", "--endpoints", server.endpoints())
+    assert result.returncode == 4
+    assert result.stdout == ""
+    assert re.fullmatch(r"not applied: no reply within 2 s \(127\.0\.0\.1:\d+: .*refused.*\)\n", result.stderr)
 
 
-def test_a_silent_cluster_leaves_the_outcome_unknown(live: Live, tmp_path: Path) -> None:
-    live.obey("1 silent", "2 silent", "3 silent")
-    done = run(tmp_path, "deposit", "17", "1", "--timeout", "2s", "--nodes", live.nodes(), "--output", "json")
-    assert done.returncode == 4
-    assert json.loads(done.stdout)["outcome"] == "unknown"
+def test_unresponsive_cluster_gives_unknown_outcome(server: ServerProcess, tmp_path: Path) -> None:
+    server.send_commands("1 no-reply", "2 no-reply", "3 no-reply")
+    result = run(
+        tmp_path, "deposit", "17", "1", "--timeout", "2s", "--endpoints", server.endpoints(), "--output", "json"
+    )
+    assert result.returncode == 4
+    assert json.loads(result.stdout)["outcome"] == "unknown"
 
 
-def test_the_wrong_cluster_is_told_at_once(live: Live, tmp_path: Path) -> None:
-    """It does not wait for its time limit, which the test would not outlast."""
-    done = run(tmp_path, "balance", "17", "--cluster", "other", "--timeout", "1000s", "--nodes", live.nodes())
-    assert done.returncode == 1
-    assert "this is cluster 'local', not 'other'" in done.stderr
+def test_wrong_cluster_fails_immediately(server: ServerProcess, tmp_path: Path) -> None:
+    """The request timeout exceeds the test's timeout, so waiting for it would fail the test."""
+    result = run(
+        tmp_path, "balance", "17", "--cluster", "other", "--timeout", "1000s", "--endpoints", server.endpoints()
+    )
+    assert result.returncode == 1
+    assert "this is cluster 'local', not 'other'" in result.stderr
 
 
-def test_cluster_file(live: Live, tmp_path: Path) -> None:
-    nodes = "".join(f"  - {{id: {number}, address: {live.address(number)}}}\n" for number in (3, 2, 1))
-    (tmp_path / "cluster.yml").write_text(f"cluster: local\napplication: bank\nsecurity: clear\nnodes:\n{nodes}")
-    assert run(tmp_path, "deposit", "1", "7").stdout == "account 1: balance 7\n", "found in the current folder"
-    elsewhere = tmp_path / "elsewhere"
-    elsewhere.mkdir()
-    assert run(elsewhere, "balance", "1", "--config", "../cluster.yml").stdout == "account 1: balance 7\n"
-    assert run(elsewhere, "balance", "1", PAXOS_CONFIG="../cluster.yml").stdout == "account 1: balance 7\n"
+def test_cluster_file(server: ServerProcess, tmp_path: Path) -> None:
+    nodes = "".join(f"  - {{id: {number}, address: {server.address(number)}}}\n" for number in (3, 2, 1))
+    (tmp_path / "cluster.yml").write_text(f"cluster: local\napplication: bank\nsecurity: plaintext\nnodes:\n{nodes}")
+    assert run(tmp_path, "deposit", "1", "7").stdout == "account 1: balance 7\n", "found in the working directory"
+    other_dir = tmp_path / "elsewhere"
+    other_dir.mkdir()
+    assert run(other_dir, "balance", "1", "--config", "../cluster.yml").stdout == "account 1: balance 7\n"
+    assert run(other_dir, "balance", "1", PAXOS_CONFIG="../cluster.yml").stdout == "account 1: balance 7\n"
 
 
-# The bench, and nodes that fail.
+# Benchmarks with node faults
 
 
-def bench(home: Path, *arguments: str, **more: str) -> tuple[int, dict[str, Any]]:
-    done = run(home, "--bench", "--output", "json", "--seed", "1", *arguments, **more)
-    assert done.stdout, done.stderr
-    report: dict[str, Any] = json.loads(done.stdout)
-    assert report["exit_code"] == done.returncode
-    return done.returncode, report
+def run_bench(home: Path, *arguments: str, **extra_env: str) -> tuple[int, dict[str, Any]]:
+    result = run(home, "--bench", "--output", "json", "--seed", "1", *arguments, **extra_env)
+    assert result.stdout, result.stderr
+    report: dict[str, Any] = json.loads(result.stdout)
+    assert report["exit_code"] == result.returncode
+    return result.returncode, report
 
 
 @pytest.mark.parametrize(
-    ("mood", "causes"),
+    ("mode", "causes"),
     [
-        pytest.param("follow", {"redirect"}, id="a follower redirects"),
-        pytest.param("lost", {"no_leader"}, id="a node that knows no leader"),
+        pytest.param("follow", {"redirect"}, id="redirect"),
+        pytest.param("no-leader", {"no_leader"}, id="no leader"),
         pytest.param("down", {"error"}, id="a closed port"),
-        pytest.param("resetting", {"error"}, id="RST instead of an answer"),
-        pytest.param("babbling", {"error"}, id="bytes that are no frames"),
-        pytest.param("rejecting", {"error"}, id="a node that rejects us"),
-        pytest.param("forgetful", {"closed"}, id="applied, but closed instead of answered"),
+        pytest.param("resetting", {"error"}, id="connection reset"),
+        pytest.param("garbage", {"error"}, id="invalid frames"),
+        pytest.param("rejecting", {"error"}, id="handshake rejected"),
+        pytest.param("drop-reply", {"closed"}, id="reply lost"),
     ],
 )
-def test_the_bench_goes_on_elsewhere(live: Live, tmp_path: Path, mood: str, causes: set[str]) -> None:
-    live.obey("2 lead", f"1 {mood}")
-    code, report = bench(tmp_path, "-n", "50", "--nodes", live.nodes())
+def test_bench_fails_over(server: ServerProcess, tmp_path: Path, mode: str, causes: set[str]) -> None:
+    server.send_commands("2 lead", f"1 {mode}")
+    code, report = run_bench(tmp_path, "-n", "50", "--endpoints", server.endpoints())
     assert code == 0
     assert report["together"]["answered"] == 50
     assert {cause for cause, count in report["reconnects"].items() if count} == causes
     assert sum(report["reconnects"].values()) == 1
-    totals = live.totals()
+    totals = server.stop_and_get_totals()
     assert totals["commands"] == 50
-    assert totals["requests"] == 50 + (mood == "forgetful")
+    assert totals["requests"] == 50 + (mode == "drop-reply")
 
 
-@pytest.mark.parametrize(("mood", "limit"), [("silent", "read"), ("mute", "dial")])
-def test_the_bench_leaves_a_node_that_says_nothing(live: Live, tmp_path: Path, mood: str, limit: str) -> None:
-    """On a busy machine the next node may be too slow, too. That one move is enough shows test_session.py."""
-    live.obey("2 lead", f"1 {mood}")
-    code, report = bench(tmp_path, "-n", "50", "--nodes", live.nodes(), f"--{limit}-timeout=200ms")
-    assert (code, report["together"]["answered"], live.totals()["commands"]) == (0, 50, 50)
-    assert (report["moves"][0]["address"], report["moves"][0]["cause"]) == (live.address(1), f"timeout_{limit}")
+@pytest.mark.parametrize(("mode", "timeout_kind"), [("no-reply", "read"), ("no-handshake", "dial")])
+def test_bench_leaves_unresponsive_node(server: ServerProcess, tmp_path: Path, mode: str, timeout_kind: str) -> None:
+    """Only the first reconnect is checked, because the next node may also time out on a busy host."""
+    server.send_commands("2 lead", f"1 {mode}")
+    code, report = run_bench(tmp_path, "-n", "50", "--endpoints", server.endpoints(), f"--{timeout_kind}-timeout=200ms")
+    assert (code, report["together"]["answered"], server.stop_and_get_totals()["commands"]) == (0, 50, 50)
+    assert (report["moves"][0]["address"], report["moves"][0]["cause"]) == (
+        server.address(1),
+        f"timeout_{timeout_kind}",
+    )
 
 
-class SmallBuffer:
-    """An endpoint whose connections keep few bytes in the kernel: else it takes megabytes of requests to see that a
-    node does not read."""
+class SmallBufferEndpoint:
+    """An endpoint with a small socket send buffer, so that writes block without megabytes of requests."""
 
     def __init__(self, reactor: Any, address: Address) -> None:
         self.endpoint = TcpEndpoint(reactor, address)
@@ -262,41 +286,43 @@ class SmallBuffer:
         return self.endpoint.connect(factory).addCallback(shrink)
 
 
-def test_a_node_that_takes_no_bytes_is_left_after_the_write_timeout(live: Live) -> None:
-    live.obey("2 lead", "1 deaf")
+def test_write_timeout_triggers_failover(server: ServerProcess) -> None:
+    server.send_commands("2 lead", "1 no-read")
     reactor: Any = SelectReactor()
-    deaf = parse_addresses(live.nodes(1))[0]
+    stalled_address = parse_addresses(server.endpoints(1))[0]
     pool = Pool(
         reactor,
-        parse_addresses(live.nodes()),
+        parse_addresses(server.endpoints()),
         cluster="local",
         application="bank",
-        patience=Patience(dial_s=20, write_s=0.5, read_s=20, request_s=LIMIT_S),
-        endpoint=lambda address: (SmallBuffer if address == deaf else TcpEndpoint)(reactor, address),
+        timeouts=Timeouts(dial_s=20, write_s=0.5, read_s=20, request_s=TIMEOUT_S),
+        endpoint=lambda address: (SmallBufferEndpoint if address == stalled_address else TcpEndpoint)(reactor, address),
     )
     plan = BenchPlan(requests=OUTSTANDING_MAX, outstanding=OUTSTANDING_MAX, clients=16)
-    bench = Bench(reactor, [pool], plan, side=BANK)
+    bench = Bench(reactor, [pool], plan, app_cli=BANK_CLI)
     bench.finished.addCallback(lambda _: pool.close()).addCallback(lambda _: reactor.stop())
     reactor.callWhenRunning(bench.start)
-    guard = reactor.callLater(LIMIT_S, reactor.stop)
+    watchdog = reactor.callLater(TIMEOUT_S, reactor.stop)
     reactor.run(installSignalHandlers=False)
-    assert guard.active(), "in time"
+    assert watchdog.active(), "the benchmark timed out"
     assert bench.answered == bench.total
     assert {cause: count for cause, count in pool.reconnects.items() if count} == {"timeout_write": 1}
-    assert live.totals()["commands"] == bench.total
+    assert server.stop_and_get_totals()["commands"] == bench.total
 
 
-def test_a_black_hole_is_left_after_the_dial_timeout(live: Live, tmp_path: Path) -> None:
-    """A listening socket whose queue is full: the kernel drops further SYNs, as a machine that is gone does."""
-    with socket.create_server(("127.0.0.1", 0), backlog=0) as hole:
+def test_dial_timeout_triggers_failover(server: ServerProcess, tmp_path: Path) -> None:
+    """A full listen backlog makes the kernel drop SYNs, which simulates an unreachable host."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as listener:
         fillers = []
         for _ in range(4):
             filler = socket.socket()
             filler.setblocking(False)
-            filler.connect_ex(hole.getsockname())
+            filler.connect_ex(listener.getsockname())
             fillers.append(filler)
-        address = f"127.0.0.1:{hole.getsockname()[1]}"
-        code, report = bench(tmp_path, "-n", "20", "--nodes", f"{address},{live.nodes(1)}", "--dial-timeout=200ms")
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        code, report = run_bench(
+            tmp_path, "-n", "20", "--endpoints", f"{address},{server.endpoints(1)}", "--dial-timeout=200ms"
+        )
         for filler in fillers:
             filler.close()
     assert code == 0
@@ -312,24 +338,26 @@ def test_a_black_hole_is_left_after_the_dial_timeout(live: Live, tmp_path: Path)
         pytest.param(3, 32, True, id="three clients with many requests on one connection"),
     ],
 )
-def test_the_leader_dies_at_command_k(live: Live, tmp_path: Path, clients: int, outstanding: int, share: bool) -> None:
+def test_commands_apply_exactly_once_across_leader_crash(
+    server: ServerProcess, tmp_path: Path, clients: int, outstanding: int, share: bool
+) -> None:
     history = tmp_path / "history.jsonl"
     total = clients * 500
-    live.obey(f"1 {total // 2 + 100}")  # else the bench may be over before the shell has run
-    code, report = bench(
-        tmp_path, "-n", "500", "--clients", str(clients), "--outstanding", str(outstanding), *(["--share"] * share),
-        "--nodes", live.nodes(), "--history", str(history),
-        "--at", str(total // 2), "--run", f"printf '2 lead\\n1 down\\n' > {live.control}",
+    server.send_commands(f"1 {total // 2 + 100}")  # Keep the benchmark from finishing before the trigger runs.
+    code, report = run_bench(
+        tmp_path, "-n", "500", "--clients", str(clients), "--outstanding", str(outstanding),
+        *(["--shared-connection"] * share), "--endpoints", server.endpoints(), "--history", str(history),
+        "--at", str(total // 2), "--run", f"printf '2 lead\\n1 down\\n' > {server.control}",
     )  # fmt: skip
     assert code == 0
     assert report["together"]["answered"] == total
-    # Which of them it is depends on what arrives first: the redirect of one node or the end of the other.
+    # The cause depends on whether the redirect or the disconnect arrives first.
     assert sum(report["reconnects"][cause] for cause in ("error", "closed", "redirect")) >= 1
-    (mark,) = report["marks"]
-    assert mark["exit_code"] == 0
-    assert 0 < mark["seconds"] < report["seconds"]
-    totals = live.totals()
-    assert totals["commands"] == total, "no command twice, none lost"
+    (trigger,) = report["marks"]
+    assert trigger["exit_code"] == 0
+    assert 0 < trigger["seconds"] < report["seconds"]
+    totals = server.stop_and_get_totals()
+    assert totals["commands"] == total, "every command must be applied exactly once"
     lines = [json.loads(line) for line in history.read_text().splitlines()]
     answered = {(line["client"], line["seq"]): line for line in lines if line["type"] == "ok"}
     assert len(answered) == total
@@ -342,91 +370,102 @@ def test_the_leader_dies_at_command_k(live: Live, tmp_path: Path, clients: int, 
     assert totals["money"] == money
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_interrupted_it_reports_what_it_has(live: Live, tmp_path: Path, number: int) -> None:
+@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
+def test_interrupted_bench_prints_partial_report(server: ServerProcess, tmp_path: Path, signum: int) -> None:
     with subprocess.Popen(
-        [*BANKCLIENT, "--bench", "-n", "10000000", "--nodes", live.nodes(), "--output", "json"],
+        [*BANKCLIENT, "--bench", "-n", "10000000", "--endpoints", server.endpoints(), "--output", "json"],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        env=environment(tmp_path),
+        env=make_env(tmp_path),
         start_new_session=True,
     ) as process:
-        live_long_enough(live, process)
-        process.send_signal(number)
-        out, err = process.communicate(timeout=LIMIT_S)
+        wait_for_traffic(server, process)
+        process.send_signal(signum)
+        out, err = process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == 130, err
     assert 0 < json.loads(out)["together"]["answered"] < 10_000_000
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_transaction_does_not_look_done(live: Live, tmp_path: Path, number: int) -> None:
-    live.obey("1 silent")
+@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
+def test_interrupted_transaction_exits_with_130(server: ServerProcess, tmp_path: Path, signum: int) -> None:
+    server.send_commands("1 no-reply")
     with subprocess.Popen(
-        [*BANKCLIENT, "deposit", "17", "1", "--nodes", live.nodes(1)],
+        [*BANKCLIENT, "deposit", "17", "1", "--endpoints", server.endpoints(1)],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        env=environment(tmp_path),
+        env=make_env(tmp_path),
     ) as process:
-        live_long_enough(live, process, hellos=1)
-        process.send_signal(number)
-        out, err = process.communicate(timeout=LIMIT_S)
+        wait_for_traffic(server, process, hellos=1)
+        process.send_signal(signum)
+        out, err = process.communicate(timeout=TIMEOUT_S)
     assert (process.returncode, out) == (130, "")
     assert err == "interrupted: requests in flight may or may not have been executed\n"
 
 
-def live_long_enough(live: Live, process: "subprocess.Popen[str]", requests: int = 100, hellos: int = 0) -> None:
-    """Wait until the client has been served."""
-    assert live.process.stdin is not None
-    assert live.process.stdout is not None
+def wait_for_traffic(
+    server: ServerProcess, process: "subprocess.Popen[str]", requests: int = 100, hellos: int = 0
+) -> None:
+    """Wait until the server has seen enough requests or handshakes, or the client has exited."""
+    assert server.process.stdin is not None
+    assert server.process.stdout is not None
     while process.poll() is None:
-        live.process.stdin.write("!\n")
-        live.process.stdin.flush()
-        totals = json.loads(live.process.stdout.readline())
+        server.process.stdin.write("!\n")
+        server.process.stdin.flush()
+        totals = json.loads(server.process.stdout.readline())
         if totals["requests"] >= requests or (hellos and totals["hellos"] >= hellos):
             return
 
 
-@pytest.mark.parametrize("requests", [pytest.param(5, id="at its end"), pytest.param(100_000, id="on the way")])
-def test_a_history_that_cannot_be_written_ends_the_bench_with_one_line(
-    live: Live, tmp_path: Path, requests: int
-) -> None:
+@pytest.mark.parametrize("requests", [pytest.param(5, id="on close"), pytest.param(100_000, id="mid-run")])
+def test_history_write_error_stops_bench(server: ServerProcess, tmp_path: Path, requests: int) -> None:
     arguments = ["--bench", "-n", str(requests), "--clients", "4", "--outstanding", "50", "--history", "/dev/full"]
-    done = run(tmp_path, *arguments, "--nodes", live.nodes(), "--output", "json")
-    assert (done.returncode, done.stderr) == (5, "--history /dev/full: No space left on device\n")
-    report = json.loads(done.stdout)
+    result = run(tmp_path, *arguments, "--endpoints", server.endpoints(), "--output", "json")
+    assert (result.returncode, result.stderr) == (5, "--history /dev/full: No space left on device\n")
+    report = json.loads(result.stdout)
     assert report["exit_code"] == 5
     assert 0 < report["together"]["answered"] <= 4 * requests
 
 
-def test_tables_go_to_stdout_and_the_progress_to_stderr(live: Live, tmp_path: Path) -> None:
-    done = run(
-        tmp_path, "--bench", "-n", "100", "--clients", "2", "--progress", "--seed", "1", PAXOS_NODES=live.nodes()
+def test_report_goes_to_stdout_and_progress_to_stderr(server: ServerProcess, tmp_path: Path) -> None:
+    result = run(
+        tmp_path,
+        "--bench",
+        "-n",
+        "100",
+        "--clients",
+        "2",
+        "--progress",
+        "--seed",
+        "1",
+        PAXOS_ENDPOINTS=server.endpoints(),
     )
-    assert done.returncode == 0
-    assert done.stdout.startswith("2 clients x 100 transactions, 1 in flight per client, seed 1")
-    assert "total" in done.stdout
-    assert "reconnects" in done.stdout
-    assert "200/200" in done.stderr
-    assert "\x1b" not in done.stdout
+    assert result.returncode == 0
+    assert result.stdout.startswith("2 clients x 100 transactions, 1 in flight per client, seed 1")
+    assert "total" in result.stdout
+    assert "reconnects" in result.stdout
+    assert "200/200" in result.stderr
+    assert "\x1b" not in result.stdout
 
 
-def test_open_loop(live: Live, tmp_path: Path) -> None:
-    code, report = bench(tmp_path, "-n", "100", "--clients", "2", "--rate", "1000", "--nodes", live.nodes())
+def test_open_loop(server: ServerProcess, tmp_path: Path) -> None:
+    code, report = run_bench(
+        tmp_path, "-n", "100", "--clients", "2", "--rate", "1000", "--endpoints", server.endpoints()
+    )
     assert code == 0
     assert report["seconds"] > 0.19
     assert report["methods"]["rtt"] == "from the time at which a request was due"
 
 
-# The manual mode.
+# Manual mode
 
 
-def test_lines_from_a_pipe(live: Live, tmp_path: Path) -> None:
-    lines = "# pay in\ndeposit 17 100\n\nwithdraw\n17\n30\nb 17\n17\nbalance\n"
-    done = run(tmp_path, stdin=lines, PAXOS_NODES=live.nodes())
-    assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout.splitlines() == [
+def test_piped_commands(server: ServerProcess, tmp_path: Path) -> None:
+    lines = "# comment\ndeposit 17 100\n\nwithdraw\n17\n30\nb 17\n17\nbalance\n"
+    result = run(tmp_path, stdin=lines, PAXOS_ENDPOINTS=server.endpoints())
+    assert (result.returncode, result.stderr) == (0, "")
+    assert result.stdout.splitlines() == [
         "account 17: balance 100",
         "account 17: balance 70",
         "account 17: balance 70",
@@ -434,118 +473,122 @@ def test_lines_from_a_pipe(live: Live, tmp_path: Path) -> None:
     ]
 
 
-def test_lines_from_a_pipe_that_go_wrong(live: Live, tmp_path: Path) -> None:
-    done = run(
-        tmp_path, stdin="deposit 17 100\nwithdraw 17 101\nfrobnicate\nquit\ndeposit 1 1\n", PAXOS_NODES=live.nodes()
+def test_piped_commands_with_errors(server: ServerProcess, tmp_path: Path) -> None:
+    result = run(
+        tmp_path,
+        stdin="deposit 17 100\nwithdraw 17 101\nfrobnicate\nquit\ndeposit 1 1\n",
+        PAXOS_ENDPOINTS=server.endpoints(),
     )
-    assert done.returncode == 1
-    assert done.stdout == "account 17: balance 100\n"
-    assert done.stderr.splitlines() == [
-        "refused: not enough funds: account 17 holds 100, 101 was requested",
-        "unknown command 'frobnicate'; there are balance, deposit, withdraw, transfer, status, help, quit",
+    assert result.returncode == 1
+    assert result.stdout == "account 17: balance 100\n"
+    assert result.stderr.splitlines() == [
+        "rejected: insufficient funds: account 17 has 100, requested 101",
+        "unknown command 'frobnicate'; expected one of balance, deposit, withdraw, transfer, status, help, quit",
     ]
 
 
-def test_a_byte_that_is_no_text_spoils_its_own_line_only(live: Live, tmp_path: Path) -> None:
+def test_invalid_utf8_affects_only_its_line(server: ServerProcess, tmp_path: Path) -> None:
     lines = "deposit \\xff 1\\ndeposit 17 1\\n"
-    done = in_bash(tmp_path, f"printf '{lines}' | PYTHONIOENCODING=utf-8 bankclient --nodes {live.nodes()}")
-    assert (done.returncode, done.stdout) == (1, "account 17: balance 1\n")
-    assert "is not a whole number" in done.stderr
+    result = run_in_bash(
+        tmp_path, f"printf '{lines}' | PYTHONIOENCODING=utf-8 bankclient --endpoints {server.endpoints()}"
+    )
+    assert (result.returncode, result.stdout) == (1, "account 17: balance 1\n")
+    assert "is not an integer" in result.stderr
 
 
-def test_a_file_of_lines_and_json(live: Live, tmp_path: Path) -> None:
+def test_commands_from_file_with_json_output(server: ServerProcess, tmp_path: Path) -> None:
     lines = tmp_path / "lines"
     lines.write_text("deposit 1 5\nbalance 1\n")
     with lines.open() as stdin:
-        done = subprocess.run(
-            [*BANKCLIENT, "--nodes", live.nodes(), "--output", "json"],
-            stdin=stdin, capture_output=True, text=True, timeout=LIMIT_S, env=environment(tmp_path), check=False,
+        result = subprocess.run(
+            [*BANKCLIENT, "--endpoints", server.endpoints(), "--output", "json"],
+            stdin=stdin, capture_output=True, text=True, timeout=TIMEOUT_S, env=make_env(tmp_path), check=False,
         )  # fmt: skip
-    assert [json.loads(line)["result"]["balance"] for line in done.stdout.splitlines()] == [5, 5]
+    assert [json.loads(line)["result"]["balance"] for line in result.stdout.splitlines()] == [5, 5]
 
 
 @pytest.fixture
-def talk(live: Live, tmp_path: Path) -> Iterator[Callable[..., Any]]:
-    talks: list[Any] = []
+def spawn_repl(server: ServerProcess, tmp_path: Path) -> Iterator[Callable[..., Any]]:
+    children: list[Any] = []
 
     def start(*numbers: int) -> Any:
         child = pexpect.spawn(
-            BANKCLIENT[0], [*BANKCLIENT[1:], "--nodes", live.nodes(*numbers)],
-            env=environment(tmp_path, TERM="xterm", PROMPT_TOOLKIT_NO_CPR="1"), encoding="utf-8",
-            timeout=LIMIT_S, dimensions=(24, 100),
+            BANKCLIENT[0], [*BANKCLIENT[1:], "--endpoints", server.endpoints(*numbers)],
+            env=make_env(tmp_path, TERM="xterm", PROMPT_TOOLKIT_NO_CPR="1"), encoding="utf-8",
+            timeout=TIMEOUT_S, dimensions=(24, 100),
         )  # fmt: skip
-        talks.append(child)
+        children.append(child)
         child.expect("bank>")
         return child
 
     yield start
-    for child in talks:
+    for child in children:
         child.close(force=True)
 
 
-def test_a_conversation(talk: Callable[..., Any], tmp_path: Path) -> None:
-    child = talk()
+def test_interactive_session(spawn_repl: Callable[..., Any], tmp_path: Path) -> None:
+    child = spawn_repl()
     child.send("deposit 17 100\r")
     child.expect("account 17: balance 100")
     child.expect("bank>")
-    child.send("\r")  # just Enter: the lab's three questions
+    child.send("\r")  # An empty line prompts for the account, transaction and amount.
     child.expect("account:")
     child.send("17\r")
     child.expect("transaction .*:")
     child.send("withdraw\r")
     child.expect("amount:")
     child.send("abc\r")
-    child.expect("amount: 'abc' is not a whole number")
+    child.expect("amount: 'abc' is not an integer")
     child.expect("amount:")
     child.send("30\r")
     child.expect("account 17: balance 70")
     child.send("withdraw 17 1000\r")
-    child.expect("refused: not enough funds")
+    child.expect("rejected: insufficient funds")
     child.send("depsoit 1 1\r")
     child.expect("did you mean deposit")
     child.send("help\r")
     child.expect("transfer ACCOUNT TO AMOUNT")
-    child.send("bal\t 17\r")  # completion
+    child.send("bal\t 17\r")  # Tab completion
     child.expect("account 17: balance 70")
     child.send("deposit\r")
     child.expect("account:")
-    child.send("\x03")  # Ctrl-C: forget it
+    child.send("\x03")  # Ctrl-C cancels the command.
     child.expect("bank>")
     child.send("status\r")
-    child.expect("transactions answered")
-    child.expect("bank>")  # a ctrl-D that comes between two prompts is the terminal's
+    child.expect("transactions completed")
+    child.expect("bank>")  # Between prompts, the terminal driver would consume Ctrl-D.
     child.send("\x04")  # Ctrl-D
     child.expect(pexpect.EOF)
     child.wait()
     assert child.exitstatus == 0
-    kept = (tmp_path / ".local/state/paxos-twisted/bankclient-history").read_text()
-    assert "+deposit 17 100" in kept
+    saved_history = (tmp_path / ".local/state/paxos-twisted/bankclient-history").read_text()
+    assert "+deposit 17 100" in saved_history
 
 
-def test_history_is_there_in_the_next_conversation(talk: Callable[..., Any]) -> None:
-    child = talk()
+def test_command_history_persists_across_runs(spawn_repl: Callable[..., Any]) -> None:
+    child = spawn_repl()
     child.send("deposit 5 55\r")
     child.expect("account 5: balance 55")
     child.expect("bank>")
     child.send("\x04")
     child.expect(pexpect.EOF)
     child.wait()
-    again = talk()
-    again.send("\x1b[A\r")  # up
-    again.expect("account 5: balance 110")
+    second_run = spawn_repl()
+    second_run.send("\x1b[A\r")  # Up arrow
+    second_run.expect("account 5: balance 110")
 
 
-def test_a_person_sees_the_redirect(talk: Callable[..., Any], live: Live) -> None:
-    child = talk(2, 1)
+def test_repl_shows_redirect(spawn_repl: Callable[..., Any], server: ServerProcess) -> None:
+    child = spawn_repl(2, 1)
     child.send("deposit 17 100\r")
-    child.expect(re.escape(f"{live.address(2)} says that node 1 at {live.address(1)} leads"))
+    child.expect(re.escape(f"{server.address(2)} redirected to node 1 at {server.address(1)}"))
     child.expect("account 17: balance 100")
 
 
-def test_a_person_sees_that_the_leader_is_gone_and_the_next_one_answers(talk: Callable[..., Any], live: Live) -> None:
-    child = talk()
+def test_repl_survives_failover(spawn_repl: Callable[..., Any], server: ServerProcess) -> None:
+    child = spawn_repl()
     child.send("deposit 17 100\r")
     child.expect("account 17: balance 100")
-    live.obey("2 lead", "1 down")
+    server.send_commands("2 lead", "1 down")
     child.send("deposit 17 100\r")
     child.expect("account 17: balance 200")

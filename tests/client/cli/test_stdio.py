@@ -1,4 +1,4 @@
-"""Programs whose standard streams are closed, full or broken, or have another alphabet: one line, and no traceback."""
+"""Tests that clients handle closed, full, broken and non-UTF-8 standard streams without a traceback."""
 
 import os
 import shlex
@@ -12,59 +12,63 @@ from tests import relaxed_timeouts
 pytestmark = pytest.mark.integration
 
 PROGRAMS = ("bankclient", "kvclient", "chatclient", "auctionclient")
-NOWHERE = "--nodes 127.0.0.1:1 --identity clear"
-FULL = "the output could not be written: No space left on device\n"
+UNREACHABLE_CLUSTER = "--endpoints 127.0.0.1:1 --plaintext"
+DISK_FULL_MESSAGE = "the output could not be written: No space left on device\n"
 
 
-def shell(home: Path, line: str, **more: str) -> tuple[int, str, str]:
-    """Exit code, stdout and stderr of a line of bash, in which the client programs have their names."""
-    names = "".join(f'{name}() {{ {shlex.join(relaxed_timeouts.program(name))} "$@"; }}\n' for name in PROGRAMS)
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "XDG_", "PYTHONIO"))}
-    done = subprocess.run(
-        ["bash", "-o", "pipefail", "-c", names + line],
+def run_in_bash(home: Path, line: str, **extra_env: str) -> tuple[int, str, str]:
+    """Run a Bash command line in which the clients are defined, and return (exit code, stdout, stderr)."""
+    functions = "".join(
+        f'{name}() {{ {shlex.join(relaxed_timeouts.program_argv(name))} "$@"; }}\n' for name in PROGRAMS
+    )
+    base_env = {
+        name: value for name, value in os.environ.items() if not name.startswith(("PAXOS_", "XDG_", "PYTHONIO"))
+    }
+    result = subprocess.run(
+        ["bash", "-o", "pipefail", "-c", functions + line],
         stdin=subprocess.DEVNULL, capture_output=True, timeout=60, cwd=home, check=False,
-        env=kept | {"HOME": str(home), "NO_COLOR": "1", "COLUMNS": "80"} | more,
+        env=base_env | {"HOME": str(home), "NO_COLOR": "1", "COLUMNS": "80"} | extra_env,
     )  # fmt: skip
-    return done.returncode, done.stdout.decode("latin-1"), done.stderr.decode()
+    return result.returncode, result.stdout.decode("latin-1"), result.stderr.decode()
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_a_help_that_cannot_be_written(program: str, tmp_path: Path) -> None:
-    assert shell(tmp_path, f"{program} --help >/dev/full") == (5, "", FULL)
+def test_help_output_error_is_reported(program: str, tmp_path: Path) -> None:
+    assert run_in_bash(tmp_path, f"{program} --help >/dev/full") == (5, "", DISK_FULL_MESSAGE)
 
 
 @pytest.mark.parametrize(
     ("line", "code", "err"),
     [
-        pytest.param("bankclient --version >/dev/full", 5, FULL, id="a full disk"),
+        pytest.param("bankclient --version >/dev/full", 5, DISK_FULL_MESSAGE, id="a full disk"),
         pytest.param(
             "bankclient --version >&-", 5, "the output could not be written: Bad file descriptor\n", id="closed"
         ),
-        pytest.param("bankclient --help | true", 5, "", id="a reader that has gone is no news"),
-        pytest.param("bankclient --nonsense 2>&-", 2, "", id="nowhere to complain"),
-        pytest.param("bankclient --nonsense 2>/dev/full", 2, "", id="complaints that do not fit"),
-        pytest.param(f"bankclient {NOWHERE} <&-", 0, "", id="closed stdin is the end of the lines"),
-        pytest.param(f"chatclient {NOWHERE} <&-", 0, "", id="of the messages, too"),
+        pytest.param("bankclient --help | true", 5, "", id="broken pipe"),
+        pytest.param("bankclient --nonsense 2>&-", 2, "", id="closed stderr"),
+        pytest.param("bankclient --nonsense 2>/dev/full", 2, "", id="full stderr"),
+        pytest.param(f"bankclient {UNREACHABLE_CLUSTER} <&-", 0, "", id="closed stdin in the REPL"),
+        pytest.param(f"chatclient {UNREACHABLE_CLUSTER} <&-", 0, "", id="closed stdin in the chat"),
     ],
 )
-def test_streams_that_are_closed_or_full(line: str, code: int, err: str, tmp_path: Path) -> None:
-    assert shell(tmp_path, line) == (code, "", err)
+def test_closed_or_full_stream(line: str, code: int, err: str, tmp_path: Path) -> None:
+    assert run_in_bash(tmp_path, line) == (code, "", err)
 
 
-def test_a_closed_stdin_is_no_value(tmp_path: Path) -> None:
-    code, _, err = shell(tmp_path, f"kvclient put x {NOWHERE} <&-")
+def test_closed_stdin_is_not_a_value(tmp_path: Path) -> None:
+    code, _, err = run_in_bash(tmp_path, f"kvclient put x {UNREACHABLE_CLUSTER} <&-")
     assert code == 2
-    assert err.endswith("Missing argument 'VALUE'; it may also come through a pipe.\n")
+    assert err.endswith("Missing argument 'VALUE'; pass it on the command line or on stdin.\n")
 
 
-def test_an_empty_pipe_is_no_value(tmp_path: Path) -> None:
-    """As where the variable of a script is unset."""
-    code, _, err = shell(tmp_path, f"kvclient put x $UNSET {NOWHERE}")
+def test_empty_stdin_is_not_a_value(tmp_path: Path) -> None:
+    """An unset variable in a script must not store an empty value."""
+    code, _, err = run_in_bash(tmp_path, f"kvclient put x $UNSET {UNREACHABLE_CLUSTER}")
     assert code == 2
-    assert err.endswith("Missing argument 'VALUE', and the pipe is empty; write '' if it is to be.\n")
+    assert err.endswith("Missing argument 'VALUE', and stdin is empty; pass '' for an empty value.\n")
 
 
-def test_an_alphabet_without_our_characters(tmp_path: Path) -> None:
-    code, out, err = shell(tmp_path, "bankclient --help", PYTHONIOENCODING="latin-1")
+def test_unencodable_characters_are_replaced(tmp_path: Path) -> None:
+    code, out, err = run_in_bash(tmp_path, "bankclient --help", PYTHONIOENCODING="latin-1")
     assert (code, err) == (0, "")
-    assert "--nodes HOST:PORT,?" in out
+    assert "--endpoints HOST:PORT,?" in out

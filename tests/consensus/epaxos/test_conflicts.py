@@ -1,99 +1,105 @@
-"""What commands touch, and the conflict index against brute force over all instances that it was told of."""
+"""Tests for interference, and for the conflict index against a brute-force model."""
 
 import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankSeries
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankOpBatch
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
-from paxos_twisted.consensus.epaxos.interference import EVERYTHING, NOTHING, Access, footprints_of, joined
-from paxos_twisted.protocol.command import NOOP, Barrier, Command, Series
+from paxos_twisted.consensus.epaxos.interference import (
+    EMPTY_ACCESS,
+    FULL_ACCESS,
+    AccessSet,
+    make_footprint_decoder,
+    merge_accesses,
+)
+from paxos_twisted.protocol.command import NOOP, Barrier, Command, OpBatch
 from paxos_twisted.statemachine.application import Application, Footprint
 
 N = 3
-look = footprints_of(Bank())
+decode_footprints = make_footprint_decoder(Bank())
 
 
-def access(op: BankOp, client: int = 1) -> Access:
-    (found,) = look(msgspec.msgpack.encode(Command(client, 0, 1, 1, op)), 1)
-    return found
+def access(op: BankOp, client: int = 1) -> AccessSet:
+    (access_set,) = decode_footprints(msgspec.msgpack.encode(Command(client, 0, 1, 1, op)), 1)
+    return access_set
 
 
-ROWS = {
+INTERFERENCE_CASES = {
     "deposits into one account": (BankOp(DEPOSIT, 1), BankOp(DEPOSIT, 1), True),
     "a deposit and a balance": (BankOp(DEPOSIT, 1), BankOp(BALANCE, 1), True),
     "two balances": (BankOp(BALANCE, 1), BankOp(BALANCE, 1), False),
     "other accounts": (BankOp(DEPOSIT, 1), BankOp(WITHDRAW, 2), False),
-    "a transfer touches where it takes from": (BankOp(TRANSFER, 1, 5, 2), BankOp(BALANCE, 1), True),
-    "a transfer touches where it pays into": (BankOp(TRANSFER, 1, 5, 2), BankOp(WITHDRAW, 2), True),
+    "a transfer accesses its source": (BankOp(TRANSFER, 1, 5, 2), BankOp(BALANCE, 1), True),
+    "a transfer accesses its destination": (BankOp(TRANSFER, 1, 5, 2), BankOp(WITHDRAW, 2), True),
 }
 
 
-@pytest.mark.parametrize("row", ROWS)
-def test_interference_of_transactions(row: str) -> None:
-    one, other, expected = ROWS[row]
-    assert access(one, 1).interferes(access(other, 2)) is expected
-    assert access(other, 2).interferes(access(one, 1)) is expected
+@pytest.mark.parametrize("case", INTERFERENCE_CASES)
+def test_bank_operation_interference(case: str) -> None:
+    first, second, expected = INTERFERENCE_CASES[case]
+    assert access(first, 1).interferes(access(second, 2)) is expected
+    assert access(second, 2).interferes(access(first, 1)) is expected
 
 
-def test_commands_of_one_client_always_interfere() -> None:
+def test_commands_from_same_client_interfere() -> None:
     assert access(BankOp(BALANCE, 1), 7).interferes(access(BankOp(BALANCE, 2), 7))
 
 
-def test_a_client_and_an_account_of_the_same_number_are_two_things() -> None:
+def test_client_id_does_not_collide_with_account_number() -> None:
     assert not access(BankOp(DEPOSIT, 7), 1).interferes(access(BankOp(DEPOSIT, 8), 7))
 
 
-def test_a_barrier_interferes_with_everything_and_a_noop_with_nothing() -> None:
-    barrier, noop = look(msgspec.msgpack.encode(Barrier()) + NOOP, 2)
+def test_barrier_interferes_with_everything_except_noop() -> None:
+    barrier, noop = decode_footprints(msgspec.msgpack.encode(Barrier()) + NOOP, 2)
     assert barrier.interferes(access(BankOp(BALANCE, 1)))
     assert barrier.interferes(barrier)
     assert not noop.interferes(barrier)
-    assert noop == NOTHING
+    assert noop == EMPTY_ACCESS
 
 
-def test_a_batch_interferes_if_any_part_does() -> None:
-    batch = joined([access(BankOp(BALANCE, 1), 1), access(BankOp(DEPOSIT, 2), 2)])
+def test_batch_interferes_if_any_command_does() -> None:
+    batch = merge_accesses([access(BankOp(BALANCE, 1), 1), access(BankOp(DEPOSIT, 2), 2)])
     assert batch.interferes(access(BankOp(BALANCE, 2), 9))
     assert batch.interferes(access(BankOp(DEPOSIT, 1), 9))
     assert not batch.interferes(access(BankOp(BALANCE, 1), 9))
 
 
 @given(st.lists(st.builds(BankOp, st.integers(-1, 5), st.integers(0, 9), st.just(1), st.integers(0, 9)), min_size=1))
-def test_a_series_touches_what_its_transactions_touch(ops: list[BankOp]) -> None:
-    series = Series(1, 0, 1, 1, BankSeries.of(ops))
-    (found,) = look(msgspec.msgpack.encode(series), 1)
-    assert found == joined([access(op) for op in ops])
+def test_op_batch_accesses_union_of_its_operations(ops: list[BankOp]) -> None:
+    batch = OpBatch(1, 0, 1, 1, BankOpBatch.from_ops(ops))
+    (access_set,) = decode_footprints(msgspec.msgpack.encode(batch), 1)
+    assert access_set == merge_accesses([access(op) for op in ops])
 
 
-def test_an_application_that_says_nothing_interferes_with_itself() -> None:
-    class Unknown(Application):
+def test_default_footprint_accesses_everything() -> None:
+    class DefaultApplication(Application):
         name, op_type, result_type = "unknown", int, int
         apply = tables = None  # type: ignore[assignment]
 
-    assert Unknown().footprint(1) == Footprint(everything=True)
+    assert DefaultApplication().footprint(1) == Footprint(everything=True)
     body = msgspec.msgpack.encode(Command(1, 0, 1, 1, 3))
-    assert footprints_of(Unknown())(body, 1) == [EVERYTHING]
+    assert make_footprint_decoder(DefaultApplication())(body, 1) == [FULL_ACCESS]
 
 
-def test_what_does_not_decode_is_an_error() -> None:
+def test_malformed_body_raises_decode_error() -> None:
     with pytest.raises(msgspec.DecodeError):
-        look(b"\x01", 1)
+        decode_footprints(b"\x01", 1)
 
 
 keys = st.frozensets(st.sampled_from(["a", "b", "c", (1,), (2,)]), max_size=3)
 
 
 @st.composite
-def accesses(draw: st.DrawFn) -> Access:
+def accesses(draw: st.DrawFn) -> AccessSet:
     kind = draw(st.integers(0, 9))
     if kind == 0:
-        return EVERYTHING
+        return FULL_ACCESS
     writes = draw(keys)
     reads = draw(keys) - writes
-    some = any(isinstance(key, str) for key in writes)
-    return Access(reads, writes, kind == 1, False, some)
+    writes_any = any(isinstance(key, str) for key in writes)
+    return AccessSet(reads, writes, kind == 1, False, writes_any)
 
 
 @settings(max_examples=300, deadline=None)
@@ -101,31 +107,31 @@ def accesses(draw: st.DrawFn) -> Access:
     st.lists(st.tuples(st.integers(0, N - 1), st.integers(0, 6), st.integers(1, 5), accesses(), st.booleans())),
     accesses(),
 )
-def test_the_index_against_brute_force(known: list, new: Access) -> None:
+def test_index_matches_brute_force(instances: list, new_access: AccessSet) -> None:
     index = ConflictIndex(N)
-    cells: dict = {}
-    for replica, slot, seq, touched, is_executed in known:
-        if (replica, slot) not in cells:
-            cells[replica, slot] = (seq, touched, is_executed)
-            index.add(replica, slot, seq, touched)
+    model: dict = {}
+    for replica, slot, seq, access_set, is_executed in instances:
+        if (replica, slot) not in model:
+            model[replica, slot] = (seq, access_set, is_executed)
+            index.add(replica, slot, seq, access_set)
             if is_executed:
-                index.on_executed(replica, slot, touched)
-    against = {here: cell for here, cell in cells.items() if cell[1].interferes(new)}
-    newest = [max((s for q, s in against if q == column), default=-1) for column in range(N)]
+                index.on_executed(replica, slot, access_set)
+    conflicting = {instance_id: entry for instance_id, entry in model.items() if entry[1].interferes(new_access)}
+    newest = [max((s for q, s in conflicting if q == replica_index), default=-1) for replica_index in range(N)]
     executed = [
-        max((s for (q, s), cell in against.items() if q == column and cell[2]), default=-1) for column in range(N)
+        max((s for (q, s), entry in conflicting.items() if q == replica_index and entry[2]), default=-1)
+        for replica_index in range(N)
     ]
-    seq = max((cell[0] for cell in against.values()), default=0)
-    # Only "everything" is kept coarser than keys: it never says less.
-    assert index.newest(new) == newest
-    assert index.newest_executed(new) == executed
-    deps, first_seq = index.first_attributes(0, 99, new)
+    seq = max((entry[0] for entry in conflicting.values()), default=0)
+    assert index.latest_conflicts(new_access) == newest
+    assert index.latest_executed_conflicts(new_access) == executed
+    deps, first_seq = index.initial_attributes(0, 99, new_access)
     assert deps == tuple(newest)
     assert first_seq == seq + 1
-    sent = (3, 1, -1)
-    merged, merged_seq = index.attributes(0, new, sent, 2, (-1,) * N)
-    assert merged == ((3, max(1, newest[1]), max(-1, newest[2])) if not new.is_nothing else sent)
-    assert merged_seq == (max(2, seq + 1) if not new.is_nothing else 2)
+    proposed = (3, 1, -1)
+    merged, merged_seq = index.merge_attributes(0, new_access, proposed, 2, (-1,) * N)
+    assert merged == ((3, max(1, newest[1]), max(-1, newest[2])) if not new_access.is_empty else proposed)
+    assert merged_seq == (max(2, seq + 1) if not new_access.is_empty else 2)
 
 
 @settings(max_examples=100, deadline=None)
@@ -134,22 +140,20 @@ def test_the_index_against_brute_force(known: list, new: Access) -> None:
     st.lists(st.integers(-1, 6), min_size=N, max_size=N),
     accesses(),
 )
-def test_below_the_floor_nothing_is_forgotten_that_a_new_instance_would_miss(
-    known: list, floor: list, new: Access
-) -> None:
-    whole, swept = ConflictIndex(N), ConflictIndex(N)
-    for replica, slot, touched in known:
-        for index in (whole, swept):
-            index.add(replica, slot, 1, touched)
-    swept.lower(floor)
+def test_sweep_does_not_lose_dependencies(instances: list, floor: list, new_access: AccessSet) -> None:
+    unswept, swept = ConflictIndex(N), ConflictIndex(N)
+    for replica, slot, access_set in instances:
+        for index in (unswept, swept):
+            index.add(replica, slot, 1, access_set)
+    swept.advance_floor(floor)
     swept.sweep(100)
     swept.sweep(100)
-    if new.is_nothing:
+    if new_access.is_empty:
         return
-    mine, _ = swept.first_attributes(0, 99, new)
-    theirs, _ = whole.first_attributes(0, 99, new)
-    assert all(a >= b for a, b in zip(mine, theirs, strict=True))
-    assert all(a <= max(b, f) for a, b, f in zip(mine, theirs, floor, strict=True))
+    swept_deps, _ = swept.initial_attributes(0, 99, new_access)
+    unswept_deps, _ = unswept.initial_attributes(0, 99, new_access)
+    assert all(a >= b for a, b in zip(swept_deps, unswept_deps, strict=True))
+    assert all(a <= max(b, f) for a, b, f in zip(swept_deps, unswept_deps, floor, strict=True))
 
 
 @settings(max_examples=200, deadline=None)
@@ -159,49 +163,49 @@ def test_below_the_floor_nothing_is_forgotten_that_a_new_instance_would_miss(
     st.lists(st.integers(0, 3), min_size=N, max_size=N),
     accesses(),
 )
-def test_a_voter_that_knows_the_same_instances_agrees_with_the_owner(
-    known: list, settled: list, further: list, new: Access
+def test_acceptor_with_same_instances_replies_unchanged(
+    instances: list, settled: list, extra_progress: list, new_access: AccessSet
 ) -> None:
-    """Whatever each has heard of who has executed what: an owner's news are never ahead of what the voter executed."""
-    owner, voter = ConflictIndex(N), ConflictIndex(N)
-    for one in known:
-        owner.add(*one)
-        voter.add(*one)
-    owner.settle(settled)
-    sent = owner.first_attributes(0, 99, new)
-    executed = tuple(map(sum, zip(settled, further, strict=True)))
-    assert voter.attributes(0, new, *sent, executed) == sent
+    """The attributes match for any execution progress, because an acceptor has executed all settled instances."""
+    command_leader, acceptor = ConflictIndex(N), ConflictIndex(N)
+    for instance in instances:
+        command_leader.add(*instance)
+        acceptor.add(*instance)
+    command_leader.settle(settled)
+    proposed = command_leader.initial_attributes(0, 99, new_access)
+    executed = tuple(map(sum, zip(settled, extra_progress, strict=True)))
+    assert acceptor.merge_attributes(0, new_access, *proposed, executed) == proposed
 
 
-def test_a_snapshot_keeps_the_index() -> None:
+def test_index_survives_snapshot_round_trip() -> None:
     index = ConflictIndex(N)
-    index.add(1, 4, 3, Access(writes=frozenset({"a", (1,)}), writes_some=True))
-    index.on_executed(1, 4, Access(writes=frozenset({"a", (1,)}), writes_some=True))
-    index.add(2, 0, 9, EVERYTHING)
+    index.add(1, 4, 3, AccessSet(writes=frozenset({"a", (1,)}), writes_any=True))
+    index.on_executed(1, 4, AccessSet(writes=frozenset({"a", (1,)}), writes_any=True))
+    index.add(2, 0, 9, FULL_ACCESS)
     index.promise((0, 1, -1))
-    saved = msgspec.msgpack.decode(msgspec.msgpack.encode(index.saved()), type=type(index.saved()))
-    other = ConflictIndex(N)
-    other.merge(saved)
-    assert other.saved() == index.saved()
-    assert len(other) == 2
+    snapshot = msgspec.msgpack.decode(msgspec.msgpack.encode(index.snapshot()), type=type(index.snapshot()))
+    restored = ConflictIndex(N)
+    restored.merge(snapshot)
+    assert restored.snapshot() == index.snapshot()
+    assert len(restored) == 2
 
 
-def test_nobody_looks_at_each_account_when_a_snapshot_begins() -> None:
-    """There may be hundreds of thousands, and clients wait."""
+def test_snapshot_does_not_copy_integer_keys() -> None:
+    """Copying hundreds of thousands of keys would stall clients."""
     index = ConflictIndex(3)
     for account in range(100):
-        index.add(1, account, 1, Access(writes=frozenset([account, (account,)])))
-    assert index.saved().keys is index._keys
+        index.add(1, account, 1, AccessSet(writes=frozenset([account, (account,)])))
+    assert index.snapshot().keys is index._keys
 
 
-def test_too_many_keys_leave_a_blind_spot_that_is_known() -> None:
+def test_eviction_raises_minimum_dependencies() -> None:
     index = ConflictIndex(N)
-    index.add(0, 3, 1, Access(writes=frozenset({"a"}), writes_some=True))
-    index.add(0, 9, 1, Access(writes=frozenset({"b"}), writes_some=True))
-    index.drop_all((5, -1, -1))
-    index.drop_all((9, -1, -1))  # one after the other
+    index.add(0, 3, 1, AccessSet(writes=frozenset({"a"}), writes_any=True))
+    index.add(0, 9, 1, AccessSet(writes=frozenset({"b"}), writes_any=True))
+    index.start_eviction((5, -1, -1))
+    index.start_eviction((9, -1, -1))  # Ignored while an eviction is in progress.
     for _ in range(3):
         index.sweep(1)
     assert len(index) == 1
-    assert index.blind == [5, -1, -1]
-    assert index.first_attributes(1, 0, Access(writes=frozenset({"a"}), writes_some=True))[0] == (5, -1, -1)
+    assert index.evicted == [5, -1, -1]
+    assert index.initial_attributes(1, 0, AccessSet(writes=frozenset({"a"}), writes_any=True))[0] == (5, -1, -1)

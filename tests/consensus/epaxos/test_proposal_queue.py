@@ -1,219 +1,218 @@
-"""Which commands begin, and which wait at a key that has enough open writes."""
+"""Tests for the EPaxos proposal queue and its per-key limits."""
 
 from random import Random
 
 import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, Bank, BankOp, BankSeries
-from paxos_twisted.common.limits import EPAXOS_OPEN_MAX, EPAXOS_OPEN_PER_KEY, LIMITS, Limits
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, Bank, BankOp, BankOpBatch
+from paxos_twisted.common.limits import EPAXOS_INFLIGHT_MAX, EPAXOS_INFLIGHT_PER_KEY_MAX, LIMITS, Limits
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.consensus.epaxos.interference import Access, footprints_of
-from paxos_twisted.consensus.epaxos.proposal_queue import Intake
-from paxos_twisted.protocol.command import NOOP, Command, Series, as_run, split_run
+from paxos_twisted.consensus.epaxos.interference import AccessSet, make_footprint_decoder
+from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
+from paxos_twisted.protocol.command import NOOP, Command, OpBatch, pad_op_batch, split_run
 
 
-def command(account: int, client: int, seq: int = 1, kind: int = DEPOSIT, to: int = 0) -> bytes:
+def make_command(account: int, client: int, seq: int = 1, kind: int = DEPOSIT, to: int = 0) -> bytes:
     return msgspec.msgpack.encode(Command(client, 0, seq, 1, BankOp(kind, account, 1, to)))
 
 
-def batch(*commands: bytes) -> Batch:
+def make_batch(*commands: bytes) -> Batch:
     return Batch(b"".join(commands), len(commands))
 
 
-class Replica:
-    """Begins what the intake gives, and executes it in order."""
+class FakeReplica:
+    """A driver that starts the instances that the queue releases and executes them in order."""
 
     def __init__(self, **limits: int) -> None:
-        self.intake = Intake(footprints_of(Bank()), Limits(**limits))
-        self.open: list[tuple[Batch, Access]] = []
-        self.began: list[bytes] = []
+        self.queue = ProposalQueue(make_footprint_decoder(Bank()), Limits(**limits))
+        self.in_flight: list[tuple[Batch, AccessSet]] = []
+        self.started: list[bytes] = []
 
     def add(self, *commands: bytes) -> None:
-        self.intake.add(batch(*commands))
-        self.pump()
+        self.queue.add(make_batch(*commands))
+        self.start_ready()
 
-    def pump(self) -> None:
-        while (taken := self.intake.take()) is not None:
-            self.intake.begun(*taken)
-            self.open.append(taken)
-            self.began += split_run(taken[0].body, taken[0].count)
+    def start_ready(self) -> None:
+        while (instance := self.queue.take()) is not None:
+            self.queue.on_started(*instance)
+            self.in_flight.append(instance)
+            self.started += split_run(instance[0].body, instance[0].count)
 
     def execute(self) -> None:
-        done, access = self.open.pop(0)
-        self.intake.on_executed(done.body, access)
-        self.pump()
+        batch, access = self.in_flight.pop(0)
+        self.queue.on_executed(batch.body, access)
+        self.start_ready()
 
 
-def test_a_batch_that_is_free_goes_on_as_the_bytes_that_came() -> None:
-    replica = Replica()
-    whole = batch(command(1, 1), command(2, 2))
-    replica.intake.add(whole)
-    taken = replica.intake.take()
-    assert taken is not None
-    assert taken[0] is whole
-    assert replica.intake.waiting == 0
+def test_unblocked_batch_is_not_copied() -> None:
+    replica = FakeReplica()
+    batch = make_batch(make_command(1, 1), make_command(2, 2))
+    replica.queue.add(batch)
+    instance = replica.queue.take()
+    assert instance is not None
+    assert instance[0] is batch
+    assert replica.queue.queued_count == 0
 
 
-def test_writes_of_a_hot_key_wait_and_go_together() -> None:
-    replica = Replica()
+def test_hot_key_writes_are_parked_and_batched() -> None:
+    replica = FakeReplica()
     for client in range(20):
-        replica.add(command(7, client))
-    assert len(replica.open) == EPAXOS_OPEN_PER_KEY
-    assert replica.intake.waiting == replica.intake.parked == 20 - EPAXOS_OPEN_PER_KEY
+        replica.add(make_command(7, client))
+    assert len(replica.in_flight) == EPAXOS_INFLIGHT_PER_KEY_MAX
+    assert replica.queue.queued_count == replica.queue.parked_count == 20 - EPAXOS_INFLIGHT_PER_KEY_MAX
     replica.execute()
-    assert replica.open[-1][0].count == 20 - EPAXOS_OPEN_PER_KEY
-    assert replica.intake.waiting == 0
+    assert replica.in_flight[-1][0].count == 20 - EPAXOS_INFLIGHT_PER_KEY_MAX
+    assert replica.queue.queued_count == 0
 
 
-def test_other_keys_do_not_wait_for_a_hot_one() -> None:
-    replica = Replica()
+def test_hot_key_does_not_block_other_keys() -> None:
+    replica = FakeReplica()
     for client in range(20):
-        replica.add(command(7, client), command(1000 + client, 100 + client))
-    assert len(replica.open) == 20
-    assert replica.intake.waiting == 20 - EPAXOS_OPEN_PER_KEY
+        replica.add(make_command(7, client), make_command(1000 + client, 100 + client))
+    assert len(replica.in_flight) == 20
+    assert replica.queue.queued_count == 20 - EPAXOS_INFLIGHT_PER_KEY_MAX
 
 
-def test_reads_do_not_wait() -> None:
-    replica = Replica()
+def test_reads_are_not_parked() -> None:
+    replica = FakeReplica()
     for client in range(20):
-        replica.add(command(7, client, kind=BALANCE))
-    assert len(replica.open) == 20
+        replica.add(make_command(7, client, kind=BALANCE))
+    assert len(replica.in_flight) == 20
 
 
-def test_the_commands_of_a_client_stay_in_order() -> None:
-    replica = Replica()
-    for client in range(EPAXOS_OPEN_PER_KEY):
-        replica.add(command(7, client))
-    replica.add(command(7, 99, 1))
-    replica.add(command(8, 99, 2))
-    assert replica.intake.waiting == 2
+def test_client_command_order_is_preserved() -> None:
+    replica = FakeReplica()
+    for client in range(EPAXOS_INFLIGHT_PER_KEY_MAX):
+        replica.add(make_command(7, client))
+    replica.add(make_command(7, 99, 1))
+    replica.add(make_command(8, 99, 2))
+    assert replica.queue.queued_count == 2
     replica.execute()
-    assert replica.began[-2:] == [command(7, 99, 1), command(8, 99, 2)]
+    assert replica.started[-2:] == [make_command(7, 99, 1), make_command(8, 99, 2)]
 
 
-def test_a_series_and_the_slots_behind_it_stay_together() -> None:
-    """Its no-ops alone touch nothing; as an instance they would be taken for what a recovery decides."""
-    replica = Replica()
-    for client in range(EPAXOS_OPEN_PER_KEY):
-        replica.add(command(7, client))
-    series = Series(ClientId(99), 0, 1, 1, BankSeries.of([BankOp(DEPOSIT, 7, 1)] * 5))
-    run = as_run(msgspec.msgpack.encode(series), series)
-    replica.intake.add(Batch(run, 5, is_whole=True))
-    replica.add(command(8, 50))
-    replica.pump()
-    assert NOOP not in replica.began
-    assert replica.began[-1] == command(8, 50)
-    assert replica.intake.waiting == replica.intake.parked == 5
+def test_op_batch_stays_with_its_padding() -> None:
+    """An instance with only the padding could be mistaken for a recovered no-op."""
+    replica = FakeReplica()
+    for client in range(EPAXOS_INFLIGHT_PER_KEY_MAX):
+        replica.add(make_command(7, client))
+    op_batch = OpBatch(ClientId(99), 0, 1, 1, BankOpBatch.from_ops([BankOp(DEPOSIT, 7, 1)] * 5))
+    run = pad_op_batch(msgspec.msgpack.encode(op_batch), op_batch)
+    replica.queue.add(Batch(run, 5, avoid_split=True))
+    replica.add(make_command(8, 50))
+    replica.start_ready()
+    assert NOOP not in replica.started
+    assert replica.started[-1] == make_command(8, 50)
+    assert replica.queue.queued_count == replica.queue.parked_count == 5
     replica.execute()
-    assert replica.open[-1][0] == Batch(run, 5)
-    assert replica.intake.waiting == replica.intake.parked == 0
+    assert replica.in_flight[-1][0] == Batch(run, 5)
+    assert replica.queue.queued_count == replica.queue.parked_count == 0
 
 
-def test_what_waits_at_a_hot_key_goes_in_instances_of_bounded_size() -> None:
-    """One instance with all of it would be longer than a frame between nodes, and never arrive."""
-    few = 4 * len(command(7, 1))
-    replica = Replica(run_bytes=few)
-    sent = [command(7, client) for client in range(100)]
-    for one in sent:
-        replica.add(one)
-    while replica.open:
-        assert len(replica.open) <= EPAXOS_OPEN_PER_KEY
-        assert len(replica.open[0][0].body) <= few
+def test_hot_key_backlog_is_split_at_run_bytes() -> None:
+    """A single instance with the whole backlog could exceed the frame size limit."""
+    run_bytes = 4 * len(make_command(7, 1))
+    replica = FakeReplica(run_bytes=run_bytes)
+    sent = [make_command(7, client) for client in range(100)]
+    for command in sent:
+        replica.add(command)
+    while replica.in_flight:
+        assert len(replica.in_flight) <= EPAXOS_INFLIGHT_PER_KEY_MAX
+        assert len(replica.in_flight[0][0].body) <= run_bytes
         replica.execute()
-    assert replica.began == sent
-    assert replica.intake.waiting == 0
+    assert replica.started == sent
+    assert replica.queue.queued_count == 0
 
 
-def test_a_series_longer_than_a_run_goes_whole_and_alone() -> None:
-    replica = Replica(run_bytes=4 * len(command(7, 1)))
-    for client in range(EPAXOS_OPEN_PER_KEY + 1):
-        replica.add(command(7, client))
-    series = Series(ClientId(99), 0, 1, 1, BankSeries.of([BankOp(DEPOSIT, 7, 1)] * 500))
-    run = as_run(msgspec.msgpack.encode(series), series)
-    replica.intake.add(Batch(run, 500, is_whole=True))
-    replica.add(command(7, 50))
-    begun = []
-    while replica.open:
-        begun.append(replica.open[0][0].count)
+def test_oversized_op_batch_gets_own_instance() -> None:
+    replica = FakeReplica(run_bytes=4 * len(make_command(7, 1)))
+    for client in range(EPAXOS_INFLIGHT_PER_KEY_MAX + 1):
+        replica.add(make_command(7, client))
+    op_batch = OpBatch(ClientId(99), 0, 1, 1, BankOpBatch.from_ops([BankOp(DEPOSIT, 7, 1)] * 500))
+    run = pad_op_batch(msgspec.msgpack.encode(op_batch), op_batch)
+    replica.queue.add(Batch(run, 500, avoid_split=True))
+    replica.add(make_command(7, 50))
+    instance_sizes = []
+    while replica.in_flight:
+        instance_sizes.append(replica.in_flight[0][0].count)
         replica.execute()
-    assert begun == [1] * EPAXOS_OPEN_PER_KEY + [1, 500, 1]
+    assert instance_sizes == [1] * EPAXOS_INFLIGHT_PER_KEY_MAX + [1, 500, 1]
 
 
-def test_much_that_waits_at_hot_keys_does_not_keep_others_waiting() -> None:
-    """Two keys alone could fill the window for ever."""
-    few = 4 * len(command(7, 1))
-    replica = Replica(run_bytes=few, window_bytes=EPAXOS_OPEN_PER_KEY * few)
+def test_hot_key_backlogs_do_not_starve_other_keys() -> None:
+    run_bytes = 4 * len(make_command(7, 1))
+    replica = FakeReplica(run_bytes=run_bytes, window_bytes=EPAXOS_INFLIGHT_PER_KEY_MAX * run_bytes)
     for client in range(200):
-        replica.add(command(7, client), command(8, 1000 + client))
-    while replica.intake.waiting > 200:
+        replica.add(make_command(7, client), make_command(8, 1000 + client))
+    while replica.queue.queued_count > 200:
         replica.execute()
-    replica.add(command(9, 5000))
+    replica.add(make_command(9, 5000))
     for _ in range(3):
         replica.execute()
-    assert command(9, 5000) in replica.began
-    assert replica.intake.waiting > 100
+    assert make_command(9, 5000) in replica.started
+    assert replica.queue.queued_count > 100
 
 
-def test_strict_means_one_open_write_a_key() -> None:
-    replica = Replica()
-    replica.add(command(7, 1))
-    replica.intake.set_strict(True)
-    replica.add(command(7, 2), command(8, 3))
-    assert [one[0].count for one in replica.open] == [1, 1]
-    replica.intake.set_strict(False)
-    replica.pump()
-    assert replica.intake.waiting == 0
+def test_throttling_allows_one_write_per_key() -> None:
+    replica = FakeReplica()
+    replica.add(make_command(7, 1))
+    replica.queue.set_throttled(True)
+    replica.add(make_command(7, 2), make_command(8, 3))
+    assert [instance[0].count for instance in replica.in_flight] == [1, 1]
+    replica.queue.set_throttled(False)
+    replica.start_ready()
+    assert replica.queue.queued_count == 0
 
 
-def test_open_instances_are_bounded_and_batches_grow() -> None:
-    replica = Replica()
-    for client in range(EPAXOS_OPEN_MAX + 50):
-        replica.add(command(client, client))
-    assert len(replica.open) == EPAXOS_OPEN_MAX
+def test_batches_grow_at_instance_limit() -> None:
+    replica = FakeReplica()
+    for client in range(EPAXOS_INFLIGHT_MAX + 50):
+        replica.add(make_command(client, client))
+    assert len(replica.in_flight) == EPAXOS_INFLIGHT_MAX
     replica.execute()
-    assert replica.open[-1][0].count == 50
+    assert replica.in_flight[-1][0].count == 50
 
 
-def test_what_was_not_begun_is_handed_back() -> None:
-    replica = Replica()
+def test_drain_returns_queued_commands() -> None:
+    replica = FakeReplica()
     for client in range(20):
-        replica.add(command(7, client))
-    returned = replica.intake.return_all()
-    assert sum(one.count for one in returned) == 20 - EPAXOS_OPEN_PER_KEY
-    assert replica.intake.waiting == 0
-    while replica.open:
+        replica.add(make_command(7, client))
+    returned = replica.queue.drain()
+    assert sum(batch.count for batch in returned) == 20 - EPAXOS_INFLIGHT_PER_KEY_MAX
+    assert replica.queue.queued_count == 0
+    while replica.in_flight:
         replica.execute()
 
 
-@pytest.mark.parametrize("run_bytes", [LIMITS.run_bytes, 100], ids=["runs hold all", "runs hold a few"])
+@pytest.mark.parametrize("run_bytes", [LIMITS.run_bytes, 100], ids=["large runs", "small runs"])
 @pytest.mark.parametrize("seed", range(5))
-def test_nothing_is_lost_or_doubled_and_clients_keep_their_order(seed: int, run_bytes: int) -> None:
+def test_random_workload_starts_each_command_once_in_client_order(seed: int, run_bytes: int) -> None:
     rng = Random(seed)
-    replica = Replica(run_bytes=run_bytes)
+    replica = FakeReplica(run_bytes=run_bytes)
     sent: list[bytes] = []
     seqs = dict.fromkeys(range(6), 0)
     for _ in range(600):
-        dice = rng.random()
-        if dice < 0.5:
+        roll = rng.random()
+        if roll < 0.5:
             commands = []
             for _ in range(rng.choice((1, 1, 3))):
                 client = rng.randrange(6)
                 seqs[client] += 1
                 kind = rng.choice((DEPOSIT, BALANCE, TRANSFER))
-                commands.append(command(rng.randrange(3), client, seqs[client], kind, rng.randrange(3)))
+                commands.append(make_command(rng.randrange(3), client, seqs[client], kind, rng.randrange(3)))
             sent += commands
             replica.add(*commands)
-        elif dice < 0.52:
-            replica.intake.set_strict(not replica.intake.is_strict)
-            replica.pump()
-        elif replica.open:
+        elif roll < 0.52:
+            replica.queue.set_throttled(not replica.queue.is_throttled)
+            replica.start_ready()
+        elif replica.in_flight:
             replica.execute()
-    while replica.open:
+    while replica.in_flight:
         replica.execute()
-    assert sorted(replica.began) == sorted(sent)
-    assert replica.intake.waiting == 0
+    assert sorted(replica.started) == sorted(sent)
+    assert replica.queue.queued_count == 0
     for client in seqs:
-        mine = [raw for raw in replica.began if msgspec.msgpack.decode(raw)[1] == client]
-        assert mine == [raw for raw in sent if msgspec.msgpack.decode(raw)[1] == client]
+        client_commands = [raw for raw in replica.started if msgspec.msgpack.decode(raw)[1] == client]
+        assert client_commands == [raw for raw in sent if msgspec.msgpack.decode(raw)[1] == client]

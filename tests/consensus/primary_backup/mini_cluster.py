@@ -1,8 +1,7 @@
-"""A few replicas with lossy links and disks that lose what was not written, driven by one source of randomness.
+"""A deterministic in-memory primary-backup cluster with lossy links and crashes that drop unsynced writes.
 
-Smaller than the simulator and without clients, clocks and sessions: the engine alone, with every message, write and
-crash in the test's hands. It watches what no engine can see by itself: that all nodes give out one line of commands,
-and that what the primary has given out stays in it.
+Unlike the simulator, it runs only the engines, and the test controls every message, write and crash. It checks that all
+nodes commit the same sequence of commands.
 """
 
 import random
@@ -12,7 +11,7 @@ from typing import Any
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Batch, LinkState
 from paxos_twisted.consensus.primary_backup import PrimaryBackup, Settings
-from paxos_twisted.consensus.records import LogRecord, Truncated
+from paxos_twisted.consensus.records import LogRecord, TruncationRecord
 from paxos_twisted.protocol.command import split_run
 
 SETTINGS = Settings(
@@ -20,199 +19,203 @@ SETTINGS = Settings(
 )
 
 
-class Machine:
-    """One node: its engine while it runs, and what its disk holds."""
+class MiniNode:
+    """A node's simulated disk, and its engine while it is running."""
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
         self.engine: PrimaryBackup | None = None
         self.durable: list[LogRecord] = []
-        self.rotten: set[int] = set()
-        self.writes: list[tuple[int, list[Any]]] = []
-        self.held: list[tuple[int, tuple[NodeId, ...], Any]] = []
+        self.corrupt_indexes: set[int] = set()
+        self.pending_writes: list[tuple[int, list[Any]]] = []
+        self.delayed_sends: list[tuple[int, tuple[NodeId, ...], Any]] = []
         self.returned: list[Any] = []
         self.events: list[Any] = []
         self.clock_ms = 0
 
 
-class World:
-    """All machines, and the messages under way."""
+class MiniCluster:
+    """The nodes of a cluster and the messages in flight between them."""
 
     def __init__(self, nodes: int, seed: int = 0, settings: Settings = SETTINGS) -> None:
         self.ids = [NodeId(number) for number in range(1, nodes + 1)]
         self.settings = settings
         self.rng = random.Random(seed)
-        self.machines = {node: Machine(node) for node in self.ids}
-        self.under_way: list[tuple[NodeId, NodeId, Any]] = []
-        self.line: list[bytes] = []
-        """Every command that any node gave out, by slot."""
-        self.answered = 0
-        """Slots that a primary gave out: its clients have their answers."""
-        self.cut: set[tuple[NodeId, NodeId]] = set()
-        self.is_lost: Callable[[NodeId, Any], bool] | None = None
-        """Whether this message to this receiver is lost."""
-        self.seen: list[tuple[NodeId, NodeId, Any]] = []
-        self.number = 0
+        self.hosts = {node: MiniNode(node) for node in self.ids}
+        self.in_flight: list[tuple[NodeId, NodeId, Any]] = []
+        self.committed: list[bytes] = []
+        """The commands committed by any node, indexed by slot."""
+        self.acknowledged = 0
+        """The number of slots that a primary has delivered, and therefore acknowledged to clients."""
+        self.blocked_links: set[tuple[NodeId, NodeId]] = set()
+        self.should_drop: Callable[[NodeId, Any], bool] | None = None
+        """An optional predicate on `(receiver, message)` that selects messages to drop."""
+        self.sent: list[tuple[NodeId, NodeId, Any]] = []
+        self.command_count = 0
         for node in self.ids:
             self.start(node)
 
     def __getitem__(self, node: int) -> PrimaryBackup:
-        engine = self.machines[NodeId(node)].engine
+        engine = self.hosts[NodeId(node)].engine
         assert engine is not None
         return engine
 
     @property
     def running(self) -> list[NodeId]:
-        """Nodes with an engine."""
-        return [node for node in self.ids if self.machines[node].engine is not None]
+        """The IDs of the running nodes."""
+        return [node for node in self.ids if self.hosts[node].engine is not None]
 
     @property
     def primary(self) -> PrimaryBackup | None:
-        """The one that serves in the highest epoch."""
-        serving = [self[node] for node in self.running if self[node].takes_commands]
+        """The active primary with the highest view number, or None."""
+        serving = [self[node] for node in self.running if self[node].accepts_proposals]
         return max(serving, key=lambda engine: engine.round) if serving else None
 
     # Faults
 
     def start(self, node: NodeId) -> None:
-        """Start a node from its disk. Records that have rotted are known by their headers only."""
-        machine = self.machines[node]
-        readable = [record for index, record in enumerate(machine.durable) if index not in machine.rotten]
-        lost = [machine.durable[index].header for index in sorted(machine.rotten)]
-        machine.engine = PrimaryBackup(node, self.ids, self.settings, random.Random(self.rng.random()), readable, lost)
-        self.collect(node)
-        for other in self.running:
-            if other != node and not {(node, other), (other, node)} & self.cut:
-                machine.engine.on_link(other, LinkState.UP)
-                self[other].on_link(node, LinkState.UP)
+        """Start a node from its disk, recovering only the headers of corrupt records."""
+        host = self.hosts[node]
+        readable = [record for index, record in enumerate(host.durable) if index not in host.corrupt_indexes]
+        lost = [host.durable[index].header for index in sorted(host.corrupt_indexes)]
+        host.engine = PrimaryBackup(node, self.ids, self.settings, random.Random(self.rng.random()), readable, lost)
+        self.drain(node)
+        for peer in self.running:
+            if peer != node and not {(node, peer), (peer, node)} & self.blocked_links:
+                host.engine.on_link(peer, LinkState.UP)
+                self[peer].on_link(node, LinkState.UP)
         self.settle()
 
     def kill(self, node: int) -> None:
-        """End a process: what is not written is lost, and so is what is on its way to it. The others notice at once."""
-        machine = self.machines[NodeId(node)]
-        machine.engine = None
-        machine.writes.clear()
-        machine.held.clear()
-        self.under_way = [item for item in self.under_way if item[1] != node]
-        for other in self.running:
-            self[other].on_link(NodeId(node), LinkState.LOST)
-            self[other].on_link(NodeId(node), LinkState.REFUSED)
+        """Crash a node, dropping its pending writes and inbound messages. Its peers notice immediately."""
+        host = self.hosts[NodeId(node)]
+        host.engine = None
+        host.pending_writes.clear()
+        host.delayed_sends.clear()
+        self.in_flight = [envelope for envelope in self.in_flight if envelope[1] != node]
+        for peer in self.running:
+            self[peer].on_link(NodeId(node), LinkState.LOST)
+            self[peer].on_link(NodeId(node), LinkState.REFUSED)
         self.settle()
 
     def isolate(self, node: int) -> None:
-        """Cut a node off. Nobody is told."""
-        for other in self.ids:
-            self.cut |= {(NodeId(node), other), (other, NodeId(node))}
-        self.under_way = [item for item in self.under_way if (item[0], item[1]) not in self.cut]
+        """Partition a node from its peers without reporting any link change."""
+        for peer in self.ids:
+            self.blocked_links |= {(NodeId(node), peer), (peer, NodeId(node))}
+        self.in_flight = [
+            envelope for envelope in self.in_flight if (envelope[0], envelope[1]) not in self.blocked_links
+        ]
 
     def heal(self) -> None:
-        """The network is whole again."""
-        self.cut.clear()
+        """Remove all partitions."""
+        self.blocked_links.clear()
         for node in self.running:
-            for other in self.running:
-                if other != node:
-                    self[node].on_link(other, LinkState.UP)
+            for peer in self.running:
+                if peer != node:
+                    self[node].on_link(peer, LinkState.UP)
 
     # Steps
 
-    def collect(self, node: NodeId) -> None:
-        """Do what an engine wants done, except for the disk, which takes its time."""
-        machine = self.machines[node]
-        engine = machine.engine
+    def drain(self, node: NodeId) -> None:
+        """Process an engine's output, leaving its writes pending."""
+        host = self.hosts[node]
+        engine = host.engine
         if engine is None:
             return
-        out = engine.take_output()
-        if out.records:
-            machine.writes.append((out.write_no, list(out.records)))
-        for receivers, message in out.sends:
-            self._post(node, receivers, message)
-        machine.held += out.sends_after
-        machine.returned += out.returned
-        machine.events += out.events
-        for run in out.decided:
+        output = engine.take_output()
+        if output.records:
+            host.pending_writes.append((output.write_no, list(output.records)))
+        for receivers, message in output.sends:
+            self._send(node, receivers, message)
+        host.delayed_sends += output.sends_after
+        host.returned += output.returned
+        host.events += output.events
+        for run in output.decided:
             for slot, value in enumerate(split_run(run.body, run.count), run.slot):
-                if slot < len(self.line):
-                    assert self.line[slot] == value, f"node {node} has another command in slot {slot}"
+                if slot < len(self.committed):
+                    assert self.committed[slot] == value, f"node {node} commits a different command in slot {slot}"
                 else:
-                    assert slot == len(self.line)
-                    self.line.append(value)
-                if engine.takes_commands:
-                    self.answered = max(self.answered, slot + 1)
+                    assert slot == len(self.committed)
+                    self.committed.append(value)
+                if engine.accepts_proposals:
+                    self.acknowledged = max(self.acknowledged, slot + 1)
         engine.check_invariants()
 
-    def _post(self, node: NodeId, receivers: Sequence[NodeId], message: Any) -> None:
+    def _send(self, node: NodeId, receivers: Sequence[NodeId], message: Any) -> None:
         for receiver in receivers:
             assert receiver != node
-            self.seen.append((node, receiver, message))
-            if (node, receiver) not in self.cut and not (self.is_lost and self.is_lost(receiver, message)):
-                self.under_way.append((node, receiver, message))
+            self.sent.append((node, receiver, message))
+            if (node, receiver) not in self.blocked_links and not (
+                self.should_drop and self.should_drop(receiver, message)
+            ):
+                self.in_flight.append((node, receiver, message))
 
-    def write(self, node: NodeId) -> None:
-        """The oldest write of a node is durable."""
-        machine = self.machines[node]
-        if machine.engine is None or not machine.writes:
+    def complete_write(self, node: NodeId) -> None:
+        """Make a node's oldest pending write durable."""
+        host = self.hosts[node]
+        if host.engine is None or not host.pending_writes:
             return
-        number, records = machine.writes.pop(0)
-        machine.durable += [record for record in records if not isinstance(record, Truncated)]
-        machine.engine.on_persisted(number)
-        while machine.held and machine.held[0][0] <= number:
-            _, receivers, message = machine.held.pop(0)
-            self._post(node, receivers, message)
-        self.collect(node)
+        write_no, records = host.pending_writes.pop(0)
+        host.durable += [record for record in records if not isinstance(record, TruncationRecord)]
+        host.engine.on_persisted(write_no)
+        while host.delayed_sends and host.delayed_sends[0][0] <= write_no:
+            _, receivers, message = host.delayed_sends.pop(0)
+            self._send(node, receivers, message)
+        self.drain(node)
 
     def deliver(self, index: int, *, keep: bool = False) -> None:
-        """One message arrives; it may come again later."""
-        src, dst, message = self.under_way[index] if keep else self.under_way.pop(index)
-        engine = self.machines[dst].engine
+        """Deliver one message. With `keep`, leave a duplicate in flight."""
+        src, dst, message = self.in_flight[index] if keep else self.in_flight.pop(index)
+        engine = self.hosts[dst].engine
         if engine is not None:
             engine.on_message(src, message)
-            self.collect(dst)
+            self.drain(dst)
 
     def tick(self, node: NodeId, step_ms: int = 20) -> None:
-        """Time goes on for one node."""
-        machine = self.machines[node]
-        if machine.engine is not None:
-            machine.clock_ms += step_ms
-            machine.engine.on_tick(machine.clock_ms)
-            self.collect(node)
+        """Advance one node's clock."""
+        host = self.hosts[node]
+        if host.engine is not None:
+            host.clock_ms += step_ms
+            host.engine.on_tick(host.clock_ms)
+            self.drain(node)
 
     def propose(self, node: int, count: int = 1) -> list[bytes]:
-        """A client of `node` asks for something."""
+        """Propose `count` unique commands at `node` and return them."""
         bodies = []
         for _ in range(count):
-            self.number += 1
-            bodies.append(b"\xcd" + self.number.to_bytes(2, "big"))
+            self.command_count += 1
+            bodies.append(b"\xcd" + self.command_count.to_bytes(2, "big"))
         self[node].on_propose(Batch(b"".join(bodies), count))
-        self.collect(NodeId(node))
+        self.drain(NodeId(node))
         return bodies
 
     def settle(self) -> None:
-        """Everything that needs no time: messages in order, writes at once."""
+        """Deliver all messages in order and complete all writes, without advancing time."""
         for node in self.running:
-            self.collect(node)
-        while self.under_way or any(self.machines[node].writes for node in self.running):
-            while self.under_way:
+            self.drain(node)
+        while self.in_flight or any(self.hosts[node].pending_writes for node in self.running):
+            while self.in_flight:
                 self.deliver(0)
             for node in self.running:
-                self.write(node)
+                self.complete_write(node)
 
     def run(self, milliseconds: int) -> None:
-        """Calm weather."""
+        """Advance time without injecting new faults."""
         for _ in range(0, milliseconds, 20):
             for node in self.running:
                 self.tick(node)
             self.settle()
 
     def run_until(self, is_done: Callable[[], bool], limit_ms: int = 20_000) -> None:
-        """Calm weather until something holds."""
+        """Advance time until `is_done` returns True, and fail after `limit_ms`."""
         for _ in range(0, limit_ms, 20):
             if is_done():
                 return
             self.run(20)
-        raise AssertionError("it never came to that")
+        raise AssertionError(f"condition not met within {limit_ms} ms")
 
-    def is_level(self) -> bool:
-        """All run, all are in the view, and all have everything."""
+    def is_converged(self) -> bool:
+        """Return whether all nodes are in the view and agree on the primary and commit point."""
         primary = self.primary
         return (
             primary is not None

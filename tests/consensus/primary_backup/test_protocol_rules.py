@@ -1,4 +1,4 @@
-"""The rules of primary-backup replication, one by one. Numbers in brackets are those of the protocol rules."""
+"""Unit tests for the primary-backup components. Citations refer to `docs/protocol-rules.md`."""
 
 from typing import Any
 
@@ -9,178 +9,185 @@ from hypothesis import strategies as st
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.consensus.primary_backup.log import Entry, HeldLog
+from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import Message
-from paxos_twisted.consensus.primary_backup.pre_vote import RETURN_MS_MAX, Returns
-from paxos_twisted.consensus.primary_backup.progress import Primary
-from paxos_twisted.consensus.primary_backup.proposal_queue import Intake
-from paxos_twisted.consensus.primary_backup.restore import ENDLESS, restore
+from paxos_twisted.consensus.primary_backup.pre_vote import REJOIN_BACKOFF_MS_MAX, RejoinBackoff
+from paxos_twisted.consensus.primary_backup.progress import PrimaryState
+from paxos_twisted.consensus.primary_backup.proposal_queue import ProposalQueue
+from paxos_twisted.consensus.primary_backup.restore import NO_TRUNCATION, restore
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange, ViewRegister, encode_change, first_view
 from paxos_twisted.consensus.records import (
-    Chosen,
-    Entered,
-    Header,
-    Held,
+    AduRecord,
+    AppendRecord,
+    DecisionRecord,
     LogRecord,
-    Promised,
-    Reached,
-    ViewKept,
-    ViewLog,
-    Voted,
-    is_about_views,
-    unview_header,
-    view_header,
+    PromiseRecord,
+    RecordHeader,
+    ViewEnteredRecord,
+    ViewLogRecord,
+    ViewSnapshotRecord,
+    VoteRecord,
+    decode_view_header,
+    encode_view_header,
+    is_view_header,
 )
 from paxos_twisted.protocol.command import NOOP
 
-ONE, TWO, THREE, FOUR = map(NodeId, (1, 2, 3, 4))
+NODE_1, NODE_2, NODE_3, NODE_4 = map(NodeId, (1, 2, 3, 4))
 
 
-def command(number: int) -> bytes:
-    """One command of one byte."""
+def make_command(number: int) -> bytes:
+    """Return a one-byte command."""
     return bytes([number])
 
 
-# Views: who is primary, the queue and the epoch are one decision [82]
+# Views [rule 82]
 
 
-def decided(*changes: ViewChange) -> ViewRegister:
-    register = ViewRegister(first_view([THREE, ONE, TWO]))
+def apply_changes(*changes: ViewChange) -> ViewRegister:
+    register = ViewRegister(first_view([NODE_3, NODE_1, NODE_2]))
     for change in changes:
         register.apply(encode_change(change), 1)
     return register
 
 
-def test_the_first_view_has_all_members_by_id() -> None:
-    view = first_view([THREE, ONE, TWO])
-    assert (view.epoch, view.primary, view.queue) == (1, 1, (2, 3))
+def test_first_view_lists_all_members_in_id_order() -> None:
+    view = first_view([NODE_3, NODE_1, NODE_2])
+    assert (view.number, view.primary, view.backups) == (1, 1, (2, 3))
 
 
 @pytest.mark.parametrize(
     ("changes", "view"),
     [
         pytest.param(
-            [ViewChange(1, (TWO, THREE), 7)], View(2, (TWO, THREE), 7), id="a change of the present epoch counts"
+            [ViewChange(1, (NODE_2, NODE_3), 7)],
+            View(2, (NODE_2, NODE_3), 7),
+            id="a change to the current view applies",
         ),
         pytest.param(
-            [ViewChange(1, (TWO, THREE), 7), ViewChange(1, (THREE,), 8)],
-            View(2, (TWO, THREE), 7),
-            id="of two changes of one epoch the first counts",
-        ),
-        pytest.param([ViewChange(2, (THREE,), 8)], View(1, (ONE, TWO, THREE)), id="a change of a later epoch does not"),
-        pytest.param([ViewChange(1, (), 8)], View(1, (ONE, TWO, THREE)), id="a view without members is none"),
-        pytest.param(
-            [ViewChange(1, (TWO, TWO), 8)], View(1, (ONE, TWO, THREE)), id="nor is one that names a node twice"
+            [ViewChange(1, (NODE_2, NODE_3), 7), ViewChange(1, (NODE_3,), 8)],
+            View(2, (NODE_2, NODE_3), 7),
+            id="the first of two competing changes wins",
         ),
         pytest.param(
-            [ViewChange(1, (ONE, TWO), 7), ViewChange(2, (ONE, TWO), 7)],
-            View(3, (ONE, TWO), 7),
-            id="the same members again are a new epoch",
+            [ViewChange(2, (NODE_3,), 8)], View(1, (NODE_1, NODE_2, NODE_3)), id="a change to a later view is ignored"
+        ),
+        pytest.param([ViewChange(1, (), 8)], View(1, (NODE_1, NODE_2, NODE_3)), id="an empty view is ignored"),
+        pytest.param(
+            [ViewChange(1, (NODE_2, NODE_2), 8)], View(1, (NODE_1, NODE_2, NODE_3)), id="duplicate members are ignored"
+        ),
+        pytest.param(
+            [ViewChange(1, (NODE_1, NODE_2), 7), ViewChange(2, (NODE_1, NODE_2), 7)],
+            View(3, (NODE_1, NODE_2), 7),
+            id="unchanged members still advance the view",
         ),
     ],
 )
 def test_view_register(changes: list[ViewChange], view: View) -> None:
-    assert decided(*changes).view == view
+    assert apply_changes(*changes).view == view
 
 
 @pytest.mark.parametrize("body", [NOOP, b"\x01", b"\x93\x07\x08\x09"], ids=["a no-op", "a number", "something else"])
-def test_what_is_no_change_changes_nothing(body: bytes) -> None:
-    register = decided()
+def test_register_ignores_other_commands(body: bytes) -> None:
+    register = apply_changes()
     assert register.apply(body, 1) == []
-    assert register.view == first_view([ONE, TWO, THREE])
+    assert register.view == first_view([NODE_1, NODE_2, NODE_3])
 
 
-# The primary commits what everybody has [80]
+# Commit point [rule 80]
 
 
-def primary(*members: NodeId) -> Primary:
-    return Primary(ONE, View(5, (ONE, *members), 1), 10, 14, [TWO, THREE, FOUR], 100)
+def make_primary(*members: NodeId) -> PrimaryState:
+    return PrimaryState(NODE_1, View(5, (NODE_1, *members), 1), 10, 14, [NODE_2, NODE_3, NODE_4], 100)
 
 
 @pytest.mark.parametrize(
-    ("own", "acked", "committed"),
+    ("local_acked", "acked", "committed"),
     [
-        pytest.param(14, {TWO: 14, THREE: 12}, 12, id="the slowest backup decides"),
-        pytest.param(11, {TWO: 14, THREE: 14}, 11, id="the primary's own disk counts like a backup's"),
-        pytest.param(14, {TWO: 14, THREE: 14, FOUR: -1}, 14, id="who is in no view does not count"),
-        pytest.param(14, {TWO: 14}, -1, id="a backup that has said nothing in this epoch holds all up"),
+        pytest.param(14, {NODE_2: 14, NODE_3: 12}, 12, id="the slowest backup decides"),
+        pytest.param(11, {NODE_2: 14, NODE_3: 14}, 11, id="the primary's own disk counts like a backup's"),
+        pytest.param(14, {NODE_2: 14, NODE_3: 14, NODE_4: -1}, 14, id="a node outside the view does not count"),
+        pytest.param(14, {NODE_2: 14}, -1, id="a backup without an acknowledgment blocks commits"),
     ],
 )
-def test_commitment(own: int, acked: dict[NodeId, int], committed: int) -> None:
-    part = primary(TWO, THREE)
-    part.acked = own
+def test_commit_point(local_acked: int, acked: dict[NodeId, int], committed: int) -> None:
+    primary = make_primary(NODE_2, NODE_3)
+    primary.acked = local_acked
     for node, slot in acked.items():
-        part.followers[node].on_ack(slot, 0, 100)
-    assert part.committed() == committed
+        primary.followers[node].on_ack(slot, 0, 100)
+    assert primary.commit_point() == committed
 
 
-def test_whoever_is_joining_must_have_it_too() -> None:
-    part = primary(TWO)
-    part.acked = 14
-    part.followers[TWO].on_ack(14, 0, 100)
-    part.followers[THREE].on_ack(11, 0, 100)
-    assert part.committed() == 14
-    part.joining.add(THREE)
-    assert part.committed() == 11
+def test_commit_waits_for_joining_node() -> None:
+    primary = make_primary(NODE_2)
+    primary.acked = 14
+    primary.followers[NODE_2].on_ack(14, 0, 100)
+    primary.followers[NODE_3].on_ack(11, 0, 100)
+    assert primary.commit_point() == 14
+    primary.joining.add(NODE_3)
+    assert primary.commit_point() == 11
 
 
-def test_who_was_asked_for_as_a_member_cannot_be_let_go_any_more() -> None:
-    part = primary(TWO)
-    part.joining = {THREE, FOUR}
-    part.asked = {THREE}
-    part.let_go(THREE)
-    part.let_go(FOUR)
-    assert part.joining == {THREE}
+def test_requested_join_cannot_be_canceled() -> None:
+    primary = make_primary(NODE_2)
+    primary.joining = {NODE_3, NODE_4}
+    primary.requested = {NODE_3}
+    primary.cancel_join(NODE_3)
+    primary.cancel_join(NODE_4)
+    assert primary.joining == {NODE_3}
 
 
-# What a backup holds
+# Replica log
 
 
-def test_a_higher_epoch_replaces_what_a_lower_one_gave() -> None:
-    log = HeldLog()
-    assert log.put(Entry(0, 2, command(1) + command(2), 2))
-    assert log.put(Entry(1, 3, command(9), 1))
-    assert [(entry.slot, entry.epoch, entry.body) for entry in log.entries] == [(0, 2, command(1)), (1, 3, command(9))]
+def test_later_view_overwrites_entries() -> None:
+    log = ReplicaLog()
+    assert log.put(LogEntry(0, 2, make_command(1) + make_command(2), 2))
+    assert log.put(LogEntry(1, 3, make_command(9), 1))
+    assert [(entry.slot, entry.view_number, entry.body) for entry in log.entries] == [
+        (0, 2, make_command(1)),
+        (1, 3, make_command(9)),
+    ]
 
 
-def test_the_same_again_is_no_news() -> None:
-    log = HeldLog()
-    log.put(Entry(0, 2, command(1) + command(2), 2))
-    assert not log.put(Entry(0, 2, command(1) + command(2), 2))
-    assert not log.put(Entry(1, 2, command(2), 1))
+def test_duplicate_entry_is_not_stored() -> None:
+    log = ReplicaLog()
+    log.put(LogEntry(0, 2, make_command(1) + make_command(2), 2))
+    assert not log.put(LogEntry(0, 2, make_command(1) + make_command(2), 2))
+    assert not log.put(LogEntry(1, 2, make_command(2), 1))
 
 
-def test_good_ends_at_a_hole_and_at_another_epoch() -> None:
-    log = HeldLog()
-    log.put(Entry(0, 2, command(1), 1))
-    log.put(Entry(2, 3, command(3), 1))
-    assert (log.good(2), log.good(3), log.end) == (0, -1, 0)
-    log.put(Entry(0, 3, command(1), 1))
-    log.put(Entry(1, 3, command(2), 1))
-    assert (log.good(2), log.good(3), log.end) == (-1, 2, 2)
+def test_matching_prefix_ends_at_gap_or_other_view() -> None:
+    log = ReplicaLog()
+    log.put(LogEntry(0, 2, make_command(1), 1))
+    log.put(LogEntry(2, 3, make_command(3), 1))
+    assert (log.last_matching_slot(2), log.last_matching_slot(3), log.end) == (0, -1, 0)
+    log.put(LogEntry(0, 3, make_command(1), 1))
+    log.put(LogEntry(1, 3, make_command(2), 1))
+    assert (log.last_matching_slot(2), log.last_matching_slot(3), log.end) == (-1, 2, 2)
 
 
-def test_a_new_primary_voids_what_it_does_not_have() -> None:
-    log = HeldLog()
-    log.put(Entry(0, 2, b"".join(map(command, range(5))), 5))
+def test_discard_removes_only_uncommitted_entries() -> None:
+    log = ReplicaLog()
+    log.put(LogEntry(0, 2, b"".join(map(make_command, range(5))), 5))
     log.commit(1)
-    log.void_from(3)
+    log.discard_from(3)
     assert log.end == 2
-    log.void_from(0)
-    assert log.end == 1, "what is committed stays"
+    log.discard_from(0)
+    assert log.end == 1, "committed entries must be retained"
 
 
-def test_what_has_rotted_is_known_again_when_a_primary_gives_it_or_when_it_is_void() -> None:
-    log = HeldLog()
-    log.damaged.add(3, 6)
-    log.put(Entry(3, 2, command(3), 1))
-    assert list(log.damaged) == [(4, 6)]
-    log.void_from(5)
-    assert list(log.damaged) == [(4, 5)]
-    log.put(Entry(0, 2, b"".join(map(command, range(3))), 3))
-    log.put(Entry(4, 2, command(4), 1))
+def test_corrupt_slots_are_cleared_by_put_and_discard() -> None:
+    log = ReplicaLog()
+    log.corrupt_slots.add(3, 6)
+    log.put(LogEntry(3, 2, make_command(3), 1))
+    assert list(log.corrupt_slots) == [(4, 6)]
+    log.discard_from(5)
+    assert list(log.corrupt_slots) == [(4, 5)]
+    log.put(LogEntry(0, 2, b"".join(map(make_command, range(3))), 3))
+    log.put(LogEntry(4, 2, make_command(4), 1))
     log.commit(4)
-    assert not log.damaged
+    assert not log.corrupt_slots
 
 
 @given(
@@ -188,157 +195,186 @@ def test_what_has_rotted_is_known_again_when_a_primary_gives_it_or_when_it_is_vo
         st.tuples(st.integers(0, 12), st.integers(1, 4), st.integers(1, 5), st.booleans()), min_size=1, max_size=25
     )
 )
-def test_runs_hold_what_slot_by_slot_would(puts: list[tuple[int, int, int, bool]]) -> None:
-    """Against the obvious way: one entry a slot. The epoch of what comes never falls, as at a backup."""
-    log, slots = HeldLog(), {}
-    epoch = 0
+def test_log_matches_per_slot_model(puts: list[tuple[int, int, int, bool]]) -> None:
+    """As on a real backup, the view numbers of successive entries never decrease."""
+    log, slots = ReplicaLog(), {}
+    view_number = 0
     for slot, count, step, is_new in puts:
-        epoch += step if is_new or not epoch else 0
-        body = b"".join(command((number * 7 + epoch) % 100) for number in range(slot, slot + count))
-        log.put(Entry(slot, epoch, body, count))
+        view_number += step if is_new or not view_number else 0
+        body = b"".join(make_command((number * 7 + view_number) % 100) for number in range(slot, slot + count))
+        log.put(LogEntry(slot, view_number, body, count))
         for number in range(slot, slot + count):
-            slots[number] = (epoch, command((number * 7 + epoch) % 100))
+            slots[number] = (view_number, make_command((number * 7 + view_number) % 100))
     end = -1
     while end + 1 in slots:
         end += 1
     assert log.end == end
-    good = -1
-    while slots.get(good + 1, (None,))[0] == epoch:
-        good += 1
-    assert log.good(epoch) == good
-    for number, (known, value) in slots.items():
-        entry = log.entries.at(number)
+    last_matching = -1
+    while slots.get(last_matching + 1, (None,))[0] == view_number:
+        last_matching += 1
+    assert log.last_matching_slot(view_number) == last_matching
+    for number, (expected_view, value) in slots.items():
+        entry = log.entries.find(number)
         assert entry is not None
-        assert (entry.epoch, entry.body[number - entry.slot : number - entry.slot + 1]) == (known, value)
+        assert (entry.view_number, entry.body[number - entry.slot : number - entry.slot + 1]) == (expected_view, value)
 
 
 # Restart
 
 
-def held(epoch: int, slot: int, values: str, adu: int) -> Held:
-    return Held(epoch, slot, len(values), b"".join(command(ord(value)) for value in values), adu)
+def append_record(view_number: int, slot: int, values: str, adu: int) -> AppendRecord:
+    return AppendRecord(view_number, slot, len(values), b"".join(make_command(ord(value)) for value in values), adu)
 
 
-def state(entries: list[LogRecord], lost: list[Header] | None = None, snapshot: int = -1, applied: int = -1) -> Any:
+def recover(
+    entries: list[LogRecord], lost: list[RecordHeader] | None = None, snapshot: int = -1, applied: int = -1
+) -> Any:
     return restore(entries, lost or [], snapshot, applied)
 
 
-def text(log: HeldLog) -> str:
-    """The commands from the first slot to the end."""
-    return b"".join(entry.body for entry in log.between(log.first, log.end + 1, 10_000)).decode()
+def log_text(log: ReplicaLog) -> str:
+    """Return the log's contiguous commands as a string."""
+    return b"".join(entry.body for entry in log.iter_entries(log.first, log.end + 1, 10_000)).decode()
 
 
 @pytest.mark.parametrize(
-    ("entries", "adu", "whole"),
+    ("entries", "adu", "contents"),
     [
         pytest.param([], -1, "", id="an empty log"),
-        pytest.param([held(2, 0, "abc", -1)], -1, "abc", id="what is held is not committed by that"),
-        pytest.param([held(2, 0, "abc", -1), held(2, 3, "d", 1)], 1, "abcd", id="a mark says what is"),
-        pytest.param([held(2, 0, "abc", -1), held(3, 1, "xy", 0)], 0, "axy", id="a higher epoch replaces"),
+        pytest.param([append_record(2, 0, "abc", -1)], -1, "abc", id="appended entries are not committed"),
         pytest.param(
-            [held(2, 0, "abc", -1), Entered(3, (TWO, ONE), 7, 1), held(3, 1, "x", 0)],
+            [append_record(2, 0, "abc", -1), append_record(2, 3, "d", 1)],
+            1,
+            "abcd",
+            id="the recorded adu marks the commit point",
+        ),
+        pytest.param(
+            [append_record(2, 0, "abc", -1), append_record(3, 1, "xy", 0)],
+            0,
+            "axy",
+            id="a later view overwrites entries",
+        ),
+        pytest.param(
+            [append_record(2, 0, "abc", -1), ViewEnteredRecord(3, (NODE_2, NODE_1), 7, 1), append_record(3, 1, "x", 0)],
             0,
             "ax",
-            id="what a new primary does not have is void",
+            id="entering a view discards entries beyond its stop",
         ),
         pytest.param(
-            [held(3, 0, "abc", -1), Entered(3, (TWO, ONE), 7, ENDLESS)], -1, "abc", id="a repeated view voids nothing"
+            [append_record(3, 0, "abc", -1), ViewEnteredRecord(3, (NODE_2, NODE_1), 7, NO_TRUNCATION)],
+            -1,
+            "abc",
+            id="a restated view discards nothing",
         ),
         pytest.param(
-            [held(2, 0, "a", -1), Chosen(1, 2, b"yz"), held(3, 3, "d", 2)], 2, "ayzd", id="fetched runs are committed"
+            [append_record(2, 0, "a", -1), DecisionRecord(1, 2, b"yz"), append_record(3, 3, "d", 2)],
+            2,
+            "ayzd",
+            id="fetched runs are committed",
         ),
-        pytest.param([Chosen(0, 2, b"yz")], 1, "yz", id="a fetched run is a mark by itself"),
-        pytest.param([held(2, 0, "abc", -1), Reached(2)], 2, "abc", id="a plain mark"),
+        pytest.param([DecisionRecord(0, 2, b"yz")], 1, "yz", id="a fetched run advances adu"),
+        pytest.param([append_record(2, 0, "abc", -1), AduRecord(2)], 2, "abc", id="an AduRecord advances adu"),
     ],
 )
-def test_restart(entries: list[LogRecord], adu: int, whole: str) -> None:
-    restored = state(entries)
-    assert (restored.log.adu, text(restored.log)) == (adu, whole)
+def test_restore_rebuilds_log(entries: list[LogRecord], adu: int, contents: str) -> None:
+    restored = recover(entries)
+    assert (restored.log.adu, log_text(restored.log)) == (adu, contents)
     restored.log.check_invariants()
 
 
 @pytest.mark.parametrize(
-    ("entries", "lost", "damaged"),
+    ("entries", "lost", "corrupt"),
     [
-        pytest.param([held(2, 0, "a", -1)], Header(1, 2, 2), [(1, 3)], id="nothing readable speaks of the slots"),
-        pytest.param([held(2, 0, "abc", -1)], Header(1, 2, 3), [(1, 3)], id="what is readable is older"),
-        pytest.param([held(3, 0, "abc", -1)], Header(1, 2, 2), [], id="what is readable is newer"),
-        pytest.param([held(3, 0, "ab", -1)], Header(1, 2, 2), [(2, 3)], id="what is readable is newer, in part"),
-        pytest.param([held(3, 0, "abc", 2)], Header(), [], id="a hint"),
-        pytest.param([held(3, 0, "abc", 2)], view_header(Header(0, 9, 5)), [], id="a record about views"),
+        pytest.param([append_record(2, 0, "a", -1)], RecordHeader(1, 2, 2), [(1, 3)], id="no readable entry"),
+        pytest.param([append_record(2, 0, "abc", -1)], RecordHeader(1, 2, 3), [(1, 3)], id="readable entry is older"),
+        pytest.param([append_record(3, 0, "abc", -1)], RecordHeader(1, 2, 2), [], id="readable entry is newer"),
+        pytest.param(
+            [append_record(3, 0, "ab", -1)], RecordHeader(1, 2, 2), [(2, 3)], id="newer entry covers some slots"
+        ),
+        pytest.param([append_record(3, 0, "abc", 2)], RecordHeader(), [], id="a hint"),
+        pytest.param(
+            [append_record(3, 0, "abc", 2)], encode_view_header(RecordHeader(0, 9, 5)), [], id="a view log record"
+        ),
     ],
 )
-def test_what_has_rotted(entries: list[LogRecord], lost: Header, damaged: list[tuple[int, int]]) -> None:
-    log = state(entries, [lost]).log
-    assert list(log.damaged) == damaged
+def test_restore_marks_corrupt_slots(
+    entries: list[LogRecord], lost: RecordHeader, corrupt: list[tuple[int, int]]
+) -> None:
+    log = recover(entries, [lost]).log
+    assert list(log.corrupt_slots) == corrupt
     log.check_invariants()
 
 
-def test_a_lost_snapshot_is_damage_up_to_its_slot() -> None:
-    log = state([held(2, 5, "ab", 4)], snapshot=4, applied=-1).log
-    assert list(log.damaged) == [(0, 5)]
+def test_unreadable_snapshot_marks_its_slots_corrupt() -> None:
+    log = recover([append_record(2, 5, "ab", 4)], snapshot=4, applied=-1).log
+    assert list(log.corrupt_slots) == [(0, 5)]
     assert log.adu == -1
 
 
-def test_the_view_log_is_given_to_multi_paxos_as_it_was_written() -> None:
-    kept = ViewKept(3, 4, (TWO, ONE), 9, 1001, ((4, 1, 1001, b"v"),))
-    records: list[LogRecord] = [ViewLog(Promised(1)), kept, ViewLog(Voted(2001, 5, 1, b"w", 4))]
-    restored = state(records, [view_header(Header(7, 2, 3001))])
-    assert restored.view_kept == kept
-    assert restored.view_records == [
-        Promised(1),
-        Promised(1001),
-        Voted(1001, 4, 1, b"v", 3),
-        Voted(2001, 5, 1, b"w", 4),
+def test_restore_unwraps_view_log_records() -> None:
+    snapshot = ViewSnapshotRecord(3, 4, (NODE_2, NODE_1), 9, 1001, ((4, 1, 1001, b"v"),))
+    records: list[LogRecord] = [
+        ViewLogRecord(PromiseRecord(1)),
+        snapshot,
+        ViewLogRecord(VoteRecord(2001, 5, 1, b"w", 4)),
     ]
-    assert restored.view_lost == [Header(7, 2, 3001)]
+    restored = recover(records, [encode_view_header(RecordHeader(7, 2, 3001))])
+    assert restored.view_snapshot == snapshot
+    assert restored.view_records == [
+        PromiseRecord(1),
+        PromiseRecord(1001),
+        VoteRecord(1001, 4, 1, b"v", 3),
+        VoteRecord(2001, 5, 1, b"w", 4),
+    ]
+    assert restored.lost_view_headers == [RecordHeader(7, 2, 3001)]
 
 
 @given(st.integers(0, 10**9), st.integers(1, 10**6), st.integers(0, 10**9))
-def test_headers_about_views_are_no_headers_of_slots(slot: int, count: int, rnd: int) -> None:
-    for header in (Header(slot, count, rnd), Header(rnd=rnd)):
-        marked = view_header(header)
-        assert is_about_views(marked)
-        assert marked.slot + marked.count - 1 < 0
-        assert unview_header(marked) == header
-    assert not is_about_views(Header(slot, count, rnd))
+def test_view_headers_round_trip_as_negative_slots(slot: int, count: int, rnd: int) -> None:
+    for header in (RecordHeader(slot, count, rnd), RecordHeader(rnd=rnd)):
+        encoded = encode_view_header(header)
+        assert is_view_header(encoded)
+        assert encoded.slot + encoded.count - 1 < 0
+        assert decode_view_header(encoded) == header
+    assert not is_view_header(RecordHeader(slot, count, rnd))
 
 
-# The small parts
+# Other components
 
 
-def test_the_intake_gives_runs_that_fit() -> None:
-    intake = Intake(4, 1000)
-    intake.add(Batch(bytes(range(1, 4)), 3))
-    intake.add(Batch(bytes(range(4, 11)), 7))
+def test_proposal_queue_splits_runs_to_fit_window() -> None:
+    queue = ProposalQueue(4, 1000)
+    queue.add(Batch(bytes(range(1, 4)), 3))
+    queue.add(Batch(bytes(range(4, 11)), 7))
     runs = []
-    while (batch := intake.take(4)) is not None:
+    while (batch := queue.take(4)) is not None:
         runs.append(batch.body)
     assert b"".join(runs) == bytes(range(1, 11))
     assert [len(run) for run in runs] == [4, 4, 2]
-    assert intake.count == 0
+    assert queue.count == 0
 
 
-def test_who_leaves_again_and_again_returns_later_and_later() -> None:
-    returns = Returns(100)
-    waits = []
+def test_rejoin_backoff_grows_and_resets() -> None:
+    backoff = RejoinBackoff(100)
+    delays = []
     now = 0
     for _ in range(12):
-        returns.on_left(TWO, now)
-        wait = 0
-        while not returns.may_return(TWO, now + wait):
-            wait += 50
-        waits.append(wait)
-        now += wait + 10
-    assert waits[:4] == [0, 100, 200, 400]
-    assert waits == sorted(waits)
-    assert waits[-1] == RETURN_MS_MAX
-    returns.on_left(TWO, now + 60_000)
-    assert returns.may_return(TWO, now + 60_000)
+        backoff.on_removed(NODE_2, now)
+        delay = 0
+        while not backoff.may_rejoin(NODE_2, now + delay):
+            delay += 50
+        delays.append(delay)
+        now += delay + 10
+    assert delays[:4] == [0, 100, 200, 400]
+    assert delays == sorted(delays)
+    assert delays[-1] == REJOIN_BACKOFF_MS_MAX
+    backoff.on_removed(NODE_2, now + 60_000)
+    assert backoff.may_rejoin(NODE_2, now + 60_000)
 
 
-def test_tags_are_those_of_this_engine_and_different() -> None:
+def test_message_tags_are_unique_and_in_engine_range() -> None:
     kinds = msgspec.inspect.type_info(Message).types  # type: ignore[attr-defined]
     tags = [kind.tag for kind in kinds]
     assert len(set(tags)) == len(tags)
-    assert all(70 <= tag <= 99 for tag in tags if tag not in (10, 11))  # catching up is the same with Multi-Paxos
+    # The catch-up messages are shared with Multi-Paxos.
+    assert all(70 <= tag <= 99 for tag in tags if tag not in (10, 11))

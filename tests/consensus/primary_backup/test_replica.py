@@ -1,4 +1,4 @@
-"""Whole stories with a few replicas: who serves, who takes over, who is waited for, and what nobody may do."""
+"""Tests of complete primary-backup engines: replication, failover, rejoining and corruption."""
 
 import random
 
@@ -12,258 +12,258 @@ from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
 from paxos_twisted.consensus.events import LeaderChanged, ViewChanged
 from paxos_twisted.consensus.primary_backup import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, Deposed, NewView, Resign, Update
-from paxos_twisted.consensus.primary_backup.view_change import JOIN_SLOTS
-from paxos_twisted.consensus.records import Entered, Header, Held, ViewKept
+from paxos_twisted.consensus.primary_backup.view_change import JOIN_LAG_SLOTS_MAX
+from paxos_twisted.consensus.records import AppendRecord, RecordHeader, ViewEnteredRecord, ViewSnapshotRecord
 from paxos_twisted.protocol.command import split_run
-from tests.consensus.primary_backup.mini_cluster import SETTINGS, World
+from tests.consensus.primary_backup.mini_cluster import SETTINGS, MiniCluster
 
 
-def world(nodes: int = 3, limits: Limits = LIMITS) -> World:
-    cluster = World(nodes, settings=msgspec.structs.replace(SETTINGS, limits=limits))
-    cluster.run_until(cluster.is_level)
+def start_cluster(nodes: int = 3, limits: Limits = LIMITS) -> MiniCluster:
+    cluster = MiniCluster(nodes, settings=msgspec.structs.replace(SETTINGS, limits=limits))
+    cluster.run_until(cluster.is_converged)
     return cluster
 
 
-def kill_all(cluster: World) -> None:
-    """Power loss: nobody notices anything."""
-    for machine in cluster.machines.values():
-        machine.engine = None
-        machine.writes.clear()
-        machine.held.clear()
-    cluster.under_way.clear()
+def kill_all(cluster: MiniCluster) -> None:
+    """Simulate a cluster-wide power loss."""
+    for host in cluster.hosts.values():
+        host.engine = None
+        host.pending_writes.clear()
+        host.delayed_sends.clear()
+    cluster.in_flight.clear()
 
 
-def test_the_lowest_id_begins_and_the_others_queue_up() -> None:
-    cluster = world(4)
+def test_lowest_id_is_first_primary() -> None:
+    cluster = start_cluster(4)
     assert cluster.primary is cluster[1]
     assert cluster[1].view.members == (1, 2, 3, 4)
     assert [cluster[node].leader for node in (1, 2, 3, 4)] == [1, 1, 1, 1]
 
 
 @pytest.mark.parametrize("has_entered", [True, False])
-def test_a_backup_that_connects_late_is_sent_at_once_what_it_has_missed(has_entered: bool) -> None:
-    cluster, late = world(5), NodeId(2)
-    cluster.cut.add((NodeId(1), late))
+def test_reconnected_backup_gets_immediate_retransmission(has_entered: bool) -> None:
+    cluster, lagging = start_cluster(5), NodeId(2)
+    cluster.blocked_links.add((NodeId(1), lagging))
     if not has_entered:
         cluster.kill(5)
-        cluster.run_until(lambda: cluster[1].entered.epoch > cluster[late].entered.epoch)
+        cluster.run_until(lambda: cluster[1].entered_view.number > cluster[lagging].entered_view.number)
     (command,) = cluster.propose(1)
     cluster.settle()
-    assert command not in cluster.line
-    cluster.cut.clear()
-    cluster[1].on_link(late, LinkState.UP)
-    cluster.collect(NodeId(1))
-    cluster.settle()  # no time passes
-    assert command in cluster.line
+    assert command not in cluster.committed
+    cluster.blocked_links.clear()
+    cluster[1].on_link(lagging, LinkState.UP)
+    cluster.drain(NodeId(1))
+    cluster.settle()  # Time does not advance.
+    assert command in cluster.committed
 
 
-def test_nothing_is_committed_before_every_backup_has_it() -> None:
-    cluster = world()
+def test_commit_waits_for_every_backup() -> None:
+    cluster = start_cluster()
     cluster.propose(1)
-    while cluster.under_way:  # the backups get it, and write it, but for node 3
+    while cluster.in_flight:  # Complete the writes on all nodes except node 3.
         cluster.deliver(0)
-        cluster.write(NodeId(1))
-        cluster.write(NodeId(2))
+        cluster.complete_write(NodeId(1))
+        cluster.complete_write(NodeId(2))
     assert cluster[1].adu == -1
-    cluster.write(NodeId(3))
+    cluster.complete_write(NodeId(3))
     cluster.settle()
     assert cluster[1].adu == 0
 
 
-def test_the_primary_waits_for_its_own_disk_too() -> None:
-    cluster = world()
+def test_commit_waits_for_primary_disk() -> None:
+    cluster = start_cluster()
     cluster.propose(1)
-    while cluster.under_way:
+    while cluster.in_flight:
         cluster.deliver(0)
-        cluster.write(NodeId(2))
-        cluster.write(NodeId(3))
+        cluster.complete_write(NodeId(2))
+        cluster.complete_write(NodeId(3))
     assert cluster[1].adu == -1
     cluster.settle()
     assert cluster[1].adu == 0
 
 
-def test_a_backup_acknowledges_what_is_written_and_nothing_beyond_a_hole() -> None:
-    cluster = world()
+def test_backup_does_not_acknowledge_beyond_gap() -> None:
+    cluster = start_cluster()
     cluster.propose(1)
-    first = [item for item in cluster.under_way if item[1] == 2]
-    cluster.under_way = [item for item in cluster.under_way if item[1] != 2]
+    delayed = [envelope for envelope in cluster.in_flight if envelope[1] == 2]
+    cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope[1] != 2]
     cluster.propose(1)
     cluster.settle()
-    acks = [message.slot for src, _, message in cluster.seen if src == 2 and isinstance(message, Ack)]
+    acks = [message.slot for src, _, message in cluster.sent if src == 2 and isinstance(message, Ack)]
     assert max(acks) == -1
     assert cluster[1].adu == -1
-    cluster.under_way += first
+    cluster.in_flight += delayed
     cluster.settle()
     assert cluster[1].adu == 1
 
 
-def test_a_lost_update_is_sent_again() -> None:
-    cluster = world()
+def test_lost_update_is_retransmitted() -> None:
+    cluster = start_cluster()
     cluster.propose(1)
-    cluster.under_way.clear()
+    cluster.in_flight.clear()
     cluster.run(SETTINGS.phase2_ms + 100)
     assert cluster[1].adu == 0
 
 
-def test_a_dead_backup_is_waited_for_until_a_majority_has_agreed_to_go_on_without_it() -> None:
-    cluster = world()
+def test_failed_backup_blocks_commits_until_view_change() -> None:
+    cluster = start_cluster()
     cluster.isolate(3)
-    asked = cluster.propose(1)
+    proposed = cluster.propose(1)
     cluster.run(100)
-    assert cluster[1].adu == -1, "no view without it yet: no answer"
+    assert cluster[1].adu == -1, "the commit must wait for a view without node 3"
     cluster.run_until(lambda: cluster[1].adu == 0)
     assert cluster[1].view.members == (1, 2)
-    assert cluster.line == asked
+    assert cluster.committed == proposed
 
 
-def test_a_primary_that_is_cut_off_answers_nobody_and_the_head_of_the_queue_takes_over() -> None:
-    """Scenario 71. One line of commands; the other side learns that it was deposed. [82]"""
-    cluster = world()
+def test_isolated_primary_commits_nothing_and_is_replaced() -> None:
+    """Only the majority side commits, and the old primary rejoins as a backup [rule 82]."""
+    cluster = start_cluster()
     cluster.isolate(1)
     cluster.propose(1, 2)
     cluster.run_until(lambda: cluster.primary is cluster[2])
     assert cluster[2].view.members == (2, 3)
-    kept = cluster.propose(2, 3)
+    committed = cluster.propose(2, 3)
     cluster.run(3000)
     assert cluster[1].adu == -1
-    assert not cluster[1].takes_commands, "it cannot reach its view, nor a majority"
-    assert [returned.proposed for returned in cluster.machines[NodeId(1)].returned] == [True]
+    assert not cluster[1].accepts_proposals, "the old primary can reach neither its backups nor a majority"
+    assert [returned.proposed for returned in cluster.hosts[NodeId(1)].returned] == [True]
     cluster.heal()
-    cluster.run_until(cluster.is_level)
-    assert cluster.line == kept
+    cluster.run_until(cluster.is_converged)
+    assert cluster.committed == committed
     assert cluster[2].view.members == (2, 3, 1)
 
 
-def test_a_primary_whose_stream_broke_is_refused_by_its_epoch() -> None:
-    """Scenario 72: the others have another view while it lives on. [82]"""
-    cluster = world()
-    old = cluster[1].round
+def test_stale_primary_is_deposed_by_view_number() -> None:
+    """The backups change the view while the old primary is still running [rule 82]."""
+    cluster = start_cluster()
+    old_view_number = cluster[1].round
     for node in (2, 3):
-        cluster.cut |= {(NodeId(1), NodeId(node)), (NodeId(node), NodeId(1))}
+        cluster.blocked_links |= {(NodeId(1), NodeId(node)), (NodeId(node), NodeId(1))}
         cluster[node].on_link(NodeId(1), LinkState.LOST)
         cluster[node].on_link(NodeId(1), LinkState.REFUSED)
-    cluster.run_until(lambda: cluster[2].takes_commands)
-    assert cluster[1].takes_commands, "it has not noticed"
+    cluster.run_until(lambda: cluster[2].accepts_proposals)
+    assert cluster[1].accepts_proposals, "the old primary has not noticed the view change"
     cluster.heal()
-    cluster.seen.clear()
+    cluster.sent.clear()
     cluster.propose(1)
     cluster.settle()
-    assert not cluster[1].takes_commands
-    assert {type(message) for src, _, message in cluster.seen if src in (2, 3)} >= {Deposed}
-    assert all(message.epoch > old for _, _, message in cluster.seen if isinstance(message, Ack))
-    cluster.run_until(cluster.is_level)
+    assert not cluster[1].accepts_proposals
+    assert {type(message) for src, _, message in cluster.sent if src in (2, 3)} >= {Deposed}
+    assert all(message.view_number > old_view_number for _, _, message in cluster.sent if isinstance(message, Ack))
+    cluster.run_until(cluster.is_converged)
 
 
-@pytest.mark.parametrize("reached", [(), (2,), (3,), (2, 3)], ids=lambda nodes: f"nodes {nodes} have it")
-def test_a_primary_that_dies_while_it_sends(reached: tuple[int, ...]) -> None:
-    """Scenario 70: whoever is next completes what it has; what it does not have is gone everywhere."""
-    cluster = world()
-    asked = cluster.propose(1, 2)
-    cluster.under_way = [item for item in cluster.under_way if item[1] in reached]
-    while cluster.under_way:
+@pytest.mark.parametrize("recipients", [(), (2,), (3,), (2, 3)], ids=lambda nodes: f"received by {nodes}")
+def test_primary_crash_during_replication(recipients: tuple[int, ...]) -> None:
+    """The update is committed if the successor has it, and is discarded everywhere otherwise."""
+    cluster = start_cluster()
+    proposed = cluster.propose(1, 2)
+    cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope[1] in recipients]
+    while cluster.in_flight:
         cluster.deliver(0)
     for node in (2, 3):
-        cluster.write(NodeId(node))
-    cluster.under_way.clear()
+        cluster.complete_write(NodeId(node))
+    cluster.in_flight.clear()
     cluster.kill(1)
     cluster.run_until(lambda: cluster.primary is cluster[2])
     cluster.run(200)
-    assert cluster.line == (asked if 2 in reached else [])
-    more = cluster.propose(2)
+    assert cluster.committed == (proposed if 2 in recipients else [])
+    later_commands = cluster.propose(2)
     cluster.start(cluster.ids[0])
-    cluster.run_until(cluster.is_level)
-    assert cluster.line == (asked if 2 in reached else []) + more
-    assert [text(cluster[node]) for node in (1, 2, 3)] == [cluster.line] * 3
+    cluster.run_until(cluster.is_converged)
+    assert cluster.committed == (proposed if 2 in recipients else []) + later_commands
+    assert [stored_commands(cluster[node]) for node in (1, 2, 3)] == [cluster.committed] * 3
 
 
-def text(engine: PrimaryBackup) -> list[bytes]:
-    """All commands that a node holds."""
+def stored_commands(engine: PrimaryBackup) -> list[bytes]:
+    """Return all commands in a node's log."""
     log = engine.log
     return [value for entry in log.entries for value in split_run(entry.body, entry.count)]
 
 
-def test_an_answered_command_survives_the_death_of_everybody_but_one_after_the_other() -> None:
-    cluster = world(5)
+def test_acknowledged_commands_survive_successive_primary_crashes() -> None:
+    cluster = start_cluster(5)
     for node in (1, 2):
         cluster.propose(node, 3)
         cluster.settle()
         cluster.kill(node)
         cluster.run_until(lambda node=node: cluster.primary is cluster[node + 1])  # type: ignore[misc]
     assert cluster[3].view.members == (3, 4, 5)
-    assert cluster.answered == 6
+    assert cluster.acknowledged == 6
     cluster.run(200)
     assert [cluster[node].adu for node in (3, 4, 5)] == [5, 5, 5]
     cluster.kill(3)
     cluster.run(5000)
-    assert cluster.primary is None, "2 of 5 are no majority"
+    assert cluster.primary is None, "two of five nodes are not a majority"
     cluster.start(NodeId(1))
     cluster.run_until(lambda: cluster.primary is not None)
-    assert cluster.primary.node in (4, 5), "node 1 is in no view: it may lack what was committed since"
+    assert cluster.primary.node in (4, 5), "node 1 is outside the view and may lack committed slots"
 
 
 @pytest.mark.parametrize("dead", [1, 2], ids=["the primary", "its only backup"])
-def test_nothing_is_answered_that_only_one_disk_has(dead: int) -> None:
-    """One of a view of two dies while the third node catches up. The other one waits, so its disk may be lost. [82]"""
-    cluster, left, late = world(), 3 - dead, NodeId(3)
-    cluster.kill(late)
+def test_command_on_single_disk_is_not_acknowledged(dead: int) -> None:
+    """One of two view members crashes while the third node is lagging, so the survivor must wait [rule 82]."""
+    cluster, survivor, lagging = start_cluster(), 3 - dead, NodeId(3)
+    cluster.kill(lagging)
     cluster.propose(1, 3)
-    cluster.run_until(lambda: cluster.answered == 3)
-    cluster.is_lost = lambda receiver, message: receiver == late and isinstance(message, Update | CatchUpReply)
-    cluster.start(late)
+    cluster.run_until(lambda: cluster.acknowledged == 3)
+    cluster.should_drop = lambda receiver, message: receiver == lagging and isinstance(message, Update | CatchUpReply)
+    cluster.start(lagging)
     cluster.kill(dead)
-    cluster.run_until(lambda: cluster[left].takes_commands)
-    cluster.propose(left)
+    cluster.run_until(lambda: cluster[survivor].accepts_proposals)
+    cluster.propose(survivor)
     cluster.run(2000)
-    assert cluster.answered == 3
-    cluster.kill(left)  # for ever
-    cluster.is_lost = None
+    assert cluster.acknowledged == 3
+    cluster.kill(survivor)  # This node never returns.
+    cluster.should_drop = None
     cluster.start(NodeId(dead))
-    cluster.run_until(lambda: cluster[dead].takes_commands)
+    cluster.run_until(lambda: cluster[dead].accepts_proposals)
     cluster.propose(dead)
-    cluster.run_until(lambda: cluster.answered == 4)
-    assert cluster[dead].view.members == (dead, late)
+    cluster.run_until(lambda: cluster.acknowledged == 4)
+    assert cluster[dead].view.members == (dead, lagging)
 
 
-def test_of_two_nodes_both_are_needed_to_change_the_view() -> None:
-    cluster = world(2)
+def test_two_node_cluster_needs_both_for_view_change() -> None:
+    cluster = start_cluster(2)
     cluster.propose(1)
     cluster.settle()
     cluster.kill(1)
     cluster.run(5000)
     assert cluster.primary is None
     cluster.start(NodeId(1))
-    cluster.run_until(cluster.is_level)
+    cluster.run_until(cluster.is_converged)
     cluster.propose(cluster.primary.node)  # type: ignore[union-attr]
     cluster.settle()
-    assert len(cluster.line) == 2
+    assert len(cluster.committed) == 2
 
 
-def test_everybody_dies_and_comes_back_from_disk() -> None:
-    cluster = world()
+def test_cluster_recovers_from_power_loss() -> None:
+    cluster = start_cluster()
     cluster.propose(1, 5)
     cluster.settle()
     kill_all(cluster)
     for node in cluster.ids:
         cluster.start(node)
-    cluster.run_until(cluster.is_level)
-    assert len(cluster.line) == 5
+    cluster.run_until(cluster.is_converged)
+    assert len(cluster.committed) == 5
 
 
-def test_a_primary_that_comes_back_opens_a_new_epoch_before_it_serves() -> None:
-    """Else a view that it had asked for before, with a node that nobody waits for any more, could come true."""
-    cluster = world()
-    epoch = cluster[1].round
+def test_restarted_primary_needs_new_view() -> None:
+    """Otherwise, an earlier request could still add a member that the primary no longer waits for."""
+    cluster = start_cluster()
+    view_number = cluster[1].round
     kill_all(cluster)
     for node in cluster.ids:
         cluster.start(node)
-    assert not cluster[1].takes_commands or cluster[1].round > epoch
-    cluster.run_until(lambda: cluster[1].takes_commands)
-    assert cluster[1].round > epoch
+    assert not cluster[1].accepts_proposals or cluster[1].round > view_number
+    cluster.run_until(lambda: cluster[1].accepts_proposals)
+    assert cluster[1].round > view_number
     assert cluster[1].view.nonce == cluster[1].nonce
 
 
-def test_a_node_that_returns_has_everything_before_it_is_in_the_view() -> None:
-    cluster = world()
+def test_restarted_node_catches_up_before_joining_view() -> None:
+    cluster = start_cluster()
     cluster.kill(3)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
     cluster.propose(1, 6)
@@ -271,110 +271,110 @@ def test_a_node_that_returns_has_everything_before_it_is_in_the_view() -> None:
     cluster.start(NodeId(3))
     cluster.run_until(lambda: 3 in cluster[1].view.members)
     assert cluster[3].log.end >= 5
-    cluster.run_until(cluster.is_level)
+    cluster.run_until(cluster.is_converged)
 
 
 @pytest.mark.parametrize("first_lost", [-1, 0], ids=["from the start", "after it has entered"])
-def test_a_node_joins_an_idle_view_though_its_acknowledgements_were_lost(first_lost: int) -> None:
-    cluster = world()
+def test_node_joins_idle_view_despite_lost_acks(first_lost: int) -> None:
+    cluster = start_cluster()
     cluster.kill(3)
-    cluster.propose(1, JOIN_SLOTS + 10)
-    cluster.run_until(lambda: cluster.answered == JOIN_SLOTS + 10)
-    cluster.is_lost = lambda _, message: isinstance(message, Ack) and message.slot >= first_lost
+    cluster.propose(1, JOIN_LAG_SLOTS_MAX + 10)
+    cluster.run_until(lambda: cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 10)
+    cluster.should_drop = lambda _, message: isinstance(message, Ack) and message.slot >= first_lost
     cluster.start(NodeId(3))
     cluster.run(1000)
-    cluster.is_lost = None
+    cluster.should_drop = None
     assert cluster[3].adu == cluster[1].adu
-    cluster.run_until(cluster.is_level)
+    cluster.run_until(cluster.is_converged)
 
 
-def test_while_a_node_joins_nothing_is_committed_that_it_lacks() -> None:
-    """The view with it may be decided at any moment from the time at which it is asked for."""
-    cluster = world()
+def test_commits_wait_for_requested_member() -> None:
+    """The view that includes the node can be decided at any time after it is requested."""
+    cluster = start_cluster()
     cluster.kill(3)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
     cluster.start(NodeId(3))
     primary = cluster[1].primary
     assert primary is not None
     for _ in range(200):
-        if primary.asked:
+        if primary.requested:
             break
         for node in cluster.ids:
             cluster.tick(node)
-        while cluster.under_way and not primary.asked:
+        while cluster.in_flight and not primary.requested:
             cluster.deliver(0)
             for node in cluster.ids:
-                cluster.write(node)
-    assert primary.asked == {3}
+                cluster.complete_write(node)
+    assert primary.requested == {3}
     cluster.isolate(3)
     cluster.propose(1)
     for _ in range(5):
         cluster.settle()
-    if cluster[1].primary is primary:  # the view is not decided yet
+    if cluster[1].primary is primary:  # The new view is not decided yet.
         assert cluster[1].adu == -1
     cluster.run_until(lambda: cluster[1].adu == 0)
     assert cluster[1].view.members == (1, 2)
 
 
-def test_a_deaf_node_deposes_nobody() -> None:
-    """Scenario 10: it hears nobody and thinks that all are gone; but it asks for a view only if a majority answers."""
-    cluster = world()
-    for other in (1, 3):
-        cluster.cut.add((NodeId(other), NodeId(2)))
+def test_backup_with_inbound_partition_cannot_depose_primary() -> None:
+    """The backup suspects all of its peers, but cannot win a pre-vote."""
+    cluster = start_cluster()
+    for peer in (1, 3):
+        cluster.blocked_links.add((NodeId(peer), NodeId(2)))
     cluster.run(5000)
     assert cluster.primary is cluster[1]
     assert cluster[1].view.members == (1, 3)
 
 
-def test_a_primary_that_hears_nobody_steps_down() -> None:
-    cluster = world()
-    for other in (2, 3):
-        cluster.cut.add((NodeId(other), NodeId(1)))
+def test_primary_with_inbound_partition_is_replaced() -> None:
+    cluster = start_cluster()
+    for peer in (2, 3):
+        cluster.blocked_links.add((NodeId(peer), NodeId(1)))
     cluster.run_until(lambda: cluster.primary is cluster[2])
 
 
-def test_resigning_hands_over_to_the_head_of_the_queue() -> None:
-    cluster = world()
-    cluster.seen.clear()
-    cluster[1].resign("asked")
+def test_resignation_promotes_first_backup() -> None:
+    cluster = start_cluster()
+    cluster.sent.clear()
+    cluster[1].resign("requested")
     cluster.settle()
-    assert [message.is_leaving for _, _, message in cluster.seen if isinstance(message, Resign)][:1] == [False]
+    assert [message.is_leaving for _, _, message in cluster.sent if isinstance(message, Resign)][:1] == [False]
     cluster.run_until(lambda: cluster.primary is cluster[2])
-    assert cluster[2].view.members == (2, 3, 1), "it was there and comes last"
+    assert cluster[2].view.members == (2, 3, 1), "the old primary becomes the last backup"
 
 
-def test_a_hand_over_needs_no_time_out_if_the_heir_hears_of_it_first() -> None:
-    """The others still follow the old primary when they are asked. They answer again when it has resigned."""
-    cluster = world(5)
-    cluster[1].resign("asked")
-    cluster.collect(NodeId(1))
-    late = [item for item in cluster.under_way if item[1] != 2]
-    cluster.under_way = [item for item in cluster.under_way if item[1] == 2]
+def test_transfer_needs_no_timeout_when_pre_vote_overtakes_resign() -> None:
+    """The other backups deny the pre-vote at first, and grant it when the Resign arrives."""
+    cluster = start_cluster(5)
+    cluster[1].resign("requested")
+    cluster.drain(NodeId(1))
+    delayed = [envelope for envelope in cluster.in_flight if envelope[1] != 2]
+    cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope[1] == 2]
     cluster.settle()
     assert cluster.primary is None
-    cluster.under_way = late
+    cluster.in_flight = delayed
     cluster.settle()
     assert cluster.primary is cluster[2]
 
 
-def test_a_node_that_stops_is_not_in_the_next_view() -> None:
-    cluster = world()
+def test_stopping_node_is_excluded_from_next_view() -> None:
+    cluster = start_cluster()
     cluster[1].resign("stopping")
     cluster.run_until(lambda: cluster.primary is cluster[2])
     assert cluster[2].view.members == (2, 3)
 
 
-def test_a_full_disk_makes_room_for_another_primary_and_leaves_the_view() -> None:
-    cluster = world()
+def test_primary_with_full_disk_is_replaced_and_removed() -> None:
+    cluster = start_cluster()
     cluster[1].on_disk(DiskState.FULL)
     cluster.run_until(lambda: cluster.primary is cluster[2])
     cluster.run_until(lambda: cluster[2].view.members == (2, 3))
     cluster[1].on_disk(DiskState.GOOD)
-    cluster.run_until(cluster.is_level)
+    cluster.run_until(cluster.is_converged)
 
 
-def test_a_backup_whose_disk_is_full_is_not_waited_for() -> None:
-    cluster = world()
+def test_backup_with_full_disk_is_removed() -> None:
+    cluster = start_cluster()
     cluster[3].on_disk(DiskState.FULL)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
     cluster.propose(1)
@@ -382,10 +382,10 @@ def test_a_backup_whose_disk_is_full_is_not_waited_for() -> None:
     assert cluster[1].adu == 0
 
 
-def test_a_backup_whose_disk_hangs_is_not_waited_for() -> None:
-    cluster = world()
-    write, hung = cluster.write, NodeId(3)
-    cluster.write = lambda node: None if node == hung else write(node)  # type: ignore[method-assign]
+def test_backup_with_hung_disk_is_removed() -> None:
+    cluster = start_cluster()
+    write, hung = cluster.complete_write, NodeId(3)
+    cluster.complete_write = lambda node: None if node == hung else write(node)  # type: ignore[method-assign]
     settle_without(cluster, hung)
     cluster.propose(1)
     for _ in range(300):
@@ -398,125 +398,132 @@ def test_a_backup_whose_disk_hangs_is_not_waited_for() -> None:
     assert cluster[1].adu == 0
 
 
-def test_a_joining_node_whose_disk_hangs_is_not_waited_for() -> None:
-    """It had nearly everything, so nothing is committed without it. But it never gets far enough for a view."""
-    cluster, hung = world(), NodeId(3)
+def test_stalled_joining_node_does_not_block_commits() -> None:
+    """The node gets far enough to be required for commits, but not far enough to enter the view."""
+    cluster, hung = start_cluster(), NodeId(3)
     cluster.kill(hung)
-    cluster.propose(1, JOIN_SLOTS + 10)
-    cluster.run_until(lambda: cluster.answered == JOIN_SLOTS + 10)
+    cluster.propose(1, JOIN_LAG_SLOTS_MAX + 10)
+    cluster.run_until(lambda: cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 10)
     primary = cluster[1].primary
     assert primary is not None
-    cluster.is_lost = lambda _, message: isinstance(message, Ack) and message.sender == hung and message.slot >= 0
+    cluster.should_drop = lambda _, message: isinstance(message, Ack) and message.sender == hung and message.slot >= 0
     cluster.start(hung)
-    cluster.run_until(lambda: primary.followers[hung].is_sent)
+    cluster.run_until(lambda: primary.followers[hung].is_streaming)
     cluster.propose(1)
     cluster.settle()
-    cluster[1].on_message(hung, Ack(hung, primary.view.epoch, primary.followers[hung].join_mark))
+    cluster[1].on_message(hung, Ack(hung, primary.view.number, primary.followers[hung].join_watermark))
     cluster.run_until(lambda: hung in primary.joining)
     cluster.propose(1)
-    cluster.run_until(lambda: cluster.answered == JOIN_SLOTS + 12)
+    cluster.run_until(lambda: cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 12)
 
 
-def settle_without(cluster: World, hung: NodeId) -> None:
-    """Messages and writes, except those of one disk."""
-    while cluster.under_way or any(cluster.machines[node].writes for node in cluster.ids if node != hung):
-        while cluster.under_way:
+def settle_without(cluster: MiniCluster, hung: NodeId) -> None:
+    """Deliver all messages and complete all writes except those of node `hung`."""
+    while cluster.in_flight or any(cluster.hosts[node].pending_writes for node in cluster.ids if node != hung):
+        while cluster.in_flight:
             cluster.deliver(0)
         for node in cluster.ids:
-            cluster.write(node)
+            cluster.complete_write(node)
 
 
-def test_a_node_that_has_lost_what_it_held_does_not_take_over_and_is_healed_by_the_primary() -> None:
-    cluster = world()
+def test_node_with_corrupt_entries_is_ineligible_until_repaired() -> None:
+    cluster = start_cluster()
     cluster.propose(1, 2)
     cluster.settle()
-    machine = cluster.machines[NodeId(2)]
+    host = cluster.hosts[NodeId(2)]
     cluster.kill(2)
-    rotten = next(record for record in machine.durable if isinstance(record, Held))
-    machine.durable = [record for record in machine.durable if not isinstance(record, Held)]
+    corrupt_record = next(record for record in host.durable if isinstance(record, AppendRecord))
+    host.durable = [record for record in host.durable if not isinstance(record, AppendRecord)]
     engine = PrimaryBackup(
-        NodeId(2), cluster.ids, SETTINGS, random.Random(5), list(machine.durable), [Header(0, 2, rotten.epoch)]
+        NodeId(2),
+        cluster.ids,
+        SETTINGS,
+        random.Random(5),
+        list(host.durable),
+        [RecordHeader(0, 2, corrupt_record.view_number)],
     )
-    assert list(engine.log.damaged) == [(0, 2)]
-    assert not engine.able
-    machine.engine = engine
-    for other in (1, 3):
-        engine.on_link(NodeId(other), LinkState.UP)
-        cluster[other].on_link(NodeId(2), LinkState.UP)
-    cluster.run_until(cluster.is_level)
-    assert not engine.log.damaged
-    assert text(engine) == cluster.line
+    assert list(engine.log.corrupt_slots) == [(0, 2)]
+    assert not engine.is_eligible
+    host.engine = engine
+    for peer in (1, 3):
+        engine.on_link(NodeId(peer), LinkState.UP)
+        cluster[peer].on_link(NodeId(2), LinkState.UP)
+    cluster.run_until(cluster.is_converged)
+    assert not engine.log.corrupt_slots
+    assert stored_commands(engine) == cluster.committed
 
 
-def restart_without_last_view(cluster: World, node: NodeId) -> None:
-    """The record of the last view that it has entered has rotted."""
-    machine = cluster.machines[node]
-    machine.engine = None
-    machine.rotten = {max(index for index, record in enumerate(machine.durable) if isinstance(record, Entered))}
+def restart_without_last_view(cluster: MiniCluster, node: NodeId) -> None:
+    """Restart a node after corrupting its last `ViewEnteredRecord`."""
+    host = cluster.hosts[node]
+    host.engine = None
+    host.corrupt_indexes = {
+        max(index for index, record in enumerate(host.durable) if isinstance(record, ViewEnteredRecord))
+    }
     cluster.start(node)
 
 
-def test_a_node_that_enters_its_view_again_keeps_what_it_has_acknowledged() -> None:
-    cluster = world()
-    cluster.is_lost = lambda _, message: isinstance(message, Commit | CatchUpReply)
-    answered = cluster.propose(1, 2)
+def test_reentering_view_keeps_acknowledged_entries() -> None:
+    cluster = start_cluster()
+    cluster.should_drop = lambda _, message: isinstance(message, Commit | CatchUpReply)
+    acknowledged = cluster.propose(1, 2)
     cluster.settle()
-    assert (cluster.answered, cluster[2].adu) == (2, -1)
+    assert (cluster.acknowledged, cluster[2].adu) == (2, -1)
     restart_without_last_view(cluster, NodeId(2))
-    cluster.run_until(lambda: cluster[2].entered == cluster[1].view)
+    cluster.run_until(lambda: cluster[2].entered_view == cluster[1].view)
     cluster.kill(1)
-    cluster.run_until(lambda: cluster[2].takes_commands)
+    cluster.run_until(lambda: cluster[2].accepts_proposals)
     cluster.propose(2)
-    cluster.run_until(lambda: cluster.answered == 3)
-    assert text(cluster[2])[:2] == answered
+    cluster.run_until(lambda: cluster.acknowledged == 3)
+    assert stored_commands(cluster[2])[:2] == acknowledged
 
 
-def test_a_node_that_has_lost_the_record_of_its_view_still_refuses_older_primaries() -> None:
-    cluster, node = world(), NodeId(3)
-    old = cluster[1].view
+def test_corrupt_view_record_still_fences_older_primary() -> None:
+    cluster, node = start_cluster(), NodeId(3)
+    old_view = cluster[1].view
     cluster.isolate(1)
-    cluster.run_until(lambda: cluster[node].entered.primary == 2)
+    cluster.run_until(lambda: cluster[node].entered_view.primary == 2)
     cluster.isolate(node)
     restart_without_last_view(cluster, node)
-    assert cluster[node].view == old, "it does not know either that the next view was decided"
-    cluster.seen.clear()
-    cluster[node].on_message(NodeId(1), NewView(NodeId(1), old, 0, 0))
-    cluster[node].on_message(NodeId(1), Update(NodeId(1), old.epoch, 0, b"\x01", -1, 1))
+    assert cluster[node].view == old_view, "the node does not know that the next view was decided"
+    cluster.sent.clear()
+    cluster[node].on_message(NodeId(1), NewView(NodeId(1), old_view, 0, 0))
+    cluster[node].on_message(NodeId(1), Update(NodeId(1), old_view.number, 0, b"\x01", -1, 1))
     cluster.settle()
-    assert not any(isinstance(message, Ack) for _, _, message in cluster.seen)
+    assert not any(isinstance(message, Ack) for _, _, message in cluster.sent)
     cluster.heal()
-    cluster.run_until(cluster.is_level)
+    cluster.run_until(cluster.is_converged)
 
 
-def test_the_log_is_truncated_and_a_node_that_is_too_far_behind_is_offered_a_snapshot() -> None:
-    cluster = world()
+def test_node_behind_compacted_log_recovers_from_snapshot() -> None:
+    cluster = start_cluster()
     cluster.kill(3)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
     cluster.propose(1, 8)
     cluster.run(40)
     engine = cluster[1]
-    engine.log.drop_below(5)  # as after a snapshot that is far ahead
+    engine.log.drop_below(5)  # Simulate compaction after a snapshot.
     cluster[2].log.drop_below(5)
     cluster.start(NodeId(3))
-    wanted: list[NodeId] = []
+    requesters: list[NodeId] = []
     for _ in range(50):
         for node in cluster.ids:
             cluster.tick(node)
         for node in (1, 2):
-            wanted += cluster[node].take_output().snapshot_wanted_by
+            requesters += cluster[node].take_output().snapshot_requesters
         cluster.settle()
-        wanted += [NodeId(3)] if cluster[3].adu < 0 and cluster[3].catch_up.target == 7 else []
-        if wanted:
+        requesters += [NodeId(3)] if cluster[3].adu < 0 and cluster[3].catch_up.target == 7 else []
+        if requesters:
             break
-    assert 3 in wanted
+    assert 3 in requesters
     cluster[3].on_installed(6)
     cluster.run_until(lambda: cluster[3].adu == 7)
     assert cluster[3].log.first == 7
     cluster.run_until(lambda: 3 in cluster[1].view.members)
 
 
-def test_a_snapshot_writes_again_what_must_survive_truncation() -> None:
-    cluster = world()
+def test_truncation_rewrites_view_state() -> None:
+    cluster = start_cluster()
     cluster.propose(1, 4)
     cluster.run(100)
     engine = cluster[1]
@@ -524,121 +531,123 @@ def test_a_snapshot_writes_again_what_must_survive_truncation() -> None:
     engine._truncate(3)
     records = engine.take_output().records
     kinds = [type(record).__name__ for record in records]
-    assert kinds == ["Entered", "ViewKept", "Reached", "Truncated"]
-    kept = next(record for record in records if isinstance(record, ViewKept))
-    assert (kept.epoch, kept.members) == (engine.view.epoch, engine.view.members)
+    assert kinds == ["ViewEnteredRecord", "ViewSnapshotRecord", "AduRecord", "TruncationRecord"]
+    snapshot = next(record for record in records if isinstance(record, ViewSnapshotRecord))
+    assert (snapshot.view_number, snapshot.members) == (engine.view.number, engine.view.members)
 
 
-def test_a_node_whose_view_log_is_truncated_elsewhere_is_told_the_result() -> None:
-    cluster = world()
+def test_node_behind_compacted_view_log_gets_view_snapshot() -> None:
+    cluster = start_cluster()
     cluster.isolate(3)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
     for node in (1, 2):
-        views = cluster[node].views
-        paxos = views.paxos  # type: ignore[attr-defined]
+        view_service = cluster[node].view_service
+        paxos = view_service.paxos  # type: ignore[attr-defined]
         paxos.runs.clear()
-        paxos.log_first = paxos.adu + 1
+        paxos.first_log_slot = paxos.adu + 1
     cluster.heal()
-    cluster.run_until(cluster.is_level)
-    logs = [cluster[node].views.paxos for node in (1, 3)]  # type: ignore[attr-defined]
+    cluster.run_until(cluster.is_converged)
+    logs = [cluster[node].view_service.paxos for node in (1, 3)]  # type: ignore[attr-defined]
     cluster.run_until(lambda: logs[0].adu == logs[1].adu)
 
 
-def test_only_a_change_of_the_primary_is_a_change_of_the_leader() -> None:
-    cluster = world()
-    for machine in cluster.machines.values():
-        machine.events.clear()
+def test_backup_change_is_not_leader_change() -> None:
+    cluster = start_cluster()
+    for host in cluster.hosts.values():
+        host.events.clear()
     cluster.kill(3)
-    cluster.run_until(lambda: cluster[2].entered.members == (1, 2))
-    events = cluster.machines[NodeId(2)].events
+    cluster.run_until(lambda: cluster[2].entered_view.members == (1, 2))
+    events = cluster.hosts[NodeId(2)].events
     assert [event.backups for event in events if isinstance(event, ViewChanged)] == [(2,)]
     assert not [event for event in events if isinstance(event, LeaderChanged)]
     assert cluster[2].leader == 1
 
 
-def test_one_slot_at_a_time() -> None:
-    """`alpha: 1`, the lab's rule."""
-    cluster = World(3, settings=msgspec.structs.replace(SETTINGS, alpha=1))
-    cluster.run_until(cluster.is_level)
-    cluster.seen.clear()
+def test_alpha_1_replicates_one_slot_at_a_time() -> None:
+    cluster = MiniCluster(3, settings=msgspec.structs.replace(SETTINGS, alpha=1))
+    cluster.run_until(cluster.is_converged)
+    cluster.sent.clear()
     cluster.propose(1, 5)
     cluster.settle()
     assert cluster[1].adu == 4
-    assert {message.count for _, _, message in cluster.seen if isinstance(message, Update)} == {1}
+    assert {message.count for _, _, message in cluster.sent if isinstance(message, Update)} == {1}
 
 
-def test_whoever_is_not_primary_hands_commands_back() -> None:
-    cluster = world()
+def test_backup_rejects_proposals() -> None:
+    cluster = start_cluster()
     cluster.propose(2)
-    returned = cluster.machines[NodeId(2)].returned
-    assert [(one.proposed, one.reason) for one in returned] == [(False, "not-leader")]
+    returned = cluster.hosts[NodeId(2)].returned
+    assert [(batch.proposed, batch.reason) for batch in returned] == [(False, "not-leader")]
 
 
-def test_a_damaged_run_is_not_stored() -> None:
-    cluster = world()
-    epoch = cluster[1].round
-    cluster[2].on_message(NodeId(1), Update(NodeId(1), epoch, 0, b"\xc5\xff", -1, 3))
+def test_malformed_update_is_not_stored() -> None:
+    cluster = start_cluster()
+    view_number = cluster[1].round
+    cluster[2].on_message(NodeId(1), Update(NodeId(1), view_number, 0, b"\xc5\xff", -1, 3))
     assert cluster[2].log.end == -1
 
 
-def test_nobody_else_than_its_primary_speaks_for_an_epoch() -> None:
-    cluster = world()
+def test_messages_from_non_primary_are_ignored() -> None:
+    cluster = start_cluster()
     view = cluster[1].view
-    cluster[2].on_message(NodeId(3), Update(NodeId(3), view.epoch, 0, b"\x01", 0, 1))
+    cluster[2].on_message(NodeId(3), Update(NodeId(3), view.number, 0, b"\x01", 0, 1))
     assert cluster[2].log.end == -1
-    later = msgspec.structs.replace(view, epoch=view.epoch + 1)
+    later = msgspec.structs.replace(view, number=view.number + 1)
     cluster[2].on_message(NodeId(3), NewView(NodeId(3), later, 0, 0))
-    assert cluster[2].entered.epoch == view.epoch
+    assert cluster[2].entered_view.number == view.number
 
 
-def test_commands_wait_in_a_queue_with_an_end() -> None:
-    cluster = world(limits=Limits(proposals=20))
+def test_proposal_queue_is_bounded() -> None:
+    cluster = start_cluster(limits=Limits(proposals=20))
     for _ in range(8):
         cluster[1].on_propose(Batch(b"\x01\x01\x01", 3))
-    out = cluster[1].take_output()
-    assert [one.reason for one in out.returned] == ["overloaded", "overloaded"]
+    output = cluster[1].take_output()
+    assert [batch.reason for batch in output.returned] == ["overloaded", "overloaded"]
 
 
-def test_a_far_laggard_fetches_before_it_is_sent_updates() -> None:
-    assert JOIN_SLOTS < 10_000, "what is kept behind a snapshot must do for the last stretch"
+def test_join_lag_limit_fits_in_retained_log() -> None:
+    assert JOIN_LAG_SLOTS_MAX < 10_000, "the log retained after a snapshot must cover a joining node's lag"
 
 
-def test_status_tells_the_view_and_how_far_the_backups_are() -> None:
-    cluster = world()
+def test_status_reports_view_and_backup_progress() -> None:
+    cluster = start_cluster()
     cluster.propose(1)
     cluster.settle()
     status = cluster[1].status()
-    assert (status["role"], status["part"]) == ("leader", "primary")
+    assert (status["role"], status["view_role"]) == ("leader", "primary")
     assert status["view"]["primary"] == 1
-    assert status["view"]["queue"] == [2, 3]
+    assert status["view"]["backups"] == [2, 3]
     assert status["peers"]["2"]["acked"] == 0
-    assert status["peers"]["2"]["part"] == "backup"
+    assert status["peers"]["2"]["view_role"] == "backup"
     msgspec.json.encode(status)
     cluster.kill(1)
     assert cluster[3].leader in (NO_NODE, 2)
 
 
-def test_views_that_come_and_go_for_days_are_summed_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.consensus.primary_backup.view_service.VIEWS_KEPT_MAX", 4)
-    cluster = world()
+def test_view_log_is_snapshotted_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.consensus.primary_backup.view_service.VIEW_SNAPSHOT_INTERVAL", 4)
+    cluster = start_cluster()
     for _ in range(4):
         cluster.kill(3)
         cluster.run_until(lambda: cluster[1].view.members == (1, 2))
         cluster.start(NodeId(3))
-        cluster.run_until(cluster.is_level)
-    durable = cluster.machines[NodeId(2)].durable
-    assert len([record for record in durable if isinstance(record, ViewKept)]) >= 2
-    epoch = cluster[2].round
+        cluster.run_until(cluster.is_converged)
+    durable = cluster.hosts[NodeId(2)].durable
+    assert len([record for record in durable if isinstance(record, ViewSnapshotRecord)]) >= 2
+    view_number = cluster[2].round
     cluster.kill(2)
     cluster.start(NodeId(2))
-    assert cluster[2].round >= epoch
-    cluster.run_until(cluster.is_level)
+    assert cluster[2].round >= view_number
+    cluster.run_until(cluster.is_converged)
 
 
-def test_who_joins_has_also_what_the_primary_before_may_have_committed() -> None:
-    """1. Node 1 commits with nodes 2 and 3, and dies. 2. Node 2 has it, and does not know that it is committed. 3. It
-    may not take node 4 into its view before node 4 has it: node 4 could be the next primary."""
-    cluster = world(5)
+def test_joining_node_needs_inherited_slots() -> None:
+    """A new primary must not admit a node that lacks slots which the old primary may have committed.
+
+    Node 1 commits with nodes 2 and 3 and crashes before announcing the commit. Node 4 could become the next primary, so
+    it needs those slots before it joins.
+    """
+    cluster = start_cluster(5)
     cluster.kill(5)
     cluster.kill(4)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2, 3))
@@ -646,23 +655,23 @@ def test_who_joins_has_also_what_the_primary_before_may_have_committed() -> None
     while cluster[1].adu < 1:
         cluster.deliver(0)
         for node in cluster.running:
-            cluster.write(node)
-    cluster.under_way.clear()
+            cluster.complete_write(node)
+    cluster.in_flight.clear()
     assert cluster[2].adu == -1
     cluster.kill(1)
     cluster.isolate(3)
     cluster.start(NodeId(4))
     cluster.start(NodeId(5))
-    cluster.run_until(lambda: cluster[2].takes_commands)
+    cluster.run_until(lambda: cluster[2].accepts_proposals)
     primary = cluster[2].primary
     assert primary is not None
     primary.joining.add(NodeId(4))
     primary.followers[NodeId(4)].acked = cluster[2].adu
     if cluster[2].adu < 1:
-        assert 4 not in cluster[2].asking.wanted_members(primary)
+        assert 4 not in cluster[2].view_changer.desired_members(primary)
     primary.joining.clear()
     primary.followers[NodeId(4)].acked = -1
     cluster.heal()
     cluster.start(NodeId(1))
-    cluster.run_until(cluster.is_level)
-    assert cluster.answered == 2
+    cluster.run_until(cluster.is_converged)
+    assert cluster.acknowledged == 2

@@ -1,4 +1,4 @@
-"""Primary-backup under random delivery, crashes and restarts: one line of commands, and no answered one is lost."""
+"""Property tests for agreement and durability of primary-backup under random delivery, crashes and restarts."""
 
 import random
 
@@ -6,103 +6,103 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.consensus.primary_backup.mini_cluster import World  # type: ignore[import-not-found]
+from tests.consensus.primary_backup.mini_cluster import MiniCluster  # type: ignore[import-not-found]
 
 
-def storm(world: World, rng: random.Random, steps: int) -> None:
-    """Anything that may happen, in any order; mostly what keeps a cluster going, or nothing would be at stake."""
+def run_random_steps(cluster: MiniCluster, rng: random.Random, steps: int) -> None:
+    """Run random events and faults, weighted so that the cluster still makes progress."""
     for _ in range(steps):
-        chance = rng.random()
-        node = rng.choice(world.ids)
-        if chance < 0.62:
-            if world.under_way:
-                index = 0 if rng.random() < 0.85 else rng.randrange(len(world.under_way))
-                world.deliver(index, keep=rng.random() < 0.03)
-        elif chance < 0.63:
-            if world.under_way:
-                world.under_way.pop(rng.randrange(len(world.under_way)))
-        elif chance < 0.83:
-            world.write(node)
-        elif chance < 0.90:
-            world.tick(node, rng.choice((5, 20, 60)))
-        elif chance < 0.99:
-            if node in world.running and world[node].takes_commands:
-                world.propose(node, rng.randrange(1, 4))
-        elif chance < 0.993:
-            if node in world.running:
-                kill_quietly(world, node)
-        elif chance < 0.998:
-            if node not in world.running:
-                start_quietly(world, node)
-        elif world.cut:
-            world.heal()
+        roll = rng.random()
+        node = rng.choice(cluster.ids)
+        if roll < 0.62:
+            if cluster.in_flight:
+                index = 0 if rng.random() < 0.85 else rng.randrange(len(cluster.in_flight))
+                cluster.deliver(index, keep=rng.random() < 0.03)
+        elif roll < 0.63:
+            if cluster.in_flight:
+                cluster.in_flight.pop(rng.randrange(len(cluster.in_flight)))
+        elif roll < 0.83:
+            cluster.complete_write(node)
+        elif roll < 0.90:
+            cluster.tick(node, rng.choice((5, 20, 60)))
+        elif roll < 0.99:
+            if node in cluster.running and cluster[node].accepts_proposals:
+                cluster.propose(node, rng.randrange(1, 4))
+        elif roll < 0.993:
+            if node in cluster.running:
+                crash_undetected(cluster, node)
+        elif roll < 0.998:
+            if node not in cluster.running:
+                start_without_settling(cluster, node)
+        elif cluster.blocked_links:
+            cluster.heal()
         else:
-            world.isolate(node)
+            cluster.isolate(node)
 
 
-def kill_quietly(world: World, node: int) -> None:
-    """A crash of which the others hear sometime."""
-    machine = world.machines[world.ids[node - 1]]
-    machine.engine = None
-    machine.writes.clear()
-    machine.held.clear()
-    world.under_way = [item for item in world.under_way if item[1] != node]
+def crash_undetected(cluster: MiniCluster, node: int) -> None:
+    """Crash a node without reporting a link change to its peers."""
+    host = cluster.hosts[cluster.ids[node - 1]]
+    host.engine = None
+    host.pending_writes.clear()
+    host.delayed_sends.clear()
+    cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope[1] != node]
 
 
-def start_quietly(world: World, node: int) -> None:
-    """A start without waiting for anything."""
-    settle, world.settle = world.settle, lambda: None  # type: ignore[method-assign]
-    world.start(world.ids[node - 1])
-    world.settle = settle  # type: ignore[method-assign]
+def start_without_settling(cluster: MiniCluster, node: int) -> None:
+    """Start a node without delivering messages or completing writes."""
+    settle, cluster.settle = cluster.settle, lambda: None  # type: ignore[method-assign]
+    cluster.start(cluster.ids[node - 1])
+    cluster.settle = settle  # type: ignore[method-assign]
 
 
-def finish(world: World) -> None:
-    """All faults end: everybody must be level, and the answered commands in everybody's line."""
-    for node in world.ids:
-        if node not in world.running:
-            start_quietly(world, node)
-    world.heal()
-    world.run_until(world.is_level)
-    assert len(world.line) >= world.answered
-    primary = world.primary
+def heal_and_verify(cluster: MiniCluster) -> None:
+    """End all faults, then check that the cluster converges, retains acknowledged commands and can commit."""
+    for node in cluster.ids:
+        if node not in cluster.running:
+            start_without_settling(cluster, node)
+    cluster.heal()
+    cluster.run_until(cluster.is_converged)
+    assert len(cluster.committed) >= cluster.acknowledged
+    primary = cluster.primary
     assert primary is not None
-    before = primary.adu
-    world.propose(primary.node, 2)
-    world.run_until(lambda: world.is_level() and world[1].adu >= before + 2)
+    adu_before = primary.adu
+    cluster.propose(primary.node, 2)
+    cluster.run_until(lambda: cluster.is_converged() and cluster[1].adu >= adu_before + 2)
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 4, 5], ids=lambda nodes: f"{nodes} nodes")
 @settings(max_examples=25)
 @given(seed=st.integers(0, 2**32))
-def test_one_line_and_nothing_answered_is_lost(nodes: int, seed: int) -> None:
-    world = World(nodes, seed)
+def test_agreement_and_durability_under_random_faults(nodes: int, seed: int) -> None:
+    cluster = MiniCluster(nodes, seed)
     rng = random.Random(seed)
-    storm(world, rng, 900)
-    finish(world)
+    run_random_steps(cluster, rng, 900)
+    heal_and_verify(cluster)
 
 
 @pytest.mark.parametrize("nodes", [3, 5], ids=lambda nodes: f"{nodes} nodes")
 @settings(max_examples=8)
 @given(seed=st.integers(0, 2**32))
-def test_rot_on_one_disk_never_makes_a_second_line(nodes: int, seed: int) -> None:
-    """It may stop the cluster, where nobody else has what has rotted; it must not make anybody forget or invent."""
-    world = World(nodes, seed)
+def test_corruption_on_one_disk_preserves_agreement(nodes: int, seed: int) -> None:
+    """Corruption may make the cluster unavailable, but must never lose or change a committed command."""
+    cluster = MiniCluster(nodes, seed)
     rng = random.Random(seed)
-    victim = rng.choice(world.ids)
+    victim = rng.choice(cluster.ids)
     for _ in range(4):
-        storm(world, rng, 400)
-        machine = world.machines[victim]
-        if victim in world.running:
-            kill_quietly(world, victim)
-        if machine.durable:
-            machine.rotten.add(rng.randrange(len(machine.durable)))
-        start_quietly(world, victim)
-    for node in world.ids:
-        if node not in world.running:
-            start_quietly(world, node)
-    world.heal()
-    world.run(5000)
-    if world.primary is not None:
-        world.propose(world.primary.node, 2)
-        world.run(2000)
-        assert len(world.line) >= world.answered
+        run_random_steps(cluster, rng, 400)
+        host = cluster.hosts[victim]
+        if victim in cluster.running:
+            crash_undetected(cluster, victim)
+        if host.durable:
+            host.corrupt_indexes.add(rng.randrange(len(host.durable)))
+        start_without_settling(cluster, victim)
+    for node in cluster.ids:
+        if node not in cluster.running:
+            start_without_settling(cluster, node)
+    cluster.heal()
+    cluster.run(5000)
+    if cluster.primary is not None:
+        cluster.propose(cluster.primary.node, 2)
+        cluster.run(2000)
+        assert len(cluster.committed) >= cluster.acknowledged

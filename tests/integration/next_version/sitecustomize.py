@@ -1,5 +1,5 @@
-"""Each Python program that finds this folder in PYTHONPATH pretends to be the next version."""
+"""Startup hook that emulates the next release in any process with this directory on `PYTHONPATH`."""
 
-from paxos_twisted_lab.next_version import pretend
+from paxos_twisted_lab.next_version import emulate_future_version
 
-pretend()
+emulate_future_version()

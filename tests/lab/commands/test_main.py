@@ -1,4 +1,4 @@
-"""Which nodes the words on the command line mean."""
+"""Tests for node and directory selection in `paxoscluster`."""
 
 import subprocess
 from pathlib import Path
@@ -9,14 +9,14 @@ import click
 import pytest
 
 from paxos_twisted.config.config import make_config
-from paxos_twisted.config.discovery import nearby_config
-from paxos_twisted_lab.commands.main import _meant, _place, kill, up
+from paxos_twisted.config.discovery import discover_config
+from paxos_twisted_lab.commands.main import _choose_directory, _resolve_nodes, kill, up
 from paxos_twisted_lab.local.cluster import ClusterError, LocalCluster
 from paxos_twisted_lab.local.processes import identify
-from paxos_twisted_lab.local.state_file import remembering
+from paxos_twisted_lab.local.state_file import update_state
 
 
-def cluster(engine: str) -> Any:
+def make_fake_cluster(engine: str) -> Any:
     return SimpleNamespace(
         members=(1, 2, 3),
         config=SimpleNamespace(shared=SimpleNamespace(engine=engine)),
@@ -25,34 +25,34 @@ def cluster(engine: str) -> Any:
     )
 
 
-def test_ids_the_leader_and_all() -> None:
-    assert _meant(cluster("multipaxos"), ("3", "leader")) == [3, 2]
-    assert _meant(cluster("epaxos"), ("3", "all")) == [3, 1, 2]
+def test_node_selectors_are_resolved() -> None:
+    assert _resolve_nodes(make_fake_cluster("multipaxos"), ("3", "leader")) == [3, 2]
+    assert _resolve_nodes(make_fake_cluster("epaxos"), ("3", "all")) == [3, 1, 2]
 
 
-def test_where_nobody_leads_there_is_no_leader_to_wait_for() -> None:
-    with pytest.raises(click.UsageError, match="With engine epaxos nobody leads; name a node: 1, 2, 3"):
-        _meant(cluster("epaxos"), ("leader",))
+def test_leader_selector_is_rejected_for_leaderless_engine() -> None:
+    with pytest.raises(click.UsageError, match="Engine epaxos has no leader; specify a node: 1, 2, 3"):
+        _resolve_nodes(make_fake_cluster("epaxos"), ("leader",))
 
 
-def test_a_folder_without_a_cluster_is_said_to_be_that(tmp_path: Path) -> None:
-    with pytest.raises(ClusterError, match=f"there is no cluster in {tmp_path}; start one: paxoscluster up"):
+def test_missing_cluster_error_suggests_up(tmp_path: Path) -> None:
+    with pytest.raises(ClusterError, match=f"no cluster found in {tmp_path}; run `paxoscluster up`"):
         LocalCluster(tmp_path)
 
 
 @pytest.fixture
-def two(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The folder of somebody who has tried the bank, and then the store."""
+def two_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Change to a directory that contains configurations for a bank cluster and a key-value cluster."""
     monkeypatch.delenv("PAXOS_CLUSTER_DIR", raising=False)
     monkeypatch.chdir(tmp_path)
-    for folder, application in ("local", "bank"), ("kv", "kv"):
-        Path("clusters", folder).mkdir(parents=True)
-        Path("clusters", folder, "cluster.yml").write_text(make_config(application=application))
+    for directory, application in ("local", "bank"), ("kv", "kv"):
+        Path("clusters", directory).mkdir(parents=True)
+        Path("clusters", directory, "cluster.yml").write_text(make_config(application=application))
 
 
-@pytest.mark.usefixtures("two")
+@pytest.mark.usefixtures("two_clusters")
 @pytest.mark.parametrize(
-    ("words", "folder"),
+    ("args", "directory"),
     [
         ("", "local"),
         ("--engine multipaxos", "local"),
@@ -62,28 +62,28 @@ def two(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ("-f 2 --dir clusters/kv", "kv"),
     ],
 )
-def test_another_cluster_gets_another_folder(words: str, folder: str) -> None:
-    with up.make_context("up", words.split()) as context:
-        assert _place(context.params["directory"], context.params) == Path("clusters", folder)
+def test_different_options_select_different_directory(args: str, directory: str) -> None:
+    with up.make_context("up", args.split()) as context:
+        assert _choose_directory(context.params["directory"], context.params) == Path("clusters", directory)
 
 
-@pytest.mark.usefixtures("two")
-def test_all_programs_mean_the_cluster_that_runs_also_from_below(
+@pytest.mark.usefixtures("two_clusters")
+def test_running_cluster_is_discovered_from_subdirectory(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path("notes").mkdir()
     monkeypatch.chdir("notes")
-    store = Path("../clusters/kv")
-    waiting = ["sh", "-c", "echo; read line", "paxoscluster"]
-    with subprocess.Popen(waiting, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as runner:
-        assert runner.stdout is not None
-        runner.stdout.readline()
-        with remembering(store) as memory:
-            memory.runner = identify(runner.pid)
-        assert kill.make_context("kill", ["leader"]).params["directory"] == store
-        assert nearby_config() == nearby_config("kv") == store / "cluster.yml"
+    kv_dir = Path("../clusters/kv")
+    command = ["sh", "-c", "echo; read line", "paxoscluster"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as supervisor:
+        assert supervisor.stdout is not None
+        supervisor.stdout.readline()
+        with update_state(kv_dir) as state:
+            state.supervisor = identify(supervisor.pid)
+        assert kill.make_context("kill", ["leader"]).params["directory"] == kv_dir
+        assert discover_config() == discover_config("kv") == kv_dir / "cluster.yml"
         assert capsys.readouterr().err == ""
     kill.make_context("kill", ["leader"])
-    assert f"local; to select the other cluster, pass --dir {store}" in capsys.readouterr().err
-    nearby_config("kv")
-    assert f"type: paxoscluster up --dir {store}" in capsys.readouterr().err
+    assert f"local; to select the other cluster, pass --dir {kv_dir}" in capsys.readouterr().err
+    discover_config("kv")
+    assert f"run: paxoscluster up --dir {kv_dir}" in capsys.readouterr().err

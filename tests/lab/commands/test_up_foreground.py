@@ -1,4 +1,4 @@
-"""`paxoscluster up` on a terminal: a live table, orders from elsewhere, an end that leaves nothing behind."""
+"""Tests for `paxoscluster` running in the foreground on a terminal."""
 
 import os
 import threading
@@ -9,42 +9,42 @@ from signal import SIGINT, SIGKILL, SIGTERM, Signals
 import pexpect
 import pytest
 
-from paxos_twisted_lab.local.cluster import GONE, LocalCluster
+from paxos_twisted_lab.local.cluster import EXITED, LocalCluster
 from paxos_twisted_lab.local.processes import Process
-from tests.cluster_tools import succeed
-from tests.relaxed_timeouts import program
+from tests.cluster_tools import check_output
+from tests.relaxed_timeouts import program_argv
 
 pytestmark = pytest.mark.integration
 
-WAIT_S = 60.0
+TIMEOUT_S = 60.0
 
 
 class Terminal:
-    """The program on a pseudo-terminal. What it prints is read all the time, or it would have to wait."""
+    """`paxoscluster up` on a pseudo-terminal, with a thread that drains its output so that it never blocks."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        python, *words = *program("paxoscluster"), "up", "--dir", str(folder)
-        self.child = pexpect.spawn(python, words, dimensions=(40, 100), encoding="utf-8", timeout=WAIT_S)
-        self.child.expect("leads")
-        self.rest = ""
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        python, *args = *program_argv("paxoscluster"), "up", "--dir", str(directory)
+        self.child = pexpect.spawn(python, args, dimensions=(40, 100), encoding="utf-8", timeout=TIMEOUT_S)
+        self.child.expect("leader: node")
+        self.output = ""
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
-        self.cluster = LocalCluster(folder, dies_with_us=False)
+        self.cluster = LocalCluster(directory, die_with_parent=False)
 
     def _read(self) -> None:
-        self.child.expect(pexpect.EOF, timeout=4 * WAIT_S)
-        self.rest = str(self.child.before)
+        self.child.expect(pexpect.EOF, timeout=4 * TIMEOUT_S)
+        self.output = str(self.child.before)
 
     def processes(self) -> list[Process]:
-        """Of all nodes."""
-        found = [self.cluster.process(node) for node in self.cluster.members]
-        return [process for process in found if process is not None]
+        """Return the process of each node."""
+        processes = [self.cluster.process(node) for node in self.cluster.members]
+        return [process for process in processes if process is not None]
 
-    def end(self, number: Signals) -> int | None:
-        """Send a signal and wait. Returns the exit code; None: it was killed."""
-        self.child.kill(number)
-        self._reader.join(4 * WAIT_S)
+    def end(self, signum: Signals) -> int | None:
+        """Send a signal and wait for the exit. Return the exit code, or None if the signal killed the process."""
+        self.child.kill(signum)
+        self._reader.join(4 * TIMEOUT_S)
         self.child.close()
         code: int | None = self.child.exitstatus
         return code
@@ -52,42 +52,42 @@ class Terminal:
 
 @pytest.fixture
 def terminal(tmp_path: Path) -> Iterator[Terminal]:
-    """A running cluster in the foreground."""
-    made = Terminal(tmp_path / "cluster")
-    yield made
-    made.end(SIGKILL)
+    """Yield a cluster that is running in the foreground."""
+    session = Terminal(tmp_path / "cluster")
+    yield session
+    session.end(SIGKILL)
 
 
-@pytest.mark.parametrize("number", [SIGINT, SIGTERM])
-def test_it_stops_all_nodes_in_order(terminal: Terminal, number: Signals) -> None:
+@pytest.mark.parametrize("signum", [SIGINT, SIGTERM])
+def test_signal_stops_all_nodes_gracefully(terminal: Terminal, signum: Signals) -> None:
     processes = terminal.processes()
     assert len(processes) == 3
-    assert terminal.end(number) == 0
-    assert "all nodes have stopped" in terminal.rest
-    assert [process.state for process in processes] == [GONE] * 3
+    assert terminal.end(signum) == 0
+    assert "all nodes have stopped" in terminal.output
+    assert [process.state for process in processes] == [EXITED] * 3
 
 
-def test_its_nodes_end_even_when_it_is_killed_itself(terminal: Terminal) -> None:
+def test_nodes_exit_when_supervisor_is_killed(terminal: Terminal) -> None:
     processes = terminal.processes()
     terminal.end(SIGKILL)
-    assert all(process.wait(WAIT_S) for process in processes)
+    assert all(process.wait(TIMEOUT_S) for process in processes)
 
 
-def test_nodes_that_another_command_restarts_are_its_children_too(terminal: Terminal) -> None:
+def test_restarted_nodes_exit_with_supervisor(terminal: Terminal) -> None:
     before = terminal.processes()
-    succeed("paxoscluster", "kill", 1, "--dir", terminal.folder)
-    assert "node 1 runs again" in succeed("paxoscluster", "restart", 1, "--dir", terminal.folder)
+    check_output("paxoscluster", "kill", 1, "--dir", terminal.directory)
+    assert "node 1 restarted" in check_output("paxoscluster", "restart", 1, "--dir", terminal.directory)
     after = terminal.processes()
     assert after[0] != before[0]
     terminal.end(SIGKILL)
-    assert all(process.wait(WAIT_S) for process in after)
+    assert all(process.wait(TIMEOUT_S) for process in after)
 
 
-def test_a_soak_that_is_interrupted_says_how_far_it_came(tmp_path: Path) -> None:
-    python, *words = *program("paxoscluster"), "soak", "--rounds", "500", "--seed", "1", "--kind", "kill follower"
+def test_interrupted_soak_reports_progress(tmp_path: Path) -> None:
+    python, *args = *program_argv("paxoscluster"), "soak", "--rounds", "500", "--seed", "1", "--fault", "kill-follower"
     env = os.environ | {"TMPDIR": str(tmp_path)}
-    child = pexpect.spawn(python, words, dimensions=(40, 100), encoding="utf-8", timeout=WAIT_S, env=env)
-    child.expect(r"[1-9]\d*/500 faults")  # not every number is drawn
+    child = pexpect.spawn(python, args, dimensions=(40, 100), encoding="utf-8", timeout=TIMEOUT_S, env=env)
+    child.expect(r"[1-9]\d*/500 faults")  # The progress display may skip some counts.
     child.sendintr()
     child.expect(r"interrupted after [1-9]\d* faults?")
     child.expect(pexpect.EOF)

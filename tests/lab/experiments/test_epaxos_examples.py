@@ -1,4 +1,4 @@
-"""`paxoscluster course` plays what the EPaxos course text describes, and the messages are those of the text."""
+"""Tests that `paxoscluster epaxos-examples` produces the messages described in the EPaxos assignment."""
 
 import json
 import re
@@ -13,45 +13,49 @@ pytestmark = pytest.mark.simulation
 
 
 @pytest.fixture(scope="module")
-def scene() -> dict[str, Any]:
-    done = CliRunner().invoke(cli, ["course", "--world", "simulated", "--seed", "1", "--output", "json"])
-    (scene,) = json.loads(done.stdout)["scenarios"]
-    assert isinstance(scene, dict)
-    return scene
+def scenario() -> dict[str, Any]:
+    result = CliRunner().invoke(cli, ["epaxos-examples", "--backend", "simulated", "--seed", "1", "--output", "json"])
+    (scenario,) = json.loads(result.stdout)["scenarios"]
+    assert isinstance(scenario, dict)
+    return scenario
 
 
-def checks(scene: dict[str, Any]) -> dict[str, str]:
-    """What was looked at, and the first word of what was seen."""
-    assert {check["verdict"] for check in scene["checks"]} == {"ok"}, scene["checks"]
-    return {check["name"]: check["text"].partition(" ")[0] for check in scene["checks"]}
+def summarize_checks(scenario: dict[str, Any]) -> dict[str, str]:
+    """Assert that all checks passed, and return the first word of each check's text by name."""
+    assert {check["verdict"] for check in scenario["checks"]} == {"ok"}, scenario["checks"]
+    return {check["name"]: check["text"].partition(" ")[0] for check in scenario["checks"]}
 
 
-def sent(scene: dict[str, Any], situation: int, sender: int, kind: str) -> list[tuple[set[int], str]]:
-    """Receivers and dependencies of the messages of one kind from one replica."""
+def find_messages(scenario: dict[str, Any], example: int, sender: int, kind: str) -> list[tuple[set[int], str]]:
+    """Return `(receivers, dependencies)` for each message of one type that a replica sent in an example."""
     return [
-        (set(message["receivers"]), re.search(r"after (.*?), seq", message["text"])[1])  # type: ignore[index]
-        for message in scene["events"]
-        if (message["situation"], message["sender"]) == (situation, sender) and message["text"].startswith(f"{kind}:")
+        (set(message["receivers"]), re.search(r"deps \[(.*?)\], seq", message["text"])[1])  # type: ignore[index]
+        for message in scenario["events"]
+        if (message["example"], message["sender"]) == (example, sender) and message["text"].startswith(f"{kind}:")
     ]
 
 
-def test_two_conflicting_writes_on_the_fast_path(scene: dict[str, Any]) -> None:
-    assert checks(scene)["1 put a zero at replica 0"] == checks(scene)["1 put a three at replica 3"] == "fast"
-    assert sent(scene, 1, 0, "PreAccept") == [({1, 2}, "nothing")]
-    assert sent(scene, 1, 3, "PreAccept") == [({0, 4}, "0.0")], "log entries count from 0"
-    for owner in (0, 3):
-        receivers = set().union(*(to for to, _ in sent(scene, 1, owner, "Commit")))
-        assert receivers == {0, 1, 2, 3, 4} - {owner}, "commits go to all others"
-    assert not sent(scene, 1, 3, "Accept")
+def test_sequential_conflicting_writes_take_fast_path(scenario: dict[str, Any]) -> None:
+    assert (
+        summarize_checks(scenario)["1 put a zero at replica 0"]
+        == summarize_checks(scenario)["1 put a three at replica 3"]
+        == "fast"
+    )
+    assert find_messages(scenario, 1, 0, "PreAccept") == [({1, 2}, "")]
+    assert find_messages(scenario, 1, 3, "PreAccept") == [({0, 4}, "0.0")], "instances are numbered from 0"
+    for command_leader in (0, 3):
+        receivers = set().union(*(targets for targets, _ in find_messages(scenario, 1, command_leader, "Commit")))
+        assert receivers == {0, 1, 2, 3, 4} - {command_leader}, "commits go to all others"
+    assert not find_messages(scenario, 1, 3, "Accept")
 
 
-def test_the_same_with_paused_commits_on_the_slow_path(scene: dict[str, Any]) -> None:
-    assert checks(scene)["2 put a zero again at replica 0"] == "fast"
-    assert checks(scene)["2 put a three again at replica 3"] == "slow"
-    assert sent(scene, 2, 3, "PreAccept") == [({0, 4}, "0.0, 3.0")], "it knows nothing of the write at 0"
-    assert sent(scene, 2, 3, "Accept") == [({0, 4}, "0.1, 3.0")], "replica 0 told it"
+def test_delayed_commit_forces_slow_path(scenario: dict[str, Any]) -> None:
+    assert summarize_checks(scenario)["2 put a zero again at replica 0"] == "fast"
+    assert summarize_checks(scenario)["2 put a three again at replica 3"] == "slow"
+    assert find_messages(scenario, 2, 3, "PreAccept") == [({0, 4}, "0.0, 3.0")], "replica 3 has not seen instance 0.1"
+    assert find_messages(scenario, 2, 3, "Accept") == [({0, 4}, "0.1, 3.0")], "replica 0 reported the dependency"
 
 
-def test_a_read_waits_for_the_write_whose_commit_is_paused(scene: dict[str, Any]) -> None:
-    assert checks(scene)["the read waits, and sees the write"] == "answered"
-    assert [to for to, _ in sent(scene, 3, 2, "PreAccept")] == [{3, 4}]
+def test_read_waits_for_delayed_commit(scenario: dict[str, Any]) -> None:
+    assert summarize_checks(scenario)["the read waits for the write and returns its value"] == "completed"
+    assert [targets for targets, _ in find_messages(scenario, 3, 2, "PreAccept")] == [{3, 4}]

@@ -1,4 +1,4 @@
-"""Ports for nodes on this machine: whoever asks, nobody gets another's."""
+"""Tests for port allocation across processes."""
 
 import socket
 import subprocess
@@ -8,65 +8,67 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted_lab.local import ports
-from paxos_twisted_lab.local.ports import are_free, free_ports
+from paxos_twisted_lab.local.ports import allocate_ports, are_free
 
-pytestmark = pytest.mark.integration  # clusters of other tests must not start meanwhile
+pytestmark = pytest.mark.integration  # Other tests must not start clusters at the same time.
 
-ASK_OFTEN = "from paxos_twisted_lab.local.ports import free_ports\nfor _ in range(100): print(*free_ports(6))"
+ALLOCATE_SCRIPT = (
+    "from paxos_twisted_lab.local.ports import allocate_ports\nfor _ in range(100): print(*allocate_ports(6))"
+)
 
 
 @pytest.fixture
-def last_given(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The file that says it, for this test alone."""
+def cursor_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Redirect the allocator to a private cursor file, and return its path."""
     path = tmp_path / "port"
-    monkeypatch.setattr(ports, "LAST_GIVEN", path)
+    monkeypatch.setattr(ports, "CURSOR_FILE", path)
     return path
 
 
-def test_a_port_is_given_once_though_nobody_listens_on_it_yet() -> None:
-    """Two clusters may start at the same time, or one while a node of another is down."""
-    programs = [subprocess.Popen([sys.executable, "-c", ASK_OFTEN], stdout=subprocess.PIPE, text=True) for _ in "1234"]
-    given = [port for program in programs for port in program.communicate(timeout=60)[0].split()]
-    assert len(given) == 4 * 100 * 6
-    assert len(set(given)) == len(given)
+def test_concurrent_processes_receive_distinct_ports() -> None:
+    """Ports must be distinct even though nothing is listening on them yet."""
+    processes = [
+        subprocess.Popen([sys.executable, "-c", ALLOCATE_SCRIPT], stdout=subprocess.PIPE, text=True) for _ in "1234"
+    ]
+    allocated = [port for process in processes for port in process.communicate(timeout=60)[0].split()]
+    assert len(allocated) == 4 * 100 * 6
+    assert len(set(allocated)) == len(allocated)
 
 
-@pytest.mark.parametrize("last", ["", "abc", "00000", "09999", "32767", "99999"])
-def test_ports_are_free_whatever_the_file_says(last: str, last_given: Path) -> None:
-    last_given.write_text(last)
-    first, second = free_ports(3), free_ports(3)
+@pytest.mark.parametrize("contents", ["", "abc", "00000", "09999", "32767", "99999"])
+def test_allocation_tolerates_any_cursor_file_contents(contents: str, cursor_file: Path) -> None:
+    cursor_file.write_text(contents)
+    first, second = allocate_ports(3), allocate_ports(3)
     assert are_free(first + second)
     assert len({*first, *second}) == 6
 
 
-def test_a_port_with_a_listener_is_passed_over(last_given: Path) -> None:
-    (port,) = free_ports(1)
+def test_port_in_use_is_skipped(cursor_file: Path) -> None:
+    (port,) = allocate_ports(1)
     with socket.create_server(("127.0.0.1", port)):
-        last_given.write_text(f"{port - 1:05}")
-        assert port not in free_ports(1)
-    last_given.write_text(f"{port - 1:05}")
-    assert free_ports(1) == [port]
+        cursor_file.write_text(f"{port - 1:05}")
+        assert port not in allocate_ports(1)
+    cursor_file.write_text(f"{port - 1:05}")
+    assert allocate_ports(1) == [port]
 
 
-@pytest.mark.parametrize(
-    "trouble", ["others may write there", "it cannot be made", "its file leads elsewhere", "no home"]
-)
-def test_ports_are_given_whatever_others_do_to_the_users_folder(
-    trouble: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("problem", ["world-writable", "not a directory", "symlinked cursor", "no home"])
+def test_allocation_tolerates_unsafe_state_directory(
+    problem: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    folder = tmp_path / "paxos-twisted"
-    elsewhere = tmp_path / "elsewhere"
-    elsewhere.write_text("theirs")
-    if trouble == "no home":
-        monkeypatch.setenv("XDG_STATE_HOME", "~nobody-of-this-name")
-    elif trouble == "it cannot be made":
-        folder.write_text("")
+    directory = tmp_path / "paxos-twisted"
+    symlink_target = tmp_path / "elsewhere"
+    symlink_target.write_text("untouched")
+    if problem == "no home":
+        monkeypatch.setenv("XDG_STATE_HOME", "~no-such-user")
+    elif problem == "not a directory":
+        directory.write_text("")
     else:
-        folder.mkdir(mode=0o700)
-        if trouble == "others may write there":
-            folder.chmod(0o777)
+        directory.mkdir(mode=0o700)
+        if problem == "world-writable":
+            directory.chmod(0o777)
         else:
-            (folder / ports.LAST_GIVEN).symlink_to(elsewhere)
-    assert are_free(free_ports(2))
-    assert elsewhere.read_text() == "theirs"
+            (directory / ports.CURSOR_FILE).symlink_to(symlink_target)
+    assert are_free(allocate_ports(2))
+    assert symlink_target.read_text() == "untouched"

@@ -1,4 +1,4 @@
-"""Processes: ours are known by id and start time, and nobody else is ever signalled."""
+"""Tests for process tracking, PID reuse and the cluster state file."""
 
 import os
 import subprocess
@@ -11,63 +11,63 @@ from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM
 import msgspec
 import pytest
 
-from paxos_twisted_lab.local.processes import FROZEN, GONE, RUNNING, Process, identify, spawn
-from paxos_twisted_lab.local.state_file import Memory, recall, remembering
+from paxos_twisted_lab.local.processes import EXITED, PAUSED, RUNNING, Process, identify, spawn
+from paxos_twisted_lab.local.state_file import ClusterState, read_state, update_state
 
 pytestmark = pytest.mark.integration
 
-WAIT_S = 30.0
+TIMEOUT_S = 30.0
 
 
 @pytest.fixture
 def child() -> "Iterator[subprocess.Popen[bytes]]":
-    """A process that waits until its stdin ends."""
-    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE, stderr=subprocess.DEVNULL) as made:
-        yield made
-        made.kill()
+    """Yield a process that blocks on stdin."""
+    with subprocess.Popen(
+        [sys.executable, "-c", "input()"], stdin=subprocess.PIPE, stderr=subprocess.DEVNULL
+    ) as process:
+        yield process
+        process.kill()
 
 
-def test_a_process_is_running_then_frozen_then_running_then_gone(child: "subprocess.Popen[bytes]") -> None:
+def test_state_follows_stop_continue_and_kill_signals(child: "subprocess.Popen[bytes]") -> None:
     process = identify(child.pid)
     assert process is not None
     assert process.state == RUNNING
     assert process.send(SIGSTOP)
     os.waitid(os.P_PID, child.pid, os.WSTOPPED | os.WNOWAIT)
-    assert process.state == FROZEN
+    assert process.state == PAUSED
     assert process.send(SIGCONT)
     os.waitid(os.P_PID, child.pid, os.WCONTINUED | os.WNOWAIT)
     assert process.state == RUNNING
     assert process.send(SIGKILL)
-    assert process.wait(WAIT_S)
-    assert process.state == GONE
+    assert process.wait(TIMEOUT_S)
+    assert process.state == EXITED
 
 
-def test_one_that_died_and_was_not_waited_for_is_gone(child: "subprocess.Popen[bytes]") -> None:
+def test_zombie_counts_as_exited(child: "subprocess.Popen[bytes]") -> None:
     process = identify(child.pid)
     assert process is not None
     process.send(SIGKILL)
     os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
-    assert process.state == GONE
+    assert process.state == EXITED
     assert not process.send(SIGTERM)
 
 
 @pytest.mark.parametrize(
     "change",
     [
-        pytest.param({"started": 1}, id="the number belongs to a process that started later"),
-        pytest.param({"boot": "another"}, id="the machine was rebooted"),
+        pytest.param({"started": 1}, id="different start time"),
+        pytest.param({"boot": "another"}, id="different boot ID"),
     ],
 )
-def test_a_process_with_the_same_number_is_another_one(
-    child: "subprocess.Popen[bytes]", change: dict[str, int | str]
-) -> None:
-    now = identify(child.pid)
-    assert now is not None
-    before = msgspec.structs.replace(now, **change)
-    assert before.state == GONE
-    assert not before.send(SIGKILL)
-    assert before.wait(0)
-    assert now.state == RUNNING
+def test_reused_pid_does_not_match(child: "subprocess.Popen[bytes]", change: dict[str, int | str]) -> None:
+    current = identify(child.pid)
+    assert current is not None
+    stale = msgspec.structs.replace(current, **change)
+    assert stale.state == EXITED
+    assert not stale.send(SIGKILL)
+    assert stale.wait(0)
+    assert current.state == RUNNING
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="patches psutil's Linux backend")
@@ -77,35 +77,35 @@ def test_identity_survives_wall_clock_step(monkeypatch: pytest.MonkeyPatch) -> N
     assert identify(os.getpid()) == process
 
 
-def test_a_number_that_nobody_has_is_gone() -> None:
-    nobody = Process(2**22 + 1, 1, "boot")
-    assert nobody.state == GONE
-    assert not nobody.send(SIGKILL)
-    assert nobody.wait(0)
-    assert identify(nobody.pid) is None
+def test_unused_pid_counts_as_exited() -> None:
+    missing = Process(2**22 + 1, 1, "boot")
+    assert missing.state == EXITED
+    assert not missing.send(SIGKILL)
+    assert missing.wait(0)
+    assert identify(missing.pid) is None
 
 
-def test_waiting_for_one_that_goes_on_ends_in_time(child: "subprocess.Popen[bytes]") -> None:
+def test_wait_times_out_for_running_process(child: "subprocess.Popen[bytes]") -> None:
     process = identify(child.pid)
     assert process is not None
     assert not process.wait(0.01)
 
 
-def test_what_a_process_prints_is_added_to_its_file(tmp_path: Path) -> None:
+def test_output_is_appended_to_log(tmp_path: Path) -> None:
     log = tmp_path / "log"
     log.write_text("before\n")
-    started, process = spawn(["this"], log, dies_with_us=False)
-    assert process.wait(WAIT_S)
-    assert started.wait(WAIT_S) == 0
+    popen, process = spawn(["this"], log, die_with_parent=False)
+    assert process.wait(TIMEOUT_S)
+    assert popen.wait(TIMEOUT_S) == 0
     assert log.read_text().startswith("before\nThe Zen of Python")
 
 
 @pytest.mark.parametrize(
-    "is_frozen", [pytest.param(False, id="a running child"), pytest.param(True, id="a frozen child")]
+    "is_paused", [pytest.param(False, id="a running child"), pytest.param(True, id="a paused child")]
 )
 @pytest.mark.parametrize("has_prctl", [True, False], ids=["prctl", "watchdog"])
-def test_a_child_dies_with_its_parent(
-    tmp_path: Path, is_frozen: bool, has_prctl: bool, request: pytest.FixtureRequest
+def test_child_dies_with_parent(
+    tmp_path: Path, is_paused: bool, has_prctl: bool, request: pytest.FixtureRequest
 ) -> None:
     if not has_prctl:
         request.getfixturevalue("posix_only")
@@ -116,10 +116,10 @@ def test_a_child_dies_with_its_parent(
         os.chdir({str(tmp_path)!r})
         from paxos_twisted_lab.local.processes import spawn
         log = Path({str(tmp_path / "log")!r})
-        child, process = spawn(["waiting"], log, dies_with_us=True)
+        child, process = spawn(["waiting"], log, die_with_parent=True)
         while "tied" not in log.read_text():
             time.sleep(0.01)
-        if {is_frozen}:
+        if {is_paused}:
             process.send(signal.SIGSTOP)
         print(child.pid, flush=True)
         input()
@@ -131,21 +131,21 @@ def test_a_child_dies_with_its_parent(
         process = identify(int(parent.stdout.readline()))
         assert process is not None
         parent.kill()
-    assert process.wait(WAIT_S)
+    assert process.wait(TIMEOUT_S)
 
 
-def test_what_is_remembered_is_recalled(tmp_path: Path) -> None:
-    ours = identify(os.getpid())
-    assert ours is not None
-    assert recall(tmp_path) == Memory()
-    with remembering(tmp_path) as memory:
-        memory.nodes[1] = ours
-    with remembering(tmp_path) as memory:
-        assert memory.nodes == {1: ours}
-        memory.wanted.append(2)
-    assert recall(tmp_path) == Memory(nodes={1: ours}, wanted=[2])
+def test_state_file_round_trip(tmp_path: Path) -> None:
+    process = identify(os.getpid())
+    assert process is not None
+    assert read_state(tmp_path) == ClusterState()
+    with update_state(tmp_path) as state:
+        state.nodes[1] = process
+    with update_state(tmp_path) as state:
+        assert state.nodes == {1: process}
+        state.start_requests.append(2)
+    assert read_state(tmp_path) == ClusterState(nodes={1: process}, start_requests=[2])
 
 
-def test_a_damaged_file_means_that_nothing_is_remembered(tmp_path: Path) -> None:
+def test_corrupt_state_file_reads_as_empty(tmp_path: Path) -> None:
     (tmp_path / "processes.json").write_text('{"nodes": {"1": {"pid": "')
-    assert recall(tmp_path) == Memory()
+    assert read_state(tmp_path) == ClusterState()

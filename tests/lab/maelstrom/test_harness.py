@@ -1,4 +1,4 @@
-"""`paxoscluster judge`: right programs pass, wrong ones are found, and misbehaviour is told in a sentence."""
+"""Tests for the Maelstrom checkers, the harness and `paxoscluster maelstrom`."""
 
 import asyncio
 import json
@@ -14,13 +14,13 @@ import pytest
 
 from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted_lab.maelstrom import harness, network, node_process
-from paxos_twisted_lab.maelstrom.cases import Task, attempt
-from paxos_twisted_lab.maelstrom.history import Call, Wrong
+from paxos_twisted_lab.maelstrom.cases import RunPlan, run_case
+from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError
 from paxos_twisted_lab.maelstrom.lin_kv import LinKv
-from paxos_twisted_lab.maelstrom.network import Misbehaved
-from paxos_twisted_lab.maelstrom.node_process import command_of
-from paxos_twisted_lab.maelstrom.services import Store
-from paxos_twisted_lab.maelstrom.workloads import Broadcast, Counter, Echo, UniqueIds, Workload
+from paxos_twisted_lab.maelstrom.network import NodeProtocolError
+from paxos_twisted_lab.maelstrom.node_process import parse_command
+from paxos_twisted_lab.maelstrom.services import KvService
+from paxos_twisted_lab.maelstrom.workloads import Broadcast, Echo, PnCounter, UniqueIds, Workload
 from tests.cluster_tools import run
 from tests.lab.webui.browser import CHROMIUM, Browser
 
@@ -28,50 +28,52 @@ EXAMPLES = Path(__file__).parents[3] / "examples" / "maelstrom"
 PROGRAMS = Path(__file__).parent / "programs"
 
 
-# What clients were told.
+# History checking
 
 
-def call(number: int, begun: int, ended: int | None, asked: dict[str, Any], told: dict[str, Any] | None) -> Call:
-    """Request `number`, of a client of its own."""
-    return Call(number, 1, f"n{number}", asked, begun, ended, told, f"n{number}")
+def make_call(
+    client_id: int, start: int, end: int | None, request: dict[str, Any], reply: dict[str, Any] | None
+) -> Call:
+    """Build the only request of client `client_id`."""
+    return Call(client_id, 1, f"n{client_id}", request, start, end, reply, f"n{client_id}")
 
 
-def write(number: int, begun: int, ended: int | None, value: int) -> Call:
-    told = {"type": "write_ok"} if ended else None
-    return call(number, begun, ended, {"type": "write", "key": 0, "value": value}, told)
+def write(client_id: int, start: int, end: int | None, value: int) -> Call:
+    reply = {"type": "write_ok"} if end else None
+    return make_call(client_id, start, end, {"type": "write", "key": 0, "value": value}, reply)
 
 
-def read(number: int, begun: int, ended: int, value: Any) -> Call:
-    return call(number, begun, ended, {"type": "read", "key": 0}, {"type": "read_ok", "value": value})
+def read(client_id: int, start: int, end: int, value: Any) -> Call:
+    return make_call(client_id, start, end, {"type": "read", "key": 0}, {"type": "read_ok", "value": value})
 
 
-def cas(number: int, begun: int, ended: int, old: int, new: int, code: int = 0) -> Call:
-    told = {"type": "error", "code": code} if code else {"type": "cas_ok"}
-    return call(number, begun, ended, {"type": "cas", "key": 0, "from": old, "to": new}, told)
+def cas(client_id: int, start: int, end: int, old: int, new: int, code: int = 0) -> Call:
+    reply = {"type": "error", "code": code} if code else {"type": "cas_ok"}
+    return make_call(client_id, start, end, {"type": "cas", "key": 0, "from": old, "to": new}, reply)
 
 
-def numbers(workload: Workload, calls: list[Call]) -> list[int]:
-    """The requests that are shown to contradict each other; none if all is well."""
+def counterexample_clients(workload: Workload, calls: list[Call]) -> list[int]:
+    """Return the clients in the counterexample, or an empty list if the history is valid."""
     try:
-        workload.judge(calls)
-    except Wrong as wrong:
-        return [one.client for one in wrong.calls]
+        workload.check(calls)
+    except InvalidHistoryError as error:
+        return [call.client for call in error.calls]
     return []
 
 
-NOISE = [write(1, 1, 2, 5), read(2, 3, 4, 5), cas(3, 5, 6, 5, 6), read(4, 7, 8, 6), cas(5, 9, 10, 5, 7, code=22)]
+VALID_PREFIX = [write(1, 1, 2, 5), read(2, 3, 4, 5), cas(3, 5, 6, 5, 6), read(4, 7, 8, 6), cas(5, 9, 10, 5, 7, code=22)]
 
 
 @pytest.mark.parametrize(
-    ("calls", "shown"),
+    ("calls", "expected"),
     [
-        pytest.param([], [], id="all is well"),
+        pytest.param([], [], id="valid history"),
         pytest.param([write(6, 20, 21, 8), read(7, 22, 23, 6)], [6, 7], id="a stale read"),
         pytest.param([cas(6, 20, 22, 6, 8), cas(7, 21, 23, 6, 9)], [6, 7], id="a lost update"),
         pytest.param([write(6, 20, None, 8), read(7, 30, 31, 6), read(8, 32, 33, 8)], [], id="a late write"),
         pytest.param([read(6, 20, 21, None)], [1, 6], id="a lost key"),
-        pytest.param([write(6, 20, 21, 8), cas(7, 22, 23, 8, 9, code=22)], [6, 7], id="refused without a reason"),
-        pytest.param([read(6, 20, 21, 99)], [6], id="a value from nowhere"),
+        pytest.param([write(6, 20, 21, 8), cas(7, 22, 23, 8, 9, code=22)], [6, 7], id="spurious cas failure"),
+        pytest.param([read(6, 20, 21, 99)], [6], id="value never written"),
         pytest.param(
             [write(6, 20, 24, 8), write(7, 21, 23, 9), read(8, 30, 33, 8), read(9, 31, 34, 9)],
             [6, 7, 8, 9],
@@ -82,210 +84,225 @@ NOISE = [write(1, 1, 2, 5), read(2, 3, 4, 5), cas(3, 5, 6, 5, 6), read(4, 7, 8, 
             [6, 7, 8, 9],
             id="a stale read, and the write that a cas has seen",
         ),
-        pytest.param([cas(6, 20, 21, 6, 8, code=11), read(7, 22, 23, 8)], [6, 7], id="done though refused"),
-        pytest.param([cas(6, 20, 21, 1, 2, code=11), read(7, 22, 23, 6.0)], [], id="a refusal; a number with a point"),
+        pytest.param([cas(6, 20, 21, 6, 8, code=11), read(7, 22, 23, 8)], [6, 7], id="rejected but applied"),
+        pytest.param([cas(6, 20, 21, 1, 2, code=11), read(7, 22, 23, 6.0)], [], id="rejected cas and float value"),
     ],
 )
-def test_the_shortest_contradiction_of_a_store(calls: list[Call], shown: list[int]) -> None:
-    assert numbers(LinKv(Random(1)), [*NOISE, *calls]) == shown
+def test_lin_kv_counterexample_is_minimal(calls: list[Call], expected: list[int]) -> None:
+    assert counterexample_clients(LinKv(Random(1)), [*VALID_PREFIX, *calls]) == expected
 
 
-def stale_store(seed: int) -> list[Call]:
-    """Four clients ask two nodes at random times. The second node often misses what the first one has done."""
+def generate_stale_history(seed: int) -> list[Call]:
+    """Generate a history of four clients and two nodes, where the second node often misses updates."""
     rng = Random(seed)
-    moments = []
+    schedule = []
     for client in range(4):
-        ended = 0
+        end = 0
         for _ in range(10):
-            begun = ended + rng.randint(1, 1000)
-            done = begun + rng.randint(1, 2000)
-            ended = done + rng.randint(1, 2000)
-            moments.append((done, begun, ended, client % 2))
-    held, calls = [1, 1], [write(1, -2, -1, 1)]
-    for number, (_, begun, ended, node) in enumerate(sorted(moments), 2):
+            start = end + rng.randint(1, 1000)
+            applied_at = start + rng.randint(1, 2000)
+            end = applied_at + rng.randint(1, 2000)
+            schedule.append((applied_at, start, end, client % 2))
+    values, calls = [1, 1], [write(1, -2, -1, 1)]
+    for client_id, (_, start, end, node) in enumerate(sorted(schedule), 2):
         if rng.random() < 0.7:
-            held[node] = held[0]
-        kind, old = rng.choice((read, write, cas)), rng.choice(held)
+            values[node] = values[0]
+        kind, old = rng.choice((read, write, cas)), rng.choice(values)
         if kind is read:
-            calls.append(read(number, begun, ended, held[node]))
-        elif kind is cas and old != held[node]:
-            calls.append(cas(number, begun, ended, old, number, code=22))
+            calls.append(read(client_id, start, end, values[node]))
+        elif kind is cas and old != values[node]:
+            calls.append(cas(client_id, start, end, old, client_id, code=22))
         else:
-            calls.append(cas(number, begun, ended, old, number) if kind is cas else write(number, begun, ended, number))
-            held[node] = number
-    return sorted(calls, key=lambda one: one.begun_ns)
+            calls.append(
+                cas(client_id, start, end, old, client_id) if kind is cas else write(client_id, start, end, client_id)
+            )
+            values[node] = client_id
+    return sorted(calls, key=lambda call: call.start_ns)
 
 
-def test_most_stories_are_short() -> None:
-    """Not all can be: some contradictions need many requests that were open at the same time."""
-    lengths = [len(numbers(LinKv(Random(1)), stale_store(seed))) for seed in range(30)]
+def test_most_counterexamples_are_short() -> None:
+    """Some violations inherently involve many concurrent requests."""
+    lengths = [len(counterexample_clients(LinKv(Random(1)), generate_stale_history(seed))) for seed in range(30)]
     assert sum(1 <= length <= 5 for length in lengths) >= 27
 
 
-def test_a_missing_key_may_be_called_different() -> None:
-    assert numbers(LinKv(Random(1)), [cas(1, 1, 2, 5, 6, code=22)]) == []
+def test_cas_on_missing_key_may_report_mismatch() -> None:
+    assert counterexample_clients(LinKv(Random(1)), [cas(1, 1, 2, 5, 6, code=22)]) == []
 
 
-def test_names_are_given_out_once() -> None:
-    asked = {"type": "generate"}
-    told = [{"type": "generate_ok", "id": name} for name in ("a", ["a"], {"a": 1}, "a")]
-    calls = [call(number, number, number, asked, one) for number, one in enumerate(told)]
-    assert numbers(UniqueIds(Random(1)), calls) == [0, 3]
+def test_duplicate_id_is_detected() -> None:
+    request = {"type": "generate"}
+    replies = [{"type": "generate_ok", "id": name} for name in ("a", ["a"], {"a": 1}, "a")]
+    calls = [make_call(client_id, client_id, client_id, request, reply) for client_id, reply in enumerate(replies)]
+    assert counterexample_clients(UniqueIds(Random(1)), calls) == [0, 3]
 
 
-def test_the_last_reads_have_what_was_confirmed_and_maybe_more() -> None:
-    told = {"type": "broadcast_ok"}
-    calls = [call(1, 1, 2, {"type": "broadcast", "message": 7}, told)]
-    calls.append(call(2, 3, None, {"type": "broadcast", "message": 8}, None))
+def test_broadcast_reads_must_include_acknowledged_and_exclude_unsent_values() -> None:
+    reply = {"type": "broadcast_ok"}
+    calls = [make_call(1, 1, 2, {"type": "broadcast", "message": 7}, reply)]
+    calls.append(make_call(2, 3, None, {"type": "broadcast", "message": 8}, None))
     workload = Broadcast(Random(1))
-    for messages, is_right in (([7], True), ([8, 7], True), ([8], False)):
-        last = [call(3, 9, 9, {"type": "read"}, {"type": "read_ok", "messages": messages})]
-        if is_right:
-            workload.judge_last(calls, last)
+    for messages, is_valid in (([7], True), ([8, 7], True), ([8], False)):
+        final_reads = [make_call(3, 9, 9, {"type": "read"}, {"type": "read_ok", "messages": messages})]
+        if is_valid:
+            workload.check_final_reads(calls, final_reads)
         else:
-            with pytest.raises(Wrong, match="n3 never comes to know 7"):
-                workload.judge_last(calls, last)
-    invented = call(3, 9, 9, {"type": "read"}, {"type": "read_ok", "messages": [9]})
-    assert numbers(workload, [*calls, invented]) == [3]
+            with pytest.raises(InvalidHistoryError, match="n3 is missing 7"):
+                workload.check_final_reads(calls, final_reads)
+    phantom_read = make_call(3, 9, 9, {"type": "read"}, {"type": "read_ok", "messages": [9]})
+    assert counterexample_clients(workload, [*calls, phantom_read]) == [3]
 
 
-@pytest.mark.parametrize(("value", "is_right"), [(5, True), (3, True), (2, False), ("5", False)])
-def test_a_counter_may_count_what_nobody_has_confirmed(value: Any, is_right: bool) -> None:
-    calls = [call(1, 1, 2, {"type": "add", "delta": 5}, {"type": "add_ok"})]
-    calls.append(call(2, 3, None, {"type": "add", "delta": -2}, None))
-    last = [call(3, 9, 9, {"type": "read"}, {"type": "read_ok", "value": value})]
-    if is_right:
-        Counter(Random(1)).judge_last(calls, last)
+@pytest.mark.parametrize(("value", "is_valid"), [(5, True), (3, True), (2, False), ("5", False)])
+def test_counter_may_include_indeterminate_adds(value: Any, is_valid: bool) -> None:
+    calls = [make_call(1, 1, 2, {"type": "add", "delta": 5}, {"type": "add_ok"})]
+    calls.append(make_call(2, 3, None, {"type": "add", "delta": -2}, None))
+    final_reads = [make_call(3, 9, 9, {"type": "read"}, {"type": "read_ok", "value": value})]
+    if is_valid:
+        PnCounter(Random(1)).check_final_reads(calls, final_reads)
     else:
-        with pytest.raises(Wrong, match="3 to 5 would be right"):
-            Counter(Random(1)).judge_last(calls, last)
+        with pytest.raises(InvalidHistoryError, match="expected 3 to 5"):
+            PnCounter(Random(1)).check_final_reads(calls, final_reads)
 
 
-def test_a_sequential_store_tells_old_values_but_nobody_goes_back_in_time() -> None:
-    store = Store(Random(1), is_sequential=True)
-    seen = []
+def test_sequential_store_reads_are_stale_but_monotonic() -> None:
+    store = KvService(Random(1), is_sequential=True)
+    observed = []
     for value in range(100):
-        store.answer("n1", {"type": "write", "key": 0, "value": value})
-        seen.append(store.answer("n2", {"type": "read", "key": 0}).get("value", -1))
-        assert store.answer("n1", {"type": "read", "key": 0})["value"] == value, "one sees what one has written"
-    assert seen == sorted(seen)
-    assert seen != list(range(100))
+        store.handle("n1", {"type": "write", "key": 0, "value": value})
+        observed.append(store.handle("n2", {"type": "read", "key": 0}).get("value", -1))
+        assert store.handle("n1", {"type": "read", "key": 0})["value"] == value, "a client reads its own writes"
+    assert observed == sorted(observed)
+    assert observed != list(range(100))
 
 
-# Programs.
+# Node processes
 
 
-BEGIN = """\
+SCRIPT_PREAMBLE = """\
 import json, sys, time
 message = json.loads(sys.stdin.readline())
-def say(**body):
+def send(**body):
     print(json.dumps({"src": message["dest"], "dest": message["src"], "body": body}), flush=True)
 """
 
 
-OK = "say(type='init_ok', in_reply_to=1)\n"
-ECHO = f"{OK}for line in sys.stdin: message = json.loads(line); b = message['body']; "
+INIT_REPLY = "send(type='init_ok', in_reply_to=1)\n"
+ECHO_LOOP = f"{INIT_REPLY}for line in sys.stdin: message = json.loads(line); b = message['body']; "
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "pattern"),
     [
-        ("print('Hello')", r"has written a line that is no message: Hello \(.*Only messages may"),
-        ("message['src'] = 'n9'\nsay(type='news')", 'writes "n9" into a message, but nobody is called that'),
-        ("say(type='init_ok')", "without in_reply_to"),
-        ("say(type='init_ok', in_reply_to=5)", "has made no request 5"),
-        ("say(type='welcome', in_reply_to=1)", "init_ok was expected"),
-        (OK + "{}['a']", r"n\d has ended, with exit code 1. Its last words: KeyError: 'a'"),
-        (OK + "import os; os.abort()", r"n\d was killed by SIGABRT"),
-        ("time.sleep(99)", "n1 does not answer init within 2 s"),
-        ("while True: sys.stdout.write('x' * 65536)", "has written a line of more than 4 MB"),
-        ("while True: say(type='news')", "without in_reply_to"),
-        ("message['src'] = 'n1'\nwhile True: say(type='news')", "floods the network|does not read its standard input"),
-        ("while True: sys.stderr.write('x' * 65536)", "n1 does not answer init within 2 s"),
+        ("print('Hello')", r"wrote an invalid message: Hello \(.*Write only messages"),
+        ("message['src'] = 'n9'\nsend(type='news')", 'unknown address "n9"'),
+        ("send(type='init_ok')", "without in_reply_to"),
+        ("send(type='init_ok', in_reply_to=5)", "never sent request 5"),
+        ("send(type='welcome', in_reply_to=1)", "expected init_ok"),
+        (INIT_REPLY + "{}['a']", r"n\d exited with code 1. Last line of stderr: KeyError: 'a'"),
+        (INIT_REPLY + "import os; os.abort()", r"n\d was killed by SIGABRT"),
+        ("time.sleep(99)", "n1 did not acknowledge init within 2 s"),
+        ("while True: sys.stdout.write('x' * 65536)", "wrote a line longer than 4 MB"),
+        ("while True: send(type='news')", "without in_reply_to"),
+        (
+            "message['src'] = 'n1'\nwhile True: send(type='news')",
+            "exceeded the message rate limit|is not reading stdin",
+        ),
+        ("while True: sys.stderr.write('x' * 65536)", "n1 did not acknowledge init within 2 s"),
         ("x = []\nwhile True: x.append(b'x' * 10**7)", "uses more than 100 MB of memory"),
-        (ECHO + "say(type='echo_ok', in_reply_to=b['msg_id'], echo='x' * 3_000_000)", "with more than 2 MB in a few"),
-        (OK + "for line in sys.stdin: pass", "After the start, no request is answered for 2 s"),
+        (
+            ECHO_LOOP + "send(type='echo_ok', in_reply_to=b['msg_id'], echo='x' * 3_000_000)",
+            "exceeding 2 MB of replies",
+        ),
+        (INIT_REPLY + "for line in sys.stdin: pass", "After startup, no request succeeded within 2 s"),
     ],
 )
-def test_a_program_that_misbehaves_is_told_what_it_does(
-    text: str, said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_misbehaving_node_gets_specific_error(
+    text: str, pattern: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(harness, "START_S", 2.0 if "2 s" in said else 60.0)
-    monkeypatch.setattr(harness, "SERVED_S", 2.0)
-    monkeypatch.setattr(harness, "ANSWERS_BYTES_MAX", 2 * 2**20)
+    monkeypatch.setattr(harness, "INIT_TIMEOUT_S", 2.0 if "2 s" in pattern else 60.0)
+    monkeypatch.setattr(harness, "RECOVERY_TIMEOUT_S", 2.0)
+    monkeypatch.setattr(harness, "REPLY_BYTES_MAX", 2 * 2**20)
     monkeypatch.setattr(network, "MESSAGES_MAX", 500)
     monkeypatch.setattr(node_process, "MEMORY_BYTES_MAX", 100 * 2**20)
     file = tmp_path / "node.py"
-    file.write_text(BEGIN + text)
-    outcome = asyncio.run(attempt("calm", [sys.executable, str(file)], Task(Echo, (), 3, 1), tmp_path))
+    file.write_text(SCRIPT_PREAMBLE + text)
+    outcome = asyncio.run(run_case("none", [sys.executable, str(file)], RunPlan(Echo, (), 3, 1), tmp_path))
     assert outcome.verdict is Verdict.VIOLATION
-    assert re.search(said, outcome.text), outcome.text
+    assert re.search(pattern, outcome.text), outcome.text
 
 
-def test_what_cannot_be_started(tmp_path: Path) -> None:
+def test_parse_command_handles_non_executable_paths(tmp_path: Path) -> None:
     file = tmp_path / "node.py"
     file.write_text("print(1)\n")
-    with pytest.raises(Misbehaved, match="is not executable; type chmod"):
-        command_of(str(file))
+    with pytest.raises(NodeProtocolError, match="is not executable; run chmod"):
+        parse_command(str(file))
     file.write_text("#!/usr/bin/env python3\n")
-    assert command_of(str(file)) == ["/usr/bin/env", "python3", str(file)], "copies lose their rights"
-    with pytest.raises(Misbehaved, match="is a folder"):
-        command_of(str(tmp_path))
+    assert parse_command(str(file)) == ["/usr/bin/env", "python3", str(file)], (
+        "a shebang works without the executable bit"
+    )
+    with pytest.raises(NodeProtocolError, match="is a directory"):
+        parse_command(str(tmp_path))
 
 
 @pytest.mark.integration
-def test_right_and_wrong_stores_in_three_languages(tmp_path: Path) -> None:
-    """As a teacher does it: all submissions in one call."""
+def test_correct_and_buggy_stores_are_graded_in_one_run(tmp_path: Path) -> None:
     programs = {f"{sys.executable} {EXAMPLES / 'engine.py'} multipaxos": True, str(EXAMPLES / "stale_read.py"): False}
     if shutil.which("node"):
         programs[str(EXAMPLES / "two_leaders.mjs")] = False
     if subprocess.run(["perl", "-MJSON::PP", "-e1"], check=False, capture_output=True).returncode == 0:
         programs[str(PROGRAMS / "lost_update.pl")] = False
-    about = ("-w", "lin-kv", "--trial", "cut", "--jobs", 4, "--json", "--dir", tmp_path)
-    done = run("paxoscluster", "judge", *programs, *about)
-    assert done.returncode == 3, done.stderr
-    submissions = json.loads(done.stdout)["submissions"]
-    assert {one["program"]: one["verdict"] == "ok" for one in submissions} == programs, done.stdout
-    for one in submissions:
-        [trial] = one["trials"]
-        assert one["points"] == (not trial["history"]) == (not trial["messages"]) == programs[one["program"]]
-        assert len({told["body"]["key"] for told in trial["history"]}) <= 1, "the story is about one key"
-        assert (trial["film"] is None) == programs[one["program"]]
+    options = ("-w", "lin-kv", "--nemesis", "partition", "--jobs", 4, "--json", "--dir", tmp_path)
+    result = run("paxoscluster", "maelstrom", *programs, *options)
+    assert result.returncode == 3, result.stderr
+    submissions = json.loads(result.stdout)["submissions"]
+    assert {submission["program"]: submission["verdict"] == "ok" for submission in submissions} == programs, (
+        result.stdout
+    )
+    for submission in submissions:
+        [case] = submission["cases"]
+        assert (
+            submission["points"] == (not case["history"]) == (not case["messages"]) == programs[submission["program"]]
+        )
+        assert len({call["body"]["key"] for call in case["history"]}) <= 1, "a counterexample involves one key"
+        assert (case["recording"] is None) == programs[submission["program"]]
     if CHROMIUM is not None:
-        film = next(trial["film"] for one in submissions for trial in one["trials"] if trial["film"])
+        recording = next(
+            case["recording"] for submission in submissions for case in submission["cases"] if case["recording"]
+        )
         with Browser(tmp_path / "browser") as browser:
-            browser.open(f"file://{film}")
-            assert "explains all answers" in browser.wait("document.querySelector('h1')?.innerText")
-            assert "is told" in browser.run("document.querySelector('.story').innerText")
+            browser.open(f"file://{recording}")
+            assert "not linearizable" in browser.wait("document.querySelector('h1')?.innerText")
+            assert "receives" in browser.run("document.querySelector('.events').innerText")
 
 
 @pytest.mark.integration
-def test_our_engines_are_right_programs() -> None:
+def test_bundled_engines_pass_lin_kv() -> None:
     programs = [f"{sys.executable} {EXAMPLES / 'engine.py'} {engine}" for engine in ("epaxos", "primary-backup")]
-    done = run("paxoscluster", "judge", *programs, "-w", "lin-kv", "--trial", "calm", "--jobs", 2)
-    assert done.returncode == 0, done.stdout
+    result = run("paxoscluster", "maelstrom", *programs, "-w", "lin-kv", "--nemesis", "none", "--jobs", 2)
+    assert result.returncode == 0, result.stdout
 
 
-def test_who_is_started_again_is_first_told_who_it_is() -> None:
-    async def play() -> list[str]:
-        heard: list[str] = []
-        net = network.Network(Random(1), lambda: 0, heard.append)
+def test_restarted_node_receives_only_init() -> None:
+    async def run_network() -> list[str]:
+        received: list[str] = []
+        net = network.Network(Random(1), lambda: 0, received.append)
         net.nodes, net.dead = frozenset(["n1", "n2"]), {"n1"}
-        net.receivers["n1"] = lambda message, _: heard.append(message.body["type"])
+        net.receivers["n1"] = lambda message, _: received.append(message.body["type"])
         for src, kind in (("n2", "copy"), ("c1", "read"), ("c1", "init")):
             net.send(src, "n1", {"type": kind})
         await asyncio.sleep(0.01)
-        return heard
+        return received
 
-    assert asyncio.run(play()) == ["init"]
+    assert asyncio.run(run_network()) == ["init"]
 
 
-def test_a_last_read_may_hold_anything() -> None:
-    told = Call(0, 1, "n1", {"type": "broadcast", "message": 5}, 1, 2, {"type": "broadcast_ok"})
-    last = Call(1, 1, "n2", {"type": "read"}, 3, 4, {"type": "read_ok", "messages": [{"a": 1}, [5]]})
-    with pytest.raises(Wrong, match="n2 never comes to know 5"):
-        Broadcast(Random(0)).judge_last([told, last], [last])
-    counted = Call(1, 1, "n2", {"type": "read"}, 3, 4, {"type": "read_ok", "value": [5]})
-    with pytest.raises(Wrong, match="n2 ends with"):
-        Counter(Random(0)).judge_last([counted], [counted])
+def test_final_read_with_unexpected_types_is_a_violation() -> None:
+    broadcast = Call(0, 1, "n1", {"type": "broadcast", "message": 5}, 1, 2, {"type": "broadcast_ok"})
+    final_read = Call(1, 1, "n2", {"type": "read"}, 3, 4, {"type": "read_ok", "messages": [{"a": 1}, [5]]})
+    with pytest.raises(InvalidHistoryError, match="n2 is missing 5"):
+        Broadcast(Random(0)).check_final_reads([broadcast, final_read], [final_read])
+    counter_read = Call(1, 1, "n2", {"type": "read"}, 3, 4, {"type": "read_ok", "value": [5]})
+    with pytest.raises(InvalidHistoryError, match="n2 has the final value"):
+        PnCounter(Random(0)).check_final_reads([counter_read], [counter_read])

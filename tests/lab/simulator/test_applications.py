@@ -1,4 +1,4 @@
-"""The second opinions on the applications agree with the applications, whatever the simulator's clients ask for."""
+"""Tests of the reference model and operation generators for each application."""
 
 import random
 
@@ -6,24 +6,26 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_twisted.apps.registry import APPLICATIONS, WITH_PROGRAM
+from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted_lab.simulator.applications import Habits, Workload
-from paxos_twisted_lab.simulator.model import Model, ModelError
+from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
+from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 
-WORK = pytest.mark.parametrize("workload", [*map(Workload, APPLICATIONS)], ids=lambda one: one.name)
+FOR_EACH_WORKLOAD = pytest.mark.parametrize(
+    "workload", [*map(Workload, APPLICATIONS)], ids=lambda workload: workload.name
+)
 
 
-def play(workload: Workload, seed: int, requests: int) -> tuple[ReplicatedState, Model]:
-    """Requests of five clients, some of them sent again; each stamped with a clock that jumps."""
+def apply_random_requests(workload: Workload, seed: int, requests: int) -> tuple[ReplicatedState, ReferenceModel]:
+    """Apply random requests from five clients, with retries and non-monotonic timestamps, checking each result."""
     rng = random.Random(seed)
-    application = workload.application()
+    application = workload.make_application()
     state = ReplicatedState(application, 10**6)
-    model = Model(workload.application())
-    habits = Habits(accounts=3, own_share=0.2)
+    model = ReferenceModel(workload.make_application())
+    profile = WorkloadProfile(accounts=3, private_key_share=0.2)
     sent: list[Command[object]] = []
     seqs = [0] * 5
     now_ms = 1000
@@ -34,7 +36,7 @@ def play(workload: Workload, seed: int, requests: int) -> tuple[ReplicatedState,
             client = rng.randrange(5)
             seqs[client] += 1
             now_ms += rng.randrange(-100, 300)
-            op = application.stamp(workload.draw(rng.random, habits, client), now_ms)
+            op = application.stamp(workload.generate(rng.random, profile, client), now_ms)
             command = Command(ClientId(client), -1, seqs[client], 1, op)
             sent.append(command)
         (result,) = state.apply(slot, [command])
@@ -42,41 +44,41 @@ def play(workload: Workload, seed: int, requests: int) -> tuple[ReplicatedState,
     return state, model
 
 
-@WORK
+@FOR_EACH_WORKLOAD
 @given(seed=st.integers(0, 10**6))
-def test_the_model_accepts_whatever_the_shipped_application_says(workload: Workload, seed: int) -> None:
-    state, model = play(workload, seed, 60)
+def test_model_matches_application(workload: Workload, seed: int) -> None:
+    state, model = apply_random_requests(workload, seed, 60)
     model.check_state(state.application)
 
 
-@WORK
-def test_all_kinds_of_operations_are_drawn(workload: Workload) -> None:
+@FOR_EACH_WORKLOAD
+def test_generator_covers_all_operations(workload: Workload) -> None:
     rng = random.Random(1)
-    application = workload.application()
-    drawn = {application.op_name(workload.draw(rng.random, Habits(), 0)) for _ in range(500)}
-    assert drawn == set(application.op_names) - {"unknown"}
+    application = workload.make_application()
+    generated = {application.op_name(workload.generate(rng.random, WorkloadProfile(), 0)) for _ in range(500)}
+    assert generated == set(application.op_names) - {"unknown"}
 
 
 WITH_FOOTPRINT = [
-    name for name in WITH_PROGRAM if type(Workload(name).application()).footprint is not Application.footprint
+    name for name in BUILTIN_APPS if type(Workload(name).make_application()).footprint is not Application.footprint
 ]
 
 
 @pytest.mark.parametrize("workload", [*map(Workload, WITH_FOOTPRINT)], ids=WITH_FOOTPRINT)
-def test_operations_on_own_keys_interfere_with_no_others(workload: Workload) -> None:
-    """The conflict rate of leaderless engines is a property of the load."""
+def test_private_keys_do_not_conflict(workload: Workload) -> None:
+    """The workload profile controls the conflict rate that a leaderless engine sees."""
     rng = random.Random(1)
-    application, habits = workload.application(), Habits(own_share=1.0)
+    application, profile = workload.make_application(), WorkloadProfile(private_key_share=1.0)
     footprint = application.footprint
     touched = [
-        {key for _ in range(200) for key in footprint(workload.draw(rng.random, habits, i)).keys} for i in (1, 2)
+        {key for _ in range(200) for key in footprint(workload.generate(rng.random, profile, i)).keys} for i in (1, 2)
     ]
     assert touched[0]
     assert not touched[0] & touched[1]
 
 
-@WORK
-def test_a_replica_that_lacks_a_command_is_noticed(workload: Workload) -> None:
-    _, model = play(workload, 7, 60)
+@FOR_EACH_WORKLOAD
+def test_missing_commands_are_detected(workload: Workload) -> None:
+    _, model = apply_random_requests(workload, 7, 60)
     with pytest.raises(ModelError):
-        model.check_state(workload.application())
+        model.check_state(workload.make_application())

@@ -1,4 +1,4 @@
-"""`paxossim --with FILE`: roles of one's own in the shipped engine, and what is wrong with them."""
+"""Tests of `paxossim --roles`."""
 
 import re
 from pathlib import Path
@@ -11,52 +11,63 @@ from paxos_twisted_lab.simulator.main import cli
 
 pytestmark = pytest.mark.simulation
 
-PAGE = (Path(__file__).parents[3] / "docs" / "linearizability.md").read_text()
-ACCEPTOR = re.search(r"```python\n(# my_acceptor\.py\n.*?)```", PAGE, re.DOTALL)[1]  # type: ignore[index]
+DOCUMENTATION = (Path(__file__).parents[3] / "docs" / "linearizability.md").read_text()
+ACCEPTOR_SOURCE = re.search(r"```python\n(# my_acceptor\.py\n.*?)```", DOCUMENTATION, re.DOTALL)[1]  # type: ignore[index]
 
 
-def paxossim(folder: Path, text: str, *words: str) -> Result:
-    """Run it with a file."""
-    file = folder / "own.py"
-    file.write_text(text)
-    return CliRunner().invoke(cli, ["--with", str(file), *words])
+def run_paxossim(directory: Path, source: str, *args: str) -> Result:
+    """Write `source` to a roles file and run `paxossim` with it."""
+    file = directory / "roles.py"
+    file.write_text(source)
+    return CliRunner().invoke(cli, ["--roles", str(file), *args])
 
 
 @pytest.mark.parametrize(
-    ("right", "wrong"),
+    ("original", "replacement"),
     [
         pytest.param("prepare.crnd <= self.rnd", "False", id="promises any round"),
-        pytest.param("self.votes.within(prepare.slot, self.votes.stop)", "()", id="hides its votes"),
+        pytest.param("self.votes.slice(prepare.slot, self.votes.stop)", "()", id="hides its votes"),
     ],
 )
-def test_a_mistake_is_found_and_told(right: str, wrong: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shrink, "RUNS_MAX", 0)  # that search takes long, and mutants test it
-    assert right in ACCEPTOR
-    done = paxossim(tmp_path, ACCEPTOR.replace(right, wrong))
-    assert done.exit_code == 3, done.output
-    assert re.search(r"(Prepare|Promise): .*\n\n✗ Node \d (promises|forgets) ", done.output, re.DOTALL), done.output
-    again = re.search(r"paxossim --with \S+ (replay \d+) --trace", done.output)
-    assert again
-    assert paxossim(tmp_path, ACCEPTOR.replace(right, wrong), *again[1].split()).exit_code == 3
-    assert paxossim(tmp_path, ACCEPTOR, *again[1].split()).exit_code == 0, "afterwards all is as it was"
+def test_faulty_acceptor_produces_replayable_counterexample(
+    original: str, replacement: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shrink, "RUNS_MAX", 0)  # Shrinking is slow, and the mutant tests cover it.
+    assert original in ACCEPTOR_SOURCE
+    result = run_paxossim(tmp_path, ACCEPTOR_SOURCE.replace(original, replacement))
+    assert result.exit_code == 3, result.output
+    assert re.search(
+        r"(Prepare|Promise): .*\n\n✗ (Node \d promises|The durable round of node \d drops) ", result.output, re.DOTALL
+    ), result.output
+    replay_command = re.search(r"paxossim --roles \S+ (replay \d+) --trace", result.output)
+    assert replay_command
+    assert (
+        run_paxossim(tmp_path, ACCEPTOR_SOURCE.replace(original, replacement), *replay_command[1].split()).exit_code
+        == 3
+    )
+    assert run_paxossim(tmp_path, ACCEPTOR_SOURCE, *replay_command[1].split()).exit_code == 0, (
+        "the faulty role must not remain patched in"
+    )
 
 
 @pytest.mark.parametrize(
-    ("text", "said", "code"),
+    ("source", "pattern", "code"),
     [
         (
-            ACCEPTOR.replace("self.rnd = accept.rnd", "self.rnd = accept.round"),
-            r"own.py, line \d+: AttributeError: ",
+            ACCEPTOR_SOURCE.replace("self.rnd = accept.rnd", "self.rnd = accept.round"),
+            r"roles.py, line \d+: AttributeError: ",
             3,
         ),
-        ("x = 1\nclass A(B): pass", "own.py, line 2: NameError: name 'B' is not defined", 2),
-        (ACCEPTOR.replace("def handle_accept", "def handle_acept"), "do you mean handle_accept", 2),
-        ("x = (", "own.py, line 1: SyntaxError: ", 2),
+        ("x = 1\nclass A(B): pass", "roles.py, line 2: NameError: name 'B' is not defined", 2),
+        (ACCEPTOR_SOURCE.replace("def handle_accept", "def handle_acept"), "did you mean handle_accept", 2),
+        ("x = (", "roles.py, line 1: SyntaxError: ", 2),
         ("", "has no class that inherits from Acceptor, Learner, Proposer", 2),
     ],
 )
-def test_a_file_that_fails_is_told_where(text: str, said: str, code: int, tmp_path: Path) -> None:
-    done = paxossim(tmp_path, text)
-    assert done.exit_code == code
-    assert re.search(said, done.output), done.output
-    assert "Traceback" not in done.output
+def test_broken_roles_file_reports_error_without_traceback(
+    source: str, pattern: str, code: int, tmp_path: Path
+) -> None:
+    result = run_paxossim(tmp_path, source)
+    assert result.exit_code == code
+    assert re.search(pattern, result.output), result.output
+    assert "Traceback" not in result.output

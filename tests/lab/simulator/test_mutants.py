@@ -1,4 +1,4 @@
-"""Ways to break the protocols, one rule each: the simulator notices every one, within a stated number of runs."""
+"""Tests that the simulator catches every mutant within its seed budget."""
 
 import pytest
 
@@ -6,52 +6,56 @@ from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted_lab.simulator.mutants import MUTANTS
-from paxos_twisted_lab.simulator.mutation import Mutant, applied, hunt, run_with
+from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, find_failing_run, run_baseline
 from tests.golden import simulated
 
 pytestmark = pytest.mark.simulation
 
 
-def seed_of(one: Mutant) -> int:
-    """The one that has caught it when they were recorded."""
-    return int(simulated.recorded("mutants.txt").get(one.name, "0").split()[-1])
+def get_recorded_seed(mutant: Mutant) -> int:
+    """Return the seed that caught the mutant when the golden files were recorded."""
+    return int(simulated.read_golden("mutants.txt").get(mutant.name, "0").split()[-1])
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("one", MUTANTS.values(), ids=lambda one: one.name)
-def test_caught(one: Mutant) -> None:
-    """By the seed that was recorded. If another one is it now, the hunt tells; it is long for some of them."""
-    found = hunt(one, seed_of(one), 1) or hunt(one)
-    assert found is not None, f"{one.name} ({one.rule}) was not noticed in {one.seeds_max} seeds"
+@pytest.mark.parametrize("mutant", MUTANTS.values(), ids=lambda mutant: mutant.name)
+def test_mutant_is_caught(mutant: Mutant) -> None:
+    """Try the recorded seed first, because the full search is slow for some mutants."""
+    detection = find_failing_run(mutant, get_recorded_seed(mutant), 1) or find_failing_run(mutant)
+    assert detection is not None, f"{mutant.name} ({mutant.rule}) was not caught in {mutant.seeds_max} seeds"
 
 
-CATCHES = {(one.world, one.stress, seed_of(one)): one for one in MUTANTS.values() if not one.scenario}
-"""One mutant for each run that catches some. (`make golden` does the same for scenarios.)"""
+MUTANTS_BY_RUN = {
+    (mutant.config, mutant.stress, get_recorded_seed(mutant)): mutant
+    for mutant in MUTANTS.values()
+    if not mutant.scenario
+}
+"""One mutant per distinct failing run. `make golden` performs the same check for scenarios."""
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("one", CATCHES.values(), ids=lambda one: one.name)
-def test_the_same_run_is_clean_without_the_mutant(one: Mutant) -> None:
-    """What catches a mutant must be the mutant, not the kind of run."""
-    assert not run_with(one, seed_of(one)).error
+@pytest.mark.parametrize("mutant", MUTANTS_BY_RUN.values(), ids=lambda mutant: mutant.name)
+def test_catching_run_passes_without_mutant(mutant: Mutant) -> None:
+    """The failure must be caused by the mutant, not by its stress profile."""
+    assert not run_baseline(mutant, get_recorded_seed(mutant)).error
 
 
-def test_a_fast_quorum_is_no_decision_until_its_owner_has_written_it() -> None:
-    """The invariants of EPaxos once took it for one."""
-    one = next(one for one in MUTANTS.values() if (one.engine, one.stress) == ("epaxos", "rot"))
-    assert not run_with(one, 2).error
+def test_fast_quorum_is_not_a_decision_until_command_leader_persists_it() -> None:
+    """Regression test for a false positive in the EPaxos invariant checker."""
+    mutant = next(mutant for mutant in MUTANTS.values() if (mutant.engine, mutant.stress) == ("epaxos", "corruption"))
+    assert not run_baseline(mutant, 2).error
 
 
-def test_there_are_enough() -> None:
-    engines = [one.engine for one in MUTANTS.values()]
+def test_each_engine_has_minimum_number_of_mutants() -> None:
+    engines = [mutant.engine for mutant in MUTANTS.values()]
     assert engines.count("multipaxos") >= 25
     assert engines.count("epaxos") >= 20
     assert engines.count("primary-backup") >= 10
 
 
-def test_a_mutant_is_put_right_again() -> None:
-    before = (Acceptor.handle_accept, Outbox.send_after, MultiPaxos._on_accept)
-    for one in MUTANTS.values():
-        with applied(one):
+def test_mutant_patches_are_reverted() -> None:
+    originals = (Acceptor.handle_accept, Outbox.send_after, MultiPaxos._on_accept)
+    for mutant in MUTANTS.values():
+        with apply_mutant(mutant):
             pass
-    assert (Acceptor.handle_accept, Outbox.send_after, MultiPaxos._on_accept) == before
+    assert (Acceptor.handle_accept, Outbox.send_after, MultiPaxos._on_accept) == originals

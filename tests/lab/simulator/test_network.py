@@ -1,4 +1,4 @@
-"""The simulated network does what TCP does, and tells a node no more than TCP would."""
+"""Tests that the simulated peer network has the delivery and failure semantics of TCP."""
 
 import random
 from dataclasses import dataclass, field
@@ -11,226 +11,232 @@ from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.multipaxos.messages import HeartbeatReply, Learn
-from paxos_twisted.server.peers.faults import FaultLayer, Rule
+from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
 from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS, SimNetwork
 from paxos_twisted_lab.simulator.scheduler import Scheduler
 
-ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+NODE_1, NODE_2, NODE_3 = NodeId(1), NodeId(2), NodeId(3)
 
 
 @dataclass
-class Machine:
+class FakeHost:
     node: NodeId
     scheduler: Scheduler
     is_running: bool = True
-    is_frozen: bool = False
+    is_paused: bool = False
     is_powered: bool = True
     incarnation: int = 1
-    is_unwelcome: bool = False
-    heard: list[tuple[NodeId, int]] = field(default_factory=list)
+    is_rejected: bool = False
+    received: list[tuple[NodeId, int]] = field(default_factory=list)
     links: list[tuple[NodeId, str]] = field(default_factory=list)
 
     def receive(self, src: NodeId, payload: bytes) -> None:
         message = msgspec.msgpack.decode(payload, type=Learn | HeartbeatReply)
-        self.heard.append((src, message.slot if isinstance(message, Learn) else -message.stamp))
+        self.received.append((src, message.slot if isinstance(message, Learn) else -message.stamp))
 
-    def link_changed(self, peer: NodeId, state: LinkState) -> None:
+    def on_link_changed(self, peer: NodeId, state: LinkState) -> None:
         self.links.append((peer, state.value))
 
-    def welcomes(self, peer: Any) -> bool:
-        return not peer.is_unwelcome
+    def accepts_peer(self, peer: Any) -> bool:
+        return not peer.is_rejected
 
 
-class World:
+class NetworkHarness:
     def __init__(self, seed: int = 1) -> None:
         self.scheduler = Scheduler()
         self.network = SimNetwork(self.scheduler, random.Random(seed), (1, 4), LIMITS.frame_bytes)
-        self.machines = {node: Machine(node, self.scheduler) for node in (ONE, TWO, THREE)}
-        self.network.add_hosts(self.machines)
-        for node in self.machines:
-            self.network.started(node)
+        self.hosts = {node: FakeHost(node, self.scheduler) for node in (NODE_1, NODE_2, NODE_3)}
+        self.network.add_hosts(self.hosts)
+        for node in self.hosts:
+            self.network.on_started(node)
         self.run(500)
-        for machine in self.machines.values():
-            assert sorted(machine.links) == sorted((peer, "up") for peer in self.machines if peer != machine.node)
-            machine.links.clear()
+        for host in self.hosts.values():
+            assert sorted(host.links) == sorted((peer, "up") for peer in self.hosts if peer != host.node)
+            host.links.clear()
 
     def run(self, ms: int) -> None:
         self.scheduler.run(self.scheduler.now_ms + ms, 100_000)
 
-    def say(self, src: NodeId, numbers: range, *receivers: NodeId) -> None:
-        for number in numbers:
-            self.network.send(src, receivers, Learn(src, number, 1))
-            self.run(number % 3)
+    def send(self, src: NodeId, slots: range, *receivers: NodeId) -> None:
+        for slot in slots:
+            self.network.send(src, receivers, Learn(src, slot, 1))
+            self.run(slot % 3)
 
-    def heard(self, node: NodeId) -> list[int]:
-        return [number for _, number in self.machines[node].heard]
+    def received(self, node: NodeId) -> list[int]:
+        return [slot for _, slot in self.hosts[node].received]
 
-    def die(self, node: NodeId, *, power: bool = False) -> None:
-        machine = self.machines[node]
-        machine.is_running = False
-        machine.is_powered = not power
-        self.network.stopped(node)
+    def crash(self, node: NodeId, *, power: bool = False) -> None:
+        host = self.hosts[node]
+        host.is_running = False
+        host.is_powered = not power
+        self.network.on_stopped(node)
 
-    def revive(self, node: NodeId) -> None:
-        machine = self.machines[node]
-        machine.is_running = machine.is_powered = True
-        machine.incarnation += 1
-        self.network.started(node)
-
-
-def test_a_stream_is_first_in_first_out() -> None:
-    world = World()
-    world.say(ONE, range(200), TWO, THREE)
-    world.run(20)
-    assert world.heard(TWO) == world.heard(THREE) == list(range(200))
+    def restart(self, node: NodeId) -> None:
+        host = self.hosts[node]
+        host.is_running = host.is_powered = True
+        host.incarnation += 1
+        self.network.on_started(node)
 
 
-def test_a_killed_process_is_lost_and_then_refused() -> None:
-    world = World()
-    world.die(TWO)
-    world.run(50)
-    assert world.machines[ONE].links[:2] == [(TWO, "lost"), (TWO, "refused")]
-    world.revive(TWO)
-    world.run(500)
-    assert world.machines[ONE].links[-1] == (TWO, "up")
+def test_stream_is_fifo() -> None:
+    harness = NetworkHarness()
+    harness.send(NODE_1, range(200), NODE_2, NODE_3)
+    harness.run(20)
+    assert harness.received(NODE_2) == harness.received(NODE_3) == list(range(200))
 
 
-def test_a_machine_without_power_is_silence_until_the_connection_times_out() -> None:
-    world = World()
-    world.die(TWO, power=True)
-    world.run(CONNECTION_TIMEOUT_MS - 50)
-    assert world.machines[ONE].links == []
-    world.run(100)
-    assert world.machines[ONE].links == [(TWO, "lost")]
+def test_killed_peer_is_reported_lost_then_refused() -> None:
+    harness = NetworkHarness()
+    harness.crash(NODE_2)
+    harness.run(50)
+    assert harness.hosts[NODE_1].links[:2] == [(NODE_2, "lost"), (NODE_2, "refused")]
+    harness.restart(NODE_2)
+    harness.run(500)
+    assert harness.hosts[NODE_1].links[-1] == (NODE_2, "up")
 
 
-def test_a_machine_that_comes_back_answers_old_packets_with_a_reset() -> None:
-    world = World()
-    world.die(TWO, power=True)
-    world.run(100)
-    world.revive(TWO)
-    world.run(500)
-    assert world.machines[ONE].links == [(TWO, "lost"), (TWO, "up")]
+def test_power_loss_is_detected_only_by_timeout() -> None:
+    harness = NetworkHarness()
+    harness.crash(NODE_2, power=True)
+    harness.run(CONNECTION_TIMEOUT_MS - 50)
+    assert harness.hosts[NODE_1].links == []
+    harness.run(100)
+    assert harness.hosts[NODE_1].links == [(NODE_2, "lost")]
 
 
-def test_a_restart_behind_a_cut_is_noticed_when_the_cut_ends() -> None:
-    world = World()
-    world.network.cut(ONE, TWO)
-    world.network.cut(TWO, ONE)
-    world.die(TWO, power=True)
-    world.revive(TWO)
-    world.run(300)
-    world.network.mend(ONE, TWO)
-    world.network.mend(TWO, ONE)
-    world.run(2 * CONNECTION_TIMEOUT_MS)
-    assert world.machines[ONE].links == [(TWO, "lost"), (TWO, "up")]
+def test_rebooted_host_resets_old_connection() -> None:
+    harness = NetworkHarness()
+    harness.crash(NODE_2, power=True)
+    harness.run(100)
+    harness.restart(NODE_2)
+    harness.run(500)
+    assert harness.hosts[NODE_1].links == [(NODE_2, "lost"), (NODE_2, "up")]
 
 
-def test_a_short_cut_is_no_more_than_silence() -> None:
-    world = World()
-    world.network.cut(ONE, TWO)
-    world.say(ONE, range(5), TWO)
-    world.run(100)
-    world.network.mend(ONE, TWO)
-    world.run(2 * CONNECTION_TIMEOUT_MS)
-    world.say(ONE, range(5, 8), TWO)
-    world.run(20)
-    assert world.heard(TWO) == [5, 6, 7]
-    assert world.machines[ONE].links == []
+def test_restart_during_partition_is_detected_after_healing() -> None:
+    harness = NetworkHarness()
+    harness.network.cut(NODE_1, NODE_2)
+    harness.network.cut(NODE_2, NODE_1)
+    harness.crash(NODE_2, power=True)
+    harness.restart(NODE_2)
+    harness.run(300)
+    harness.network.heal(NODE_1, NODE_2)
+    harness.network.heal(NODE_2, NODE_1)
+    harness.run(2 * CONNECTION_TIMEOUT_MS)
+    assert harness.hosts[NODE_1].links == [(NODE_2, "lost"), (NODE_2, "up")]
 
 
-def test_a_cut_that_holds_lets_everything_arrive_in_the_end() -> None:
-    world = World()
-    world.network.cut(ONE, TWO, "hold")
-    world.say(ONE, range(5), TWO)
-    world.run(200)
-    assert world.heard(TWO) == []
-    world.network.mend(ONE, TWO)
-    world.say(ONE, range(5, 8), TWO)
-    world.run(20)
-    assert world.heard(TWO) == list(range(8))
+def test_short_partition_drops_messages_but_keeps_link_up() -> None:
+    harness = NetworkHarness()
+    harness.network.cut(NODE_1, NODE_2)
+    harness.send(NODE_1, range(5), NODE_2)
+    harness.run(100)
+    harness.network.heal(NODE_1, NODE_2)
+    harness.run(2 * CONNECTION_TIMEOUT_MS)
+    harness.send(NODE_1, range(5, 8), NODE_2)
+    harness.run(20)
+    assert harness.received(NODE_2) == [5, 6, 7]
+    assert harness.hosts[NODE_1].links == []
 
 
-def test_a_cut_of_one_direction_leaves_the_other() -> None:
-    world = World()
-    world.network.cut(ONE, TWO)
-    world.say(ONE, range(3), TWO)
-    world.say(TWO, range(3), ONE)
-    world.run(20)
-    assert (world.heard(TWO), world.heard(ONE)) == ([], [0, 1, 2])
+def test_held_messages_are_delivered_after_healing() -> None:
+    harness = NetworkHarness()
+    harness.network.cut(NODE_1, NODE_2, "hold")
+    harness.send(NODE_1, range(5), NODE_2)
+    harness.run(200)
+    assert harness.received(NODE_2) == []
+    harness.network.heal(NODE_1, NODE_2)
+    harness.send(NODE_1, range(5, 8), NODE_2)
+    harness.run(20)
+    assert harness.received(NODE_2) == list(range(8))
 
 
-def test_messages_to_a_process_that_died_do_not_reach_the_next_one() -> None:
-    world = World()
-    world.network.send(ONE, (TWO,), Learn(ONE, 1, 1))
-    world.die(TWO)
-    world.revive(TWO)
-    world.run(500)
-    assert world.heard(TWO) == []
+def test_one_way_cut_leaves_reverse_direction_intact() -> None:
+    harness = NetworkHarness()
+    harness.network.cut(NODE_1, NODE_2)
+    harness.send(NODE_1, range(3), NODE_2)
+    harness.send(NODE_2, range(3), NODE_1)
+    harness.run(20)
+    assert (harness.received(NODE_2), harness.received(NODE_1)) == ([], [0, 1, 2])
 
 
-def test_a_frozen_process_does_not_finish_a_handshake() -> None:
-    world = World()
-    world.die(TWO)
-    world.run(50)
-    world.machines[TWO].is_frozen = True
-    world.revive(TWO)
-    world.machines[ONE].links.clear()
-    world.run(1000)
-    assert world.machines[ONE].links == []
-    world.machines[TWO].is_frozen = False
-    world.run(1000)
-    assert world.machines[ONE].links == [(TWO, "up")]
+def test_messages_do_not_reach_later_incarnation() -> None:
+    harness = NetworkHarness()
+    harness.network.send(NODE_1, (NODE_2,), Learn(NODE_1, 1, 1))
+    harness.crash(NODE_2)
+    harness.restart(NODE_2)
+    harness.run(500)
+    assert harness.received(NODE_2) == []
 
 
-def test_a_node_that_is_not_welcome_gets_no_stream() -> None:
-    world = World()
-    world.die(TWO)
-    world.run(50)
-    world.machines[TWO].is_unwelcome = True
-    world.revive(TWO)
-    world.run(1000)
-    world.say(TWO, range(3), ONE)
-    world.say(ONE, range(3), TWO)
-    world.run(20)
-    assert (world.heard(ONE), world.heard(TWO)) == ([], [0, 1, 2])
+def test_paused_process_does_not_complete_handshake() -> None:
+    harness = NetworkHarness()
+    harness.crash(NODE_2)
+    harness.run(50)
+    harness.hosts[NODE_2].is_paused = True
+    harness.restart(NODE_2)
+    harness.hosts[NODE_1].links.clear()
+    harness.run(1000)
+    assert harness.hosts[NODE_1].links == []
+    harness.hosts[NODE_2].is_paused = False
+    harness.run(1000)
+    assert harness.hosts[NODE_1].links == [(NODE_2, "up")]
+
+
+def test_rejected_peer_cannot_send() -> None:
+    harness = NetworkHarness()
+    harness.crash(NODE_2)
+    harness.run(50)
+    harness.hosts[NODE_2].is_rejected = True
+    harness.restart(NODE_2)
+    harness.run(1000)
+    harness.send(NODE_2, range(3), NODE_1)
+    harness.send(NODE_1, range(3), NODE_2)
+    harness.run(20)
+    assert (harness.received(NODE_1), harness.received(NODE_2)) == ([], [0, 1, 2])
 
 
 @pytest.mark.parametrize(
     ("rule", "expected"),
     [
-        pytest.param(Rule(loss=1.0), [], id="everything is lost"),
-        pytest.param(Rule(duplicate=1.0), sorted([*range(9), *range(9)]), id="everything comes twice"),
-        pytest.param(Rule(delay_ms=30), list(range(9)), id="what is late stays in order"),
-        pytest.param(Rule(kinds=("HeartbeatReply",), partition=True), list(range(9)), id="other kinds are not meant"),
+        pytest.param(FaultRule(loss=1.0), [], id="loss"),
+        pytest.param(FaultRule(duplicate=1.0), sorted([*range(9), *range(9)]), id="duplication"),
+        pytest.param(FaultRule(delay_ms=30), list(range(9)), id="delay preserves order"),
+        pytest.param(
+            FaultRule(kinds=("HeartbeatReply",), partition=True),
+            list(range(9)),
+            id="other message types are unaffected",
+        ),
     ],
 )
-def test_message_faults_are_those_of_live_nodes(rule: Rule, expected: list[int]) -> None:
-    world = World()
-    world.network.faults = FaultLayer([rule], random.Random(3), world.scheduler.now_ms)
-    world.say(ONE, range(9), TWO)
-    world.run(100)
-    assert sorted(world.heard(TWO)) == expected
+def test_production_fault_rules_apply(rule: FaultRule, expected: list[int]) -> None:
+    harness = NetworkHarness()
+    harness.network.faults = FaultLayer([rule], random.Random(3), harness.scheduler.now_ms)
+    harness.send(NODE_1, range(9), NODE_2)
+    harness.run(100)
+    assert sorted(harness.received(NODE_2)) == expected
     if rule.delay_ms:
-        assert world.heard(TWO) == expected
+        assert harness.received(NODE_2) == expected
 
 
-def test_reordered_messages_are_overtaken() -> None:
-    world = World()
-    world.network.faults = FaultLayer([Rule(reorder=0.5, reorder_ms=20)], random.Random(3), world.scheduler.now_ms)
-    world.say(ONE, range(50), TWO)
-    world.run(100)
-    assert world.heard(TWO) != sorted(world.heard(TWO))
-    assert sorted(world.heard(TWO)) == list(range(50))
+def test_reorder_rule_changes_order_without_loss() -> None:
+    harness = NetworkHarness()
+    harness.network.faults = FaultLayer(
+        [FaultRule(reorder=0.5, reorder_ms=20)], random.Random(3), harness.scheduler.now_ms
+    )
+    harness.send(NODE_1, range(50), NODE_2)
+    harness.run(100)
+    assert harness.received(NODE_2) != sorted(harness.received(NODE_2))
+    assert sorted(harness.received(NODE_2)) == list(range(50))
 
 
-def test_a_filter_decides_each_message() -> None:
-    world = World()
+def test_filter_drops_and_delays_individual_messages() -> None:
+    harness = NetworkHarness()
 
-    def choose(src: NodeId, dst: NodeId, message: Any) -> int | None:
+    def filter_message(src: NodeId, dst: NodeId, message: Any) -> int | None:
         return {0: None, 1: 50}.get(message.slot, 0)
 
-    world.network.filter = choose
-    world.say(ONE, range(4), TWO)
-    world.run(100)
-    assert world.heard(TWO) == [2, 3, 1]
+    harness.network.filter = filter_message
+    harness.send(NODE_1, range(4), NODE_2)
+    harness.run(100)
+    assert harness.received(NODE_2) == [2, 3, 1]

@@ -1,56 +1,56 @@
-"""Virtual time: actions run in the order of their times, and of their scheduling within a millisecond."""
+"""Tests of the virtual-time scheduler."""
 
 import pytest
 
 from paxos_twisted_lab.simulator.scheduler import Scheduler
 
 
-def test_actions_run_in_the_order_of_their_times() -> None:
-    scheduler, seen = Scheduler(), list[tuple[int, str]]()
+def test_actions_run_in_time_order() -> None:
+    scheduler, calls = Scheduler(), list[tuple[int, str]]()
     for delay, name in ((5, "c"), (1, "a"), (5, "d"), (3, "b")):
-        scheduler.after(delay, lambda name=name: seen.append((scheduler.now_ms, name)))
+        scheduler.after(delay, lambda name=name: calls.append((scheduler.now_ms, name)))
     scheduler.run(10, 100)
-    assert seen == [(1, "a"), (3, "b"), (5, "c"), (5, "d")]
+    assert calls == [(1, "a"), (3, "b"), (5, "c"), (5, "d")]
     assert scheduler.now_ms == 10
 
 
-def test_what_is_scheduled_for_now_runs_after_what_was_there() -> None:
-    scheduler, seen = Scheduler(), list[str]()
+def test_past_due_action_runs_after_already_queued_actions() -> None:
+    scheduler, calls = Scheduler(), list[str]()
 
     def first() -> None:
-        seen.append("first")
-        scheduler.at(0, lambda: seen.append("nested"))  # the past means now
+        calls.append("first")
+        scheduler.at(0, lambda: calls.append("nested"))  # A past time is clamped to now.
 
     scheduler.after(2, first)
-    scheduler.after(2, lambda: seen.append("second"))
+    scheduler.after(2, lambda: calls.append("second"))
     scheduler.run(2, 100)
-    assert seen == ["first", "second", "nested"]
+    assert calls == ["first", "second", "nested"]
 
 
-def test_a_cancelled_timer_does_not_run() -> None:
-    scheduler, seen = Scheduler(), list[str]()
-    timer = scheduler.timer(1, lambda: seen.append("cancelled"))
-    scheduler.timer(2, lambda: seen.append("kept"))
+def test_canceled_timer_does_not_run() -> None:
+    scheduler, calls = Scheduler(), list[str]()
+    timer = scheduler.start_timer(1, lambda: calls.append("cancelled"))
+    scheduler.start_timer(2, lambda: calls.append("kept"))
     timer.cancel()
     timer.cancel()
     scheduler.run(5, 100)
-    assert seen == ["kept"]
+    assert calls == ["kept"]
     assert scheduler.events == 1
 
 
-def test_an_endless_circle_ends_at_the_bound() -> None:
+def test_event_limit_stops_infinite_loop() -> None:
     scheduler = Scheduler()
 
-    def again() -> None:
-        scheduler.after(0, again)
+    def reschedule() -> None:
+        scheduler.after(0, reschedule)
 
-    again()
+    reschedule()
     scheduler.run(1, 50)
     assert scheduler.events == 50
 
 
 @pytest.mark.parametrize("until", [0, 7])
-def test_time_moves_on_without_actions(until: int) -> None:
+def test_time_advances_with_empty_queue(until: int) -> None:
     scheduler = Scheduler()
     assert not scheduler.step(until)
     assert scheduler.now_ms == until

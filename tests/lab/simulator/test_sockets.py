@@ -1,4 +1,4 @@
-"""Connections in memory do what TCP does."""
+"""Tests that in-memory client connections behave like TCP."""
 
 import random
 from typing import Any
@@ -6,112 +6,116 @@ from typing import Any
 from twisted.internet.protocol import Factory, Protocol
 
 from paxos_twisted_lab.simulator.scheduler import Scheduler
-from paxos_twisted_lab.simulator.sockets import RETRY_MS, Endpoint, Socket
+from paxos_twisted_lab.simulator.sockets import RETRANSMIT_MS, SimEndpoint, SimSocket
 
 
-class Heard(Protocol):
-    """Remembers what has happened to it."""
+class RecordingProtocol(Protocol):
+    """A protocol that records the data that it receives and the reason that it was closed."""
 
     def __init__(self) -> None:
         self.data = b""
-        self.end = ""
+        self.close_reason = ""
 
     def dataReceived(self, data: bytes) -> None:
         self.data += data
 
     def connectionLost(self, reason: Any = None) -> None:
-        self.end = reason.type.__name__
+        self.close_reason = reason.type.__name__
 
 
-class World:
-    """A client at one end, and a machine at the other."""
+class SocketHarness:
+    """A client and a fake server host."""
 
     def __init__(self) -> None:
         self.scheduler = Scheduler()
         self.is_running = True
         self.is_cut = False
-        self.near, self.far = Heard(), Heard()
-        self.sockets: list[Socket] = []
+        self.client, self.server = RecordingProtocol(), RecordingProtocol()
+        self.sockets: list[SimSocket] = []
 
-    def accept(self, socket: Socket) -> None:
-        socket.protocol = self.far
+    def accept(self, socket: SimSocket) -> None:
+        socket.protocol = self.server
         self.sockets.append(socket)
 
-    def hand_over(self, action: Any) -> None:
+    def dispatch(self, action: Any) -> None:
         action()
 
     def dial(self) -> Any:
-        factory = Factory.forProtocol(lambda: self.near)
+        factory = Factory.forProtocol(lambda: self.client)
         is_cut = lambda: self.is_cut  # noqa: E731
-        way = Endpoint(self.scheduler, random.Random(1), self, is_cut=is_cut, is_cut_back=is_cut)
-        done = way.connect(factory)
+        endpoint = SimEndpoint(self.scheduler, random.Random(1), self, is_cut=is_cut, is_reverse_cut=is_cut)
+        connected = endpoint.connect(factory)
         self.run(10)
-        return done
+        return connected
 
     def run(self, ms: int) -> None:
         self.scheduler.run(self.scheduler.now_ms + ms, 10_000)
 
 
 def test_bytes_arrive_in_order() -> None:
-    world = World()
-    world.dial()
+    harness = SocketHarness()
+    harness.dial()
     for number in range(50):
-        world.near.transport.write(bytes([number]))
-        world.sockets[0].write(bytes([number]))
-        world.run(number % 2)
-    world.run(10)
-    assert world.near.data == world.far.data == bytes(range(50))
+        harness.client.transport.write(bytes([number]))
+        harness.sockets[0].write(bytes([number]))
+        harness.run(number % 2)
+    harness.run(10)
+    assert harness.client.data == harness.server.data == bytes(range(50))
 
 
-def test_what_is_lost_is_sent_again() -> None:
-    world = World()
-    world.dial()
-    world.is_cut = True
-    world.near.transport.write(b"one")
-    world.run(50)
-    world.is_cut = False
-    world.near.transport.write(b"two")
-    world.run(50)
-    assert not world.far.data
-    world.run(RETRY_MS)
-    assert world.far.data == b"onetwo"
+def test_lost_data_is_retransmitted() -> None:
+    harness = SocketHarness()
+    harness.dial()
+    harness.is_cut = True
+    harness.client.transport.write(b"one")
+    harness.run(50)
+    harness.is_cut = False
+    harness.client.transport.write(b"two")
+    harness.run(50)
+    assert not harness.server.data
+    harness.run(RETRANSMIT_MS)
+    assert harness.server.data == b"onetwo"
 
 
-def test_either_end_closes_behind_its_last_words() -> None:
-    world = World()
-    world.dial()
-    world.near.transport.write(b"good bye")
-    world.near.transport.loseConnection()
-    world.run(10)
-    assert (world.far.data, world.far.end, world.near.end) == (b"good bye", "ConnectionDone", "ConnectionDone")
+def test_close_delivers_pending_data_first() -> None:
+    harness = SocketHarness()
+    harness.dial()
+    harness.client.transport.write(b"good bye")
+    harness.client.transport.loseConnection()
+    harness.run(10)
+    assert (harness.server.data, harness.server.close_reason, harness.client.close_reason) == (
+        b"good bye",
+        "ConnectionDone",
+        "ConnectionDone",
+    )
 
 
-def test_a_machine_that_has_restarted_resets_old_connections() -> None:
-    world = World()
-    world.dial()
-    world.sockets[0].vanish(is_told=False)
-    world.run(1000)
-    assert not world.near.end
-    world.near.transport.write(b"are you there?")
-    world.run(10)
-    assert (world.near.end, world.far.end) == ("ConnectionLost", "")
+def test_rebooted_host_resets_old_connection() -> None:
+    harness = SocketHarness()
+    harness.dial()
+    harness.sockets[0].abandon(notify_peer=False)
+    harness.run(1000)
+    assert not harness.client.close_reason
+    harness.client.transport.write(b"are you there?")
+    harness.run(10)
+    assert (harness.client.close_reason, harness.server.close_reason) == ("ConnectionLost", "")
 
 
-def test_nobody_listens() -> None:
-    world = World()
-    world.is_running = False
+def test_connection_to_stopped_process_is_refused() -> None:
+    harness = SocketHarness()
+    harness.is_running = False
     failures: list[Any] = []
-    world.dial().addErrback(failures.append)
+    harness.dial().addErrback(failures.append)
     assert failures[0].type.__name__ == "ConnectionRefusedError"
 
 
-def test_whoever_gives_up_dialling_hears_nothing_more() -> None:
-    world = World()
-    world.is_cut = True
-    done = world.dial()
-    done.addErrback(lambda _: None)
-    done.cancel()
-    world.is_cut = False
-    world.run(1000)
-    assert world.near.transport is None
-    assert world.far.end == "ConnectionDone"
+def test_canceled_connect_closes_server_side() -> None:
+    harness = SocketHarness()
+    harness.is_cut = True
+    connected = harness.dial()
+    connected.addErrback(lambda _: None)
+    connected.cancel()
+    harness.is_cut = False
+    harness.run(1000)
+    assert harness.client.transport is None
+    assert harness.server.close_reason == "ConnectionDone"

@@ -1,4 +1,4 @@
-"""A Chromium without a window. It is told what to do over a pipe, in the protocol of its own developer tools."""
+"""A headless Chromium, controlled through the DevTools protocol over a pipe."""
 
 import base64
 import json
@@ -14,35 +14,33 @@ CHROMIUM: Final = shutil.which("chromium")
 OPTIONS: Final = (
     "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
     "--disable-component-update", "--disable-sync", "--remote-debugging-pipe",
-    *(["--no-sandbox"] if os.geteuid() == 0 else []),  # it does not start otherwise
+    *(["--no-sandbox"] if os.geteuid() == 0 else []),  # Chromium requires this when run as root.
 )  # fmt: skip
 
 
 class Browser:
-    """One page in a browser of its own.
+    """A browser process with a single page, which keeps its profile in `profile_dir`."""
 
-    Args:
-        folder: for its profile.
-    """
-
-    def __init__(self, folder: Path, width: int = 1440, height: int = 900, *, is_dark: bool = False) -> None:
-        to_read, self._write = os.pipe()
-        self._read, to_write = os.pipe()
+    def __init__(self, profile_dir: Path, width: int = 1440, height: int = 900, *, is_dark: bool = False) -> None:
+        child_read_fd, self._write_fd = os.pipe()
+        self._read_fd, child_write_fd = os.pipe()
         # The browser reads from descriptor 3 and writes to 4.
-        command = f'exec "$0" "$@" 3<&{to_read} 4>&{to_write}'
+        command = f'exec "$0" "$@" 3<&{child_read_fd} 4>&{child_write_fd}'
         self._process = subprocess.Popen(
-            ["bash", "-c", command, str(CHROMIUM), *OPTIONS, f"--user-data-dir={folder}", "about:blank"],
-            pass_fds=(to_read, to_write),
+            ["bash", "-c", command, str(CHROMIUM), *OPTIONS, f"--user-data-dir={profile_dir}", "about:blank"],
+            pass_fds=(child_read_fd, child_write_fd),
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
         )
-        os.close(to_read)
-        os.close(to_write)
-        self._came = b""
-        self._asked = 0
+        os.close(child_read_fd)
+        os.close(child_write_fd)
+        self._buffer = b""
+        self._request_id = 0
         self._session = ""
-        while not (pages := [one for one in self.call("Target.getTargets")["targetInfos"] if one["type"] == "page"]):
-            time.sleep(0.02)  # it answers before it has one
+        while not (
+            pages := [target for target in self.call("Target.getTargets")["targetInfos"] if target["type"] == "page"]
+        ):
+            time.sleep(0.02)  # The browser responds before its first page exists.
         self._session = self.call("Target.attachToTarget", targetId=pages[0]["targetId"], flatten=True)["sessionId"]
         self.resize(width, height)
         self.call(
@@ -63,47 +61,47 @@ class Browser:
         finally:
             self._process.kill()
             self._process.wait()
-        os.close(self._write)
-        os.close(self._read)
+        os.close(self._write_fd)
+        os.close(self._read_fd)
 
     def call(self, method: str, **arguments: Any) -> Any:
-        """Do something, and return what came of it."""
-        self._asked += 1
-        order = {"id": self._asked, "method": method, "params": arguments}
+        """Call a DevTools method and return its result."""
+        self._request_id += 1
+        request = {"id": self._request_id, "method": method, "params": arguments}
         if self._session:
-            order["sessionId"] = self._session
-        os.write(self._write, json.dumps(order).encode() + b"\0")
+            request["sessionId"] = self._session
+        os.write(self._write_fd, json.dumps(request).encode() + b"\0")
         while True:
-            line, found, rest = self._came.partition(b"\0")
-            if not found:
-                piece = os.read(self._read, 1 << 20)
-                assert piece, "the browser has ended"
-                self._came += piece
+            line, separator, rest = self._buffer.partition(b"\0")
+            if not separator:
+                chunk = os.read(self._read_fd, 1 << 20)
+                assert chunk, "the browser exited"
+                self._buffer += chunk
                 continue
-            self._came = rest
-            answer = json.loads(line)
-            if answer.get("id") == self._asked:
-                assert "error" not in answer, answer["error"]
-                return answer["result"]
+            self._buffer = rest
+            response = json.loads(line)
+            if response.get("id") == self._request_id:
+                assert "error" not in response, response["error"]
+                return response["result"]
 
     def resize(self, width: int, height: int) -> None:
-        """The size of the window."""
+        """Set the viewport size in pixels."""
         self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
         )
 
-    def open(self, address: str) -> None:
-        """Go to a page."""
-        self.call("Page.navigate", url=address)
+    def open(self, url: str) -> None:
+        """Navigate to a URL."""
+        self.call("Page.navigate", url=url)
 
     def run(self, script: str) -> Any:
-        """The value of an expression in the page."""
-        answer = self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
-        assert "exceptionDetails" not in answer, answer["exceptionDetails"]
-        return answer["result"].get("value")
+        """Evaluate a JavaScript expression in the page and return its value."""
+        response = self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
+        assert "exceptionDetails" not in response, response["exceptionDetails"]
+        return response["result"].get("value")
 
     def wait(self, script: str, seconds: float = 60.0) -> Any:
-        """Wait until an expression is true, and return its value."""
+        """Wait until a JavaScript expression is truthy, and return its value."""
         deadline = time.monotonic() + seconds
         while not (value := self.run(script)):
             assert time.monotonic() < deadline, f"{script} is still {value!r}: {self.run('document.body.innerText')}"
@@ -111,10 +109,10 @@ class Browser:
         return value
 
     def press(self, key: str) -> None:
-        """Press a key that writes nothing, such as End."""
+        """Press and release a non-printing key, such as End."""
         for kind in ("rawKeyDown", "keyUp"):
             self.call("Input.dispatchKeyEvent", type=kind, key=key)
 
-    def picture(self, file: Path) -> None:
-        """Take a picture of the window."""
+    def save_screenshot(self, file: Path) -> None:
+        """Save a PNG screenshot of the viewport."""
         file.write_bytes(base64.b64decode(self.call("Page.captureScreenshot")["data"]))

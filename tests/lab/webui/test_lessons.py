@@ -1,4 +1,4 @@
-"""Lessons and games: each has a solution, and nobody wins against the engine with all its rules."""
+"""Tests that every lesson and game is solvable, and that the unmodified engine stays safe."""
 
 import random
 import re
@@ -11,86 +11,91 @@ import msgspec
 import pytest
 import yaml
 
-from paxos_twisted_lab.webui.game import Game, Setup
-from paxos_twisted_lab.webui.lessons import GAMES, LESSONS, Attempt, Lesson, load
-from paxos_twisted_lab.webui.play import GAMES_MAX, part
+from paxos_twisted_lab.webui.game import Game, GameConfig
+from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, Lesson, LessonAttempt, load_lessons
+from paxos_twisted_lab.webui.play import GAMES_MAX, make_lesson_view
 
-PAGE = Path(__file__).parents[3] / "docs/teaching.md"
-ALL = load([LESSONS, GAMES])
+TEACHING_GUIDE = Path(__file__).parents[3] / "docs/teaching.md"
+ALL_LESSONS = load_lessons([LESSONS_DIR, GAMES_DIR])
 
 
-def lesson_in_docs() -> Lesson:
-    """The example for teachers."""
-    found = re.search(r"```yaml\n(title:.*?)```", PAGE.read_text(), re.DOTALL)
-    assert found is not None
-    return msgspec.convert(yaml.safe_load(found[1]), Lesson)
+def load_documented_lesson() -> Lesson:
+    """Parse the example lesson in the teaching guide."""
+    match = re.search(r"```yaml\n(title:.*?)```", TEACHING_GUIDE.read_text(), re.DOTALL)
+    assert match is not None
+    return msgspec.convert(yaml.safe_load(match[1]), Lesson)
 
 
 @pytest.mark.parametrize(
-    "lesson", [pytest.param(lesson, id=name) for name, lesson in (ALL | {"docs": lesson_in_docs()}).items()]
+    "lesson",
+    [pytest.param(lesson, id=name) for name, lesson in (ALL_LESSONS | {"docs": load_documented_lesson()}).items()],
 )
-def test_a_lesson_can_be_done(lesson: Lesson) -> None:
-    attempt = Attempt(lesson)
+def test_solutions_complete_all_tasks(lesson: Lesson) -> None:
+    attempt = LessonAttempt(lesson)
     for number, task in enumerate(lesson.tasks):
-        attempt.help()
-        assert attempt.done == number + 1, f"{task.do!r} is not done"
+        attempt.solve_task()
+        assert attempt.completed == number + 1, f"{task.instruction!r} is not done"
 
 
-@pytest.mark.parametrize("name", [name for name, lesson in ALL.items() if lesson.rule])
-def test_what_wins_without_a_rule_does_no_harm_with_it(name: str) -> None:
-    attempt = Attempt(msgspec.structs.replace(ALL[name], rule=""))
-    for order in ALL[name].tasks[0].by:
-        with suppress(ValueError):  # with the rule, some of these messages are never sent
-            attempt.obey(order)
-    assert not attempt.game.harm
-    assert not attempt.done
+@pytest.mark.parametrize("name", [name for name, lesson in ALL_LESSONS.items() if lesson.rule])
+def test_game_solution_fails_with_rule_enabled(name: str) -> None:
+    attempt = LessonAttempt(msgspec.structs.replace(ALL_LESSONS[name], rule=""))
+    for action in ALL_LESSONS[name].tasks[0].solution:
+        with suppress(ValueError):  # With the rule enabled, some of these messages are never sent.
+            attempt.perform(action)
+    assert not attempt.game.violation
+    assert not attempt.completed
 
 
-def test_a_film_shows_who_is_shut_out_and_who_is_cut_off() -> None:
-    disk, backup = Attempt(ALL["08-disk"]), Attempt(ALL["09-backup"])
-    disk.help()
-    backup.help()
-    assert "shut out" in {state.node: state.role for state in disk.film.states}.values()
-    assert [hears for *_, hears in backup.film.links] == [False] * 4
+def test_recording_shows_fenced_and_partitioned_nodes() -> None:
+    disk, backup = LessonAttempt(ALL_LESSONS["08-disk"]), LessonAttempt(ALL_LESSONS["09-backup"])
+    disk.solve_task()
+    backup.solve_task()
+    assert "fenced" in {state.node: state.role for state in disk.recording.states}.values()
+    assert [is_up for *_, is_up in backup.recording.links] == [False] * 4
 
 
-def moves(game: Game, rng: random.Random) -> Iterator[str]:
-    """Something that a player could do, again and again."""
+def generate_actions(game: Game, rng: random.Random) -> Iterator[str]:
+    """Yield an endless sequence of random valid actions."""
     while True:
-        done = [f"{verb} {number}" for number in game.kept for verb in ("deliver", "deliver", "deliver", "lose")]
-        nodes = [f"{verb} {node}" for node in game.cluster.ids for verb in game.can(node) if verb != "wipe"]
-        yield rng.choice(done if done and rng.random() < 0.7 else nodes)
+        message_actions = [
+            f"{verb} {number}" for number in game.held for verb in ("deliver", "deliver", "deliver", "drop")
+        ]
+        node_actions = [
+            f"{verb} {node}" for node in game.cluster.ids for verb in game.get_actions(node) if verb != "wipe"
+        ]
+        yield rng.choice(message_actions if message_actions and rng.random() < 0.7 else node_actions)
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_nobody_wins_with_all_rules_on(seed: int) -> None:
-    game = Game("random", Setup(network=True, asks_again=seed % 2 == 0))
-    for _, order in zip(range(40), moves(game, random.Random(seed)), strict=False):
-        game.obey(order)
-    assert not game.harm
+def test_random_play_causes_no_violation(seed: int) -> None:
+    game = Game("random", GameConfig(manual_delivery=True, client_failover=seed % 2 == 0))
+    for _, action in zip(range(40), generate_actions(game, random.Random(seed)), strict=False):
+        game.perform(action)
+    assert not game.violation
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "pattern"),
     [
-        ("tasks: [{do: Nothing, done: {asked: 1}}]", r"`asked` - at `\$\.tasks"),
-        ("cluster: {engine: raft}", "no engine 'raft'; there are multipaxos"),
+        ("tasks: [{instruction: Nothing, goal: {bogus: 1}}]", r"`bogus` - at `\$\.tasks"),
+        ("cluster: {engine: raft}", "unknown engine 'raft'; choose from multipaxos"),
         ("cluster: {settings: {beta: 1}}", "no setting 'beta'"),
-        ("rule: pb-views-assumed", "multipaxos has no rule"),
+        ("rule: pb-view-without-vote", "multipaxos has no rule"),
     ],
 )
-def test_a_mistake_in_a_lesson_is_told_with_its_place(line: str, told: str, tmp_path: Path) -> None:
-    (tmp_path / "mine.yaml").write_text(f"title: Mine\ntext: []\norders: []\n{line}\n")
-    with pytest.raises(ValueError, match=rf"mine\.yaml: .*{told}"):
-        load([tmp_path])
+def test_invalid_lesson_error_names_file_and_field(line: str, pattern: str, tmp_path: Path) -> None:
+    (tmp_path / "mine.yaml").write_text(f"title: Mine\ntext: []\nactions: []\n{line}\n")
+    with pytest.raises(ValueError, match=rf"mine\.yaml: .*{pattern}"):
+        load_lessons([tmp_path])
 
 
-def test_who_has_rested_longest_makes_room() -> None:
-    serve, told = part(ALL), [list[Any]() for _ in range(GAMES_MAX + 1)]
-    players = [serve(one.append) for one in told]
-    for player in players:
-        player.hear({"begin": "01-majority"})
-    with pytest.raises(ValueError, match="others have begun newer ones"):
-        players[0].hear({"order": "ask leader"})
-    players[1].hear({"order": "ask leader"})
-    assert [len(one) for one in told[:3]] == [2, 3, 2]
+def test_least_recently_active_game_is_evicted() -> None:
+    view, outboxes = make_lesson_view(ALL_LESSONS), [list[Any]() for _ in range(GAMES_MAX + 1)]
+    sessions = [view(outbox.append) for outbox in outboxes]
+    for session in sessions:
+        session.on_message({"start": "01-majority"})
+    with pytest.raises(ValueError, match="too many games are open"):
+        sessions[0].on_message({"action": "request leader"})
+    sessions[1].on_message({"action": "request leader"})
+    assert [len(outbox) for outbox in outboxes[:3]] == [2, 3, 2]

@@ -1,4 +1,4 @@
-"""`paxoscluster page` in a real browser: somebody does a lesson, and wins a game."""
+"""End-to-end tests of `paxoscluster ui`."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,9 +14,9 @@ pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    """Of a page server, with its key."""
-    with start("paxoscluster", "page", "--port", 0) as server:
+def url() -> Iterator[str]:
+    """Start a web UI server and yield its URL, including the access key."""
+    with start("paxoscluster", "ui", "--port", 0) as server:
         assert server.stdout is not None
         try:
             yield server.stdout.readline().split()[0]
@@ -25,50 +25,52 @@ def address() -> Iterator[str]:
 
 
 @pytest.mark.parametrize(("key", "origin"), [("", "{place}"), ("{key}", "http://evil"), ("wrong", "{place}")])
-def test_pages_of_others_and_those_without_the_key_may_not_connect(address: str, key: str, origin: str) -> None:
-    place, _, known = address.partition("/#")
-    asked = Request(
-        f"{place}/play?key={key.format(key=known)}",
-        headers={"Origin": origin.format(place=place), "Upgrade": "websocket", "Connection": "Upgrade"},
+def test_foreign_origin_or_wrong_key_is_rejected(url: str, key: str, origin: str) -> None:
+    base_url, _, access_key = url.partition("/#")
+    request = Request(
+        f"{base_url}/play?key={key.format(key=access_key)}",
+        headers={"Origin": origin.format(place=base_url), "Upgrade": "websocket", "Connection": "Upgrade"},
     )
     with pytest.raises(HTTPError, match="403"):
-        urlopen(asked, timeout=60)
+        urlopen(request, timeout=60)
 
 
 @pytest.mark.requires("chromium")
-def test_somebody_does_a_lesson_and_wins_a_game(address: str, tmp_path: Path) -> None:
+def test_lesson_and_game_can_be_completed_in_browser(url: str, tmp_path: Path) -> None:
     with Browser(tmp_path) as page:
         page.call(
             "Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}]
-        )  # else each move is shown for some seconds
+        )  # Skip the animations, which take seconds per action.
 
-        def text() -> str:
-            shown: str = page.run("document.querySelector('aside').innerText")
-            return shown
+        def read_sidebar() -> str:
+            content: str = page.run("document.querySelector('aside').innerText")
+            return content
 
         def press(*labels: str) -> None:
             for label in labels:
                 button = f"""document.querySelector('button[aria-label="{label}"]')"""
                 page.wait(f"!!{button}")
-                before = page.run("page.film.value.file.end")
+                before = page.run("page.recording.value.data.end")
                 page.run(f"{button}.click()")
-                page.wait(f"page.film.value.file.end > {before}")
+                page.wait(f"page.recording.value.data.end > {before}")
 
-        page.open(f"{address}/lessons")
+        page.open(f"{url}/lessons")
         page.wait("document.querySelectorAll('.choices a').length === 10")
         page.run("document.querySelector('.choices a').click()")
-        press("Ask: node 3", "Kill: node 1", "Ask: node 3", "Kill: node 2", "Ask: node 3")
-        assert "No answer." in text()
-        assert page.run("document.querySelector('h1').innerText").startswith("Nobody leads.")
-        press("Start: node 1")
-        assert "That was all." in text()
+        press("Send request: node 3", "Kill: node 1", "Send request: node 3", "Kill: node 2", "Send request: node 3")
+        assert "There is no reply." in read_sidebar()
+        assert page.run("document.querySelector('h1').innerText").startswith("There is no leader.")
+        press("Restart: node 1")
+        assert "Lesson complete." in read_sidebar()
         page.press("ArrowRight")
-        assert page.run("page.t.value === page.film.value.file.end")
+        assert page.run("page.t.value === page.recording.value.data.end")
         page.run("""document.querySelector('[aria-label="Play backwards"]').click()""")
-        page.wait("page.t.value < page.film.value.file.end")
+        page.wait("page.t.value < page.recording.value.data.end")
 
-        page.open(f"{address}/play/1-one-promise")
-        page.wait("document.querySelector('h2')?.innerText === 'One promise is enough'")
-        press("Ask: node 3", "Deliver the Accept from node 3 to node 1", "Kill: node 3", "Ask: node 2")
-        assert "You have won. Slot 0 was chosen in round" in text()
-        page.wait("document.querySelector('h1').innerText === 'The cluster has broken its word.'")
+        page.open(f"{url}/play/1-one-promise")
+        page.wait("document.querySelector('h2')?.innerText === 'Phase 1 without a quorum'")
+        press(
+            "Send request: node 3", "Deliver the Accept from node 3 to node 1", "Kill: node 3", "Send request: node 2"
+        )
+        assert "You won. Slot 0 " in read_sidebar()
+        page.wait("document.querySelector('h1').innerText === 'A safety invariant is violated.'")

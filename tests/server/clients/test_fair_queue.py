@@ -1,72 +1,72 @@
-"""Who is next when many wait."""
+"""Tests for the fair queue's scheduling order."""
 
 from typing import Any
 
 import pytest
 
-from paxos_twisted.server.clients.fair_queue import Frame, Line
+from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame
 
 
-class Stream:
-    """A connection, as far as the line knows it."""
+class FakeStream:
+    """The parts of `ClientStream` that the queue uses."""
 
-    def __init__(self, name: str, user: int = 0) -> None:
+    def __init__(self, name: str, user_id: int = 0) -> None:
         self.name = name
-        self.user = user
-        self.is_waiting = False
+        self.user_id = user_id
+        self.is_queued = False
 
-    def wait(self, is_waiting: bool) -> None:
-        self.is_waiting = is_waiting
+    def set_queued(self, is_queued: bool) -> None:
+        self.is_queued = is_queued
 
 
-def add(line: Line, stream: Any, price: int, count: int = 1) -> None:
+def enqueue(queue: FairQueue, stream: Any, cost: int, count: int = 1) -> None:
     for _ in range(count):
-        line.add(stream, Frame(b"", 0.0, price))
+        queue.add(stream, QueuedFrame(b"", 0.0, cost))
 
 
-def take(line: Line) -> str:
-    taken = line.take()
-    assert taken is not None
-    line.settle()
-    return taken[0].name  # type: ignore[attr-defined, no-any-return]
+def pop_name(queue: FairQueue) -> str:
+    entry = queue.pop()
+    assert entry is not None
+    queue.commit_pop()
+    return entry[0].name  # type: ignore[attr-defined, no-any-return]
 
 
 @pytest.mark.parametrize("served", [0, 1, 30, 45, 55, 59])
-def test_who_comes_with_little_does_not_wait_until_all_others_were_served_once(served: int) -> None:
-    line = Line()
-    for number in range(60):
-        add(line, Stream(f"dear {number}"), 500)
-    assert all(take(line).startswith("dear") for _ in range(served))
-    add(line, Stream("cheap"), 1)
-    assert "cheap" in [take(line) for _ in range(2)]
+def test_cheap_request_does_not_wait_for_full_round(served: int) -> None:
+    queue = FairQueue()
+    for index in range(60):
+        enqueue(queue, FakeStream(f"expensive {index}"), 500)
+    assert all(pop_name(queue).startswith("expensive") for _ in range(served))
+    enqueue(queue, FakeStream("cheap"), 1)
+    assert "cheap" in [pop_name(queue) for _ in range(2)]
 
 
-def test_who_asks_again_and_again_for_little_gets_no_more_than_its_share() -> None:
-    line, busy, dear = Line(), Stream("busy"), Stream("dear")
-    add(line, busy, 10, count=200)
-    add(line, dear, 100, count=20)
-    order = [take(line) for _ in range(110)]
-    assert 8 <= order.count("dear") <= 12
+def test_frequent_cheap_requests_get_only_their_share() -> None:
+    queue, frequent, expensive = FairQueue(), FakeStream("busy"), FakeStream("expensive")
+    enqueue(queue, frequent, 10, count=200)
+    enqueue(queue, expensive, 100, count=20)
+    order = [pop_name(queue) for _ in range(110)]
+    assert 8 <= order.count("expensive") <= 12
 
 
-def test_who_asks_for_much_gets_its_share_among_many_who_ask_for_little() -> None:
-    line = Line()
-    streams = [Stream(f"cheap {number}") for number in range(20)]
+def test_expensive_request_is_not_starved() -> None:
+    queue = FairQueue()
+    streams = [FakeStream(f"cheap {index}") for index in range(20)]
     for stream in streams:
-        add(line, stream, 16, count=100)
-    add(line, Stream("dear"), 500)
-    order = [take(line) for _ in range(1000)]
-    assert 500 <= order.index("dear") <= 700
+        enqueue(queue, stream, 16, count=100)
+    enqueue(queue, FakeStream("expensive"), 500)
+    order = [pop_name(queue) for _ in range(1000)]
+    assert 500 <= order.index("expensive") <= 700
 
 
-@pytest.mark.parametrize("refill", [1, 50], ids=["one request after the other", "many at once"])
-def test_a_user_with_a_hundred_connections_leaves_half_to_one_with_one(refill: int) -> None:
-    line = Line()
-    streams = [*(Stream("greedy", user=1) for _ in range(100)), Stream("modest", user=2)]
+@pytest.mark.parametrize("refill", [1, 50], ids=["sequential", "pipelined"])
+def test_users_share_equally_regardless_of_connection_count(refill: int) -> None:
+    queue = FairQueue()
+    streams = [*(FakeStream("heavy", user_id=1) for _ in range(100)), FakeStream("light", user_id=2)]
     order = []
     for _ in range(2000):
         for stream in streams:
-            if not stream.is_waiting:
-                add(line, stream, 10, refill)
-        order.append(take(line))
-    assert 0.4 <= order[500:].count("modest") / 1500 <= 0.8
+            if not stream.is_queued:
+                enqueue(queue, stream, 10, refill)
+        order.append(pop_name(queue))
+    assert 0.4 <= order[500:].count("light") / 1500 <= 0.8

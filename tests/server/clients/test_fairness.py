@@ -4,11 +4,11 @@ from collections import Counter
 
 import pytest
 
-from paxos_twisted.common.limits import PRICE_FOR_LITTLE
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.limits import CHEAP_RESERVE_COST
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.statemachine.users import session_id, user_of
-from tests.server.helpers import Shell, request
+from paxos_twisted.statemachine.users import extract_user_id, make_session_id
+from tests.server.helpers import ServerHarness, deposit_request
 
 HEAVY, LIGHT = 1, 2
 ROUNDS, CAPACITY = 60, 100
@@ -20,30 +20,30 @@ def count_admitted(loads: dict[int, tuple[int, int]]) -> Counter[int]:
     Args:
         loads: For each user, the number of connections and of outstanding requests per connection.
     """
-    shell = Shell()
-    driver, transports = shell.requests, {}
+    server = ServerHarness()
+    driver, transports = server.requests, {}
     counts, last_seq = Counter[int](), Counter[int]()
 
     def consume_budget(_: object) -> None:
-        driver.price_max -= 1
+        driver.budget -= 1
 
-    driver.on_each, driver.price_max = consume_budget, -PRICE_FOR_LITTLE
+    driver.on_command, driver.budget = consume_budget, -CHEAP_RESERVE_COST
     for user, (connections, outstanding) in loads.items():
-        shell.clients.users.apply(UserChange("", 0, "set", f"u{user}", ("all",)))
-        for client in (session_id(user, number) for number in range(connections)):
-            transports[client] = shell.accept_client(Who("demo", "user", f"u{user}", 1))
-            transports[client].say(*(request(seq + 1, client) for seq in range(outstanding)))
+        server.clients.users.apply(UserChange("", 0, "set", f"u{user}", ("all",)))
+        for client in (make_session_id(user, number) for number in range(connections)):
+            transports[client] = server.accept_client(Principal("demo", "user", f"u{user}", 1))
+            transports[client].feed_frames(*(deposit_request(seq + 1, client) for seq in range(outstanding)))
     for _ in range(ROUNDS):
-        driver.price_max = CAPACITY - PRICE_FOR_LITTLE
-        shell.turn.soon()
-        shell.end_turn()
-        batch, driver.taken = driver.taken, []
+        driver.budget = CAPACITY - CHEAP_RESERVE_COST
+        server.turn.schedule_flush()
+        server.end_turn()
+        batch, driver.submitted = driver.submitted, []
         for _, command in batch:
-            user = user_of(command.client)
+            user = extract_user_id(command.client)
             counts[user] += 1
             last_seq[command.client] += 1
             assert command.seq == last_seq[command.client]
-            transports[command.client].say(request(command.seq + loads[user][1], command.client))
+            transports[command.client].feed_frames(deposit_request(command.seq + loads[user][1], command.client))
     return counts
 
 

@@ -1,4 +1,4 @@
-"""The life of the stream that we dial: the table at the top of `paxos_twisted.server.peers.link`, row by row."""
+"""Tests for each transition of the outbound peer link's state machine."""
 
 from typing import Any
 
@@ -7,92 +7,92 @@ import pytest
 from twisted.internet.error import ConnectionRefusedError, TCPTimedOutError
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
-from paxos_twisted.common.address import Unresolved
-from paxos_twisted.common.format_version import NEWEST
+from paxos_twisted.common.address import NameResolutionError
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import HANDSHAKE_TIMEOUT_S, PEER_BUFFER_BYTES_MAX, REDIAL_MAX_S, REDIAL_MIN_S
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.protocol.handshake import PeerHello, PeerWelcome, Rejected
-from paxos_twisted.server.peers.link import PeerLink, Phase
-from tests.server.helpers import TWO, FakeTransport, Shell, accept, encode, heartbeat
+from paxos_twisted.protocol.handshake import HandshakeRejected, PeerHello, PeerWelcome
+from paxos_twisted.server.peers.link import LinkPhase, PeerLink
+from tests.server.helpers import NODE_2, FakeTransport, ServerHarness, accept, encode, heartbeat
 
-UP, LOST, REFUSED = (TWO, LinkState.UP), (TWO, LinkState.LOST), (TWO, LinkState.REFUSED)
+UP, LOST, REFUSED = (NODE_2, LinkState.UP), (NODE_2, LinkState.LOST), (NODE_2, LinkState.REFUSED)
 
 
-class Dialled:
-    """The link from node 1 to node 2."""
+class LinkHarness:
+    """The link from node 1 to node 2, with a fake clock and sockets."""
 
     def __init__(self) -> None:
-        self.shell = Shell()
-        self.link: PeerLink = self.shell.links.links[TWO]
+        self.server = ServerHarness()
+        self.link: PeerLink = self.server.links.links[NODE_2]
         self.link.start()
 
     @property
     def attempts(self) -> int:
-        return len(self.shell.sockets.attempts)
+        return len(self.server.sockets.attempts)
 
     def connect(self) -> FakeTransport:
-        transport = self.shell.sockets.attempts[-1].succeed()
-        self.shell.end_turn()
+        transport = self.server.sockets.attempts[-1].succeed()
+        self.server.end_turn()
         return transport
 
-    def up(self) -> FakeTransport:
+    def bring_up(self) -> FakeTransport:
         transport = self.connect()
-        transport.say(encode(PeerWelcome(NEWEST, TWO)))
+        transport.feed_frames(encode(PeerWelcome(LATEST_FORMAT, NODE_2)))
         return transport
 
     def fail(self, error: Exception) -> None:
-        self.shell.sockets.attempts[-1].fail(error)
+        self.server.sockets.attempts[-1].fail(error)
 
-    def pass_time(self, seconds: float) -> None:
-        self.shell.clock.advance(seconds)
+    def advance(self, seconds: float) -> None:
+        self.server.clock.advance(seconds)
 
     @property
-    def told(self) -> list[object]:
-        return list(self.shell.links_told)
+    def reported_states(self) -> list[object]:
+        return list(self.server.link_events)
 
 
-def test_a_connection_is_greeted_with_everything_the_peer_checks() -> None:
-    dialled = Dialled()
-    (payload,) = dialled.connect().heard()
+def test_hello_is_sent_on_connect() -> None:
+    harness = LinkHarness()
+    (payload,) = harness.connect().written_frames()
     hello = msgspec.msgpack.decode(payload, type=PeerHello)
-    assert hello == dialled.shell.local.hello_to(TWO)
-    assert dialled.link.phase is Phase.GREETING
-    assert not dialled.link.is_up
+    assert hello == harness.server.local.make_peer_hello(NODE_2)
+    assert harness.link.phase is LinkPhase.HANDSHAKING
+    assert not harness.link.is_up
 
 
-def test_a_welcome_brings_the_link_up() -> None:
-    dialled = Dialled()
-    dialled.up()
-    assert dialled.link.phase is Phase.UP
-    assert dialled.told == [UP]
+def test_welcome_brings_link_up() -> None:
+    harness = LinkHarness()
+    harness.bring_up()
+    assert harness.link.phase is LinkPhase.UP
+    assert harness.reported_states == [UP]
 
 
-def test_a_lost_link_is_dialled_again_at_once() -> None:
-    dialled = Dialled()
-    transport = dialled.up()
-    dialled.pass_time(REDIAL_MAX_S)
-    transport.lose()
-    assert dialled.told == [UP, LOST]
-    dialled.pass_time(0)
-    assert dialled.attempts == 2
-    dialled.up()
-    assert dialled.told == [UP, LOST, UP]
+def test_lost_link_is_redialed_immediately() -> None:
+    harness = LinkHarness()
+    transport = harness.bring_up()
+    harness.advance(REDIAL_MAX_S)
+    transport.disconnect()
+    assert harness.reported_states == [UP, LOST]
+    harness.advance(0)
+    assert harness.attempts == 2
+    harness.bring_up()
+    assert harness.reported_states == [UP, LOST, UP]
 
 
-def test_a_dead_process_is_told_once_as_soon_as_nobody_listens() -> None:
-    dialled = Dialled()
-    transport = dialled.up()
-    dialled.pass_time(REDIAL_MAX_S)
-    transport.lose()
-    dialled.pass_time(0)
-    dialled.fail(ConnectionRefusedError())
-    assert dialled.told == [UP, LOST, REFUSED]
-    dialled.pass_time(REDIAL_MAX_S)
-    dialled.fail(ConnectionRefusedError())
-    assert dialled.told == [UP, LOST, REFUSED]
+def test_refused_redial_is_reported_once() -> None:
+    harness = LinkHarness()
+    transport = harness.bring_up()
+    harness.advance(REDIAL_MAX_S)
+    transport.disconnect()
+    harness.advance(0)
+    harness.fail(ConnectionRefusedError())
+    assert harness.reported_states == [UP, LOST, REFUSED]
+    harness.advance(REDIAL_MAX_S)
+    harness.fail(ConnectionRefusedError())
+    assert harness.reported_states == [UP, LOST, REFUSED]
 
 
-def test_why_there_is_no_connection_is_logged_once_and_again_when_it_changes() -> None:
+def test_connect_error_is_logged_only_when_it_changes() -> None:
     logged: list[str] = []
 
     def observe(event: dict[str, Any]) -> None:
@@ -100,220 +100,222 @@ def test_why_there_is_no_connection_is_logged_once_and_again_when_it_changes() -
 
     globalLogPublisher.addObserver(observe)
     try:
-        dialled = Dialled()
-        for error in [Unresolved("db2 cannot be resolved: Name or service not known")] * 3 + [TCPTimedOutError()] * 2:
-            dialled.fail(error)
-            dialled.pass_time(REDIAL_MAX_S)
+        harness = LinkHarness()
+        for error in [NameResolutionError("db2 cannot be resolved: Name or service not known")] * 3 + [
+            TCPTimedOutError()
+        ] * 2:
+            harness.fail(error)
+            harness.advance(REDIAL_MAX_S)
     finally:
         globalLogPublisher.removeObserver(observe)
-    assert [text for text in logged if "no connection" in text] == [
-        "no connection to node 2 at 127.0.0.1:7102: db2 cannot be resolved: Name or service not known",
-        "no connection to node 2 at 127.0.0.1:7102: no answer",
+    assert [text for text in logged if "cannot connect" in text] == [
+        "cannot connect to node 2 at 127.0.0.1:7102: db2 cannot be resolved: Name or service not known",
+        "cannot connect to node 2 at 127.0.0.1:7102: timed out",
     ]
-    assert dialled.link.trouble == "no answer"
-    dialled.up()
-    assert dialled.link.trouble == ""
+    assert harness.link.connect_error == "timed out"
+    harness.bring_up()
+    assert harness.link.connect_error == ""
 
 
-def test_something_else_that_listens_there_stands_in_the_status() -> None:
-    dialled = Dialled()
-    transport = dialled.connect()
-    dialled.pass_time(HANDSHAKE_TIMEOUT_S)
-    transport.lose()
-    assert dialled.link.trouble.startswith("it takes connections, but has not answered our greeting")
-    dialled.pass_time(REDIAL_MAX_S)
-    dialled.connect().lose()
-    assert dialled.link.trouble == "it closes connections without answering our greeting"
-    dialled.pass_time(REDIAL_MAX_S)
-    transport = dialled.connect()
+def test_foreign_listener_is_reported() -> None:
+    harness = LinkHarness()
+    transport = harness.connect()
+    harness.advance(HANDSHAKE_TIMEOUT_S)
+    transport.disconnect()
+    assert harness.link.connect_error.startswith("handshake timed out")
+    harness.advance(REDIAL_MAX_S)
+    harness.connect().disconnect()
+    assert harness.link.connect_error == "connection closed during handshake"
+    harness.advance(REDIAL_MAX_S)
+    transport = harness.connect()
     transport.protocol.dataReceived(b"SSH-2.0-OpenSSH_9.2\r\n")
-    assert dialled.link.trouble == ""
-    (rejection,) = dialled.shell.links.rejections()
-    assert "what answers our greeting is no node" in rejection
+    assert harness.link.connect_error == ""
+    (rejection,) = harness.server.links.rejections()
+    assert "the remote endpoint is not a paxosnode" in rejection
     assert "SSH-2.0-OpenSSH_9.2" in rejection
-    transport.lose()
-    dialled.pass_time(REDIAL_MAX_S)
-    dialled.connect().lose()
-    assert dialled.shell.links.rejections() == []
+    transport.disconnect()
+    harness.advance(REDIAL_MAX_S)
+    harness.connect().disconnect()
+    assert harness.server.links.rejections() == []
 
 
-def test_refused_before_it_was_ever_up_is_not_told() -> None:
-    dialled = Dialled()
-    dialled.fail(ConnectionRefusedError())
-    assert dialled.told == []
+def test_refusal_before_first_connection_is_not_reported() -> None:
+    harness = LinkHarness()
+    harness.fail(ConnectionRefusedError())
+    assert harness.reported_states == []
 
 
-def test_a_time_out_is_no_refusal_but_a_later_refusal_is_told() -> None:
-    dialled = Dialled()
-    transport = dialled.up()
-    transport.lose()
-    dialled.pass_time(REDIAL_MAX_S)
-    dialled.fail(TCPTimedOutError())
-    assert dialled.told == [UP, LOST]
-    dialled.pass_time(REDIAL_MAX_S)
-    dialled.fail(ConnectionRefusedError())
-    assert dialled.told == [UP, LOST, REFUSED]
+def test_refusal_after_timeout_is_reported() -> None:
+    harness = LinkHarness()
+    transport = harness.bring_up()
+    transport.disconnect()
+    harness.advance(REDIAL_MAX_S)
+    harness.fail(TCPTimedOutError())
+    assert harness.reported_states == [UP, LOST]
+    harness.advance(REDIAL_MAX_S)
+    harness.fail(ConnectionRefusedError())
+    assert harness.reported_states == [UP, LOST, REFUSED]
 
 
-def test_waits_between_attempts_grow_to_a_second_and_not_beyond() -> None:
-    dialled = Dialled()
-    waits = []
+def test_backoff_grows_to_maximum() -> None:
+    harness = LinkHarness()
+    backoffs = []
     for _ in range(12):
-        before = dialled.shell.clock.seconds()
-        dialled.fail(ConnectionRefusedError())
-        (call,) = dialled.shell.clock.getDelayedCalls()
-        waits.append(call.getTime() - before)
-        attempts = dialled.attempts
-        dialled.pass_time(waits[-1])
-        assert dialled.attempts == attempts + 1
-    assert REDIAL_MIN_S / 2 <= waits[0] <= REDIAL_MIN_S
-    assert all(REDIAL_MAX_S / 2 <= wait <= REDIAL_MAX_S for wait in waits[6:])
-    assert len(set(waits)) == len(waits), "without jitter nodes would dial in step"
+        before = harness.server.clock.seconds()
+        harness.fail(ConnectionRefusedError())
+        (call,) = harness.server.clock.getDelayedCalls()
+        backoffs.append(call.getTime() - before)
+        attempts = harness.attempts
+        harness.advance(backoffs[-1])
+        assert harness.attempts == attempts + 1
+    assert REDIAL_MIN_S / 2 <= backoffs[0] <= REDIAL_MIN_S
+    assert all(REDIAL_MAX_S / 2 <= backoff <= REDIAL_MAX_S for backoff in backoffs[6:])
+    assert len(set(backoffs)) == len(backoffs), "backoff must be jittered"
 
 
-def test_a_peer_that_welcomes_and_closes_is_not_dialled_without_end() -> None:
-    dialled = Dialled()
+def test_flapping_peer_causes_backoff() -> None:
+    harness = LinkHarness()
     for _ in range(5):
-        dialled.up().lose()
-        (call,) = dialled.shell.clock.getDelayedCalls()
-        assert call.getTime() - dialled.shell.clock.seconds() >= REDIAL_MIN_S / 2
-        dialled.pass_time(REDIAL_MAX_S)
+        harness.bring_up().disconnect()
+        (call,) = harness.server.clock.getDelayedCalls()
+        assert call.getTime() - harness.server.clock.seconds() >= REDIAL_MIN_S / 2
+        harness.advance(REDIAL_MAX_S)
 
 
-def test_a_peer_that_does_not_answer_the_greeting_is_given_up() -> None:
-    dialled = Dialled()
-    transport = dialled.connect()
-    dialled.pass_time(HANDSHAKE_TIMEOUT_S)
+def test_handshake_times_out() -> None:
+    harness = LinkHarness()
+    transport = harness.connect()
+    harness.advance(HANDSHAKE_TIMEOUT_S)
     assert transport.is_aborted
-    transport.lose()
-    assert dialled.link.phase is Phase.WAITING
-    assert dialled.shell.connections.rejected == {("peer", "timeout"): 1}
-    assert dialled.told == []
+    transport.disconnect()
+    assert harness.link.phase is LinkPhase.WAITING
+    assert harness.server.connections.rejection_counts == {("peer", "timeout"): 1}
+    assert harness.reported_states == []
 
 
-def test_a_rejection_is_logged_once_per_change_and_tried_again_slowly() -> None:
-    dialled = Dialled()
-    texts: list[str] = []
+def test_rejection_is_logged_once_and_uses_maximum_backoff() -> None:
+    harness = LinkHarness()
+    errors: list[str] = []
 
     def observe(event: dict[str, object]) -> None:
         if event["log_level"] is LogLevel.error:
-            texts.append(str(event["text"]))
+            errors.append(str(event["text"]))
 
     globalLogPublisher.addObserver(observe)  # type: ignore[arg-type]
     try:
         for text in ("other settings", "other settings", "other cluster"):
-            transport = dialled.connect()
-            transport.say(encode(Rejected("settings", text)))
+            transport = harness.connect()
+            transport.feed_frames(encode(HandshakeRejected("settings", text)))
             assert transport.is_aborted
-            transport.lose()
-            attempts = dialled.attempts
-            dialled.pass_time(REDIAL_MAX_S / 2 - 0.01)
-            assert dialled.attempts == attempts
-            dialled.pass_time(REDIAL_MAX_S)
+            transport.disconnect()
+            attempts = harness.attempts
+            harness.advance(REDIAL_MAX_S / 2 - 0.01)
+            assert harness.attempts == attempts
+            harness.advance(REDIAL_MAX_S)
     finally:
         globalLogPublisher.removeObserver(observe)  # type: ignore[arg-type]
-    assert texts == ["other settings", "other cluster"]
-    assert dialled.shell.links.rejections() == ["no link to node 2: other cluster"]
-    dialled.up()
-    assert dialled.shell.links.rejections() == []
+    assert errors == ["other settings", "other cluster"]
+    assert harness.server.links.rejections() == ["no link to node 2: other cluster"]
+    harness.bring_up()
+    assert harness.server.links.rejections() == []
 
 
 @pytest.mark.parametrize(
     "payload",
     [
-        pytest.param(b"nonsense", id="nonsense"),
-        pytest.param(encode(heartbeat()), id="a message instead of a greeting"),
+        pytest.param(b"nonsense", id="garbage"),
+        pytest.param(encode(heartbeat()), id="wrong message type"),
     ],
 )
-def test_an_answer_that_is_no_good_does_not_bring_the_link_up(payload: bytes) -> None:
-    dialled = Dialled()
-    transport = dialled.connect()
-    transport.say(payload)
+def test_invalid_handshake_reply_keeps_link_down(payload: bytes) -> None:
+    harness = LinkHarness()
+    transport = harness.connect()
+    transport.feed_frames(payload)
     assert transport.is_aborted
-    assert dialled.told == []
-    assert dialled.link.rejection
+    assert harness.reported_states == []
+    assert harness.link.rejection
 
 
 @pytest.mark.parametrize("payload", [encode(heartbeat()), b"\xc0"], ids=["a message", "nothing"])
-def test_nothing_may_come_back_on_a_stream_that_we_dialled(payload: bytes) -> None:
-    dialled = Dialled()
-    transport = dialled.up()
-    transport.say(payload, payload)
+def test_data_on_outbound_link_is_protocol_error(payload: bytes) -> None:
+    harness = LinkHarness()
+    transport = harness.bring_up()
+    transport.feed_frames(payload, payload)
     assert transport.is_aborted
-    assert dialled.shell.received == []
-    assert dialled.shell.connections.rejected == {("peer", "frame"): 1}
-    transport.lose()
-    assert dialled.told == [UP, LOST]
+    assert harness.server.received == []
+    assert harness.server.connections.rejection_counts == {("peer", "frame"): 1}
+    transport.disconnect()
+    assert harness.reported_states == [UP, LOST]
 
 
-def test_messages_go_out_in_order_in_one_write_per_turn() -> None:
-    dialled = Dialled()
-    transport = dialled.up()
+def test_messages_are_sent_in_order_in_one_write() -> None:
+    harness = LinkHarness()
+    transport = harness.bring_up()
     transport.written.clear()
     for number in range(3):
-        dialled.link.send(encode(heartbeat(stamp=number)), type(heartbeat()))
-    dialled.shell.end_turn()
+        harness.link.send(encode(heartbeat(stamp=number)), type(heartbeat()))
+    harness.server.end_turn()
     assert len(transport.written) == 1
-    assert transport.heard() == [encode(heartbeat(stamp=number)) for number in range(3)]
-    assert dialled.link.sent[type(heartbeat())] == 3
+    assert transport.written_frames() == [encode(heartbeat(stamp=number)) for number in range(3)]
+    assert harness.link.sent[type(heartbeat())] == 3
 
 
-def test_messages_for_a_peer_that_is_not_connected_are_dropped_and_counted() -> None:
-    dialled = Dialled()
-    dialled.link.send(b"x", type(heartbeat()))
-    assert dialled.link.dropped == {"overflow": 0, "unconnected": 1}
+def test_messages_are_dropped_while_disconnected() -> None:
+    harness = LinkHarness()
+    harness.link.send(b"x", type(heartbeat()))
+    assert harness.link.dropped == {"overflow": 0, "unconnected": 1}
 
 
-def test_messages_for_a_peer_that_does_not_read_are_dropped_beyond_the_limit() -> None:
-    dialled = Dialled()
-    transport = dialled.up()
+def test_messages_are_dropped_when_buffer_is_full() -> None:
+    harness = LinkHarness()
+    transport = harness.bring_up()
     transport.written.clear()
     transport.protocol.pauseProducing()
     payload = encode(accept(values=bytes(1 << 20)))
     for _ in range(80):
-        dialled.link.send(payload, type(accept()))
-        dialled.shell.end_turn()
+        harness.link.send(payload, type(accept()))
+        harness.server.end_turn()
     sent = PEER_BUFFER_BYTES_MAX // (len(payload) + 4)
-    assert dialled.link.dropped["overflow"] == 80 - sent
-    assert dialled.link.sent[type(accept())] == sent
-    assert dialled.link.bytes_waiting <= PEER_BUFFER_BYTES_MAX
+    assert harness.link.dropped["overflow"] == 80 - sent
+    assert harness.link.sent[type(accept())] == sent
+    assert harness.link.pending_bytes <= PEER_BUFFER_BYTES_MAX
     assert transport.written == []
     transport.protocol.resumeProducing()
-    dialled.shell.end_turn()
-    assert transport.heard() == [payload] * sent
-    dialled.link.send(payload, type(accept()))
-    assert dialled.link.sent[type(accept())] == sent + 1
+    harness.server.end_turn()
+    assert transport.written_frames() == [payload] * sent
+    harness.link.send(payload, type(accept()))
+    assert harness.link.sent[type(accept())] == sent + 1
 
 
-def test_bytes_are_counted_over_all_connections() -> None:
-    dialled = Dialled()
-    first = dialled.up()
-    dialled.pass_time(REDIAL_MAX_S)
-    first.lose()
-    dialled.pass_time(0)
-    second = dialled.connect()
-    assert dialled.link.bytes_sent == sum(map(len, first.written + second.written))
+def test_byte_count_spans_reconnects() -> None:
+    harness = LinkHarness()
+    first = harness.bring_up()
+    harness.advance(REDIAL_MAX_S)
+    first.disconnect()
+    harness.advance(0)
+    second = harness.connect()
+    assert harness.link.bytes_sent == sum(map(len, first.written + second.written))
 
 
-@pytest.mark.parametrize("phase", [Phase.DIALLING, Phase.GREETING, Phase.UP, Phase.WAITING])
-def test_a_stopped_link_says_and_does_nothing_more(phase: Phase) -> None:
-    dialled = Dialled()
+@pytest.mark.parametrize("phase", [LinkPhase.DIALING, LinkPhase.HANDSHAKING, LinkPhase.UP, LinkPhase.WAITING])
+def test_stopped_link_neither_reports_nor_redials(phase: LinkPhase) -> None:
+    harness = LinkHarness()
     transport = None
-    if phase is Phase.WAITING:
-        dialled.fail(ConnectionRefusedError())
-    elif phase is not Phase.DIALLING:
-        transport = dialled.connect() if phase is Phase.GREETING else dialled.up()
-    assert dialled.link.phase is phase
-    told, attempts = dialled.told, dialled.attempts
-    dialled.link.stop()
+    if phase is LinkPhase.WAITING:
+        harness.fail(ConnectionRefusedError())
+    elif phase is not LinkPhase.DIALING:
+        transport = harness.connect() if phase is LinkPhase.HANDSHAKING else harness.bring_up()
+    assert harness.link.phase is phase
+    reported_states, attempts = harness.reported_states, harness.attempts
+    harness.link.stop()
     if transport is not None:
         assert transport.is_half_closed
-        transport.lose()
-    elif phase is Phase.DIALLING:
-        assert dialled.shell.sockets.attempts[-1].is_given_up
-        late = dialled.connect()  # it was too late to give up
-        assert late.is_aborted
-        late.lose()
-    dialled.pass_time(60)
-    assert (dialled.told, dialled.attempts) == (told, attempts)
-    assert not dialled.shell.clock.getDelayedCalls()
+        transport.disconnect()
+    elif phase is LinkPhase.DIALING:
+        assert harness.server.sockets.attempts[-1].is_canceled
+        late_transport = harness.connect()  # The connection completes despite the cancellation.
+        assert late_transport.is_aborted
+        late_transport.disconnect()
+    harness.advance(60)
+    assert (harness.reported_states, harness.attempts) == (reported_states, attempts)
+    assert not harness.server.clock.getDelayedCalls()

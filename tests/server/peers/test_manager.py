@@ -1,4 +1,4 @@
-"""Messages between nodes: encoded once, counted, checked against who may say them, and faulted on order."""
+"""Tests for sending, receiving and fault injection in the peer manager."""
 
 import random
 from typing import Any
@@ -6,177 +6,175 @@ from typing import Any
 import pytest
 from twisted.internet.error import ConnectionRefusedError
 
-from paxos_twisted.common.format_version import NEWEST
-from paxos_twisted.common.limits import FAULT_MESSAGES_HELD_MAX, LIMITS
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import FAULT_DELAYED_MESSAGES_MAX, LIMITS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import HeartbeatRequest, Promise, Vote
 from paxos_twisted.consensus.state_transfer import SnapshotData
 from paxos_twisted.protocol.handshake import PeerWelcome
 from paxos_twisted.server.peers.faults import FaultLayer, parse_rule
-from paxos_twisted.server.peers.manager import PeerLinks
+from paxos_twisted.server.peers.manager import PeerManager
 from tests.server.helpers import (
-    ME,
-    THREE,
-    TWO,
+    NODE_1,
+    NODE_2,
+    NODE_3,
     FakeTransport,
-    Shell,
+    ServerHarness,
     accept,
     encode,
     heartbeat,
     learn,
     peer_hello,
-    read_greeting,
-    rejection,
+    read_handshake,
+    rejection_reason,
 )
 
 
-def started() -> tuple[Shell, FakeTransport, FakeTransport]:
-    """A node whose links to both peers are up."""
-    shell = Shell()
-    shell.links.start()
-    return shell, shell.link_up(TWO), shell.link_up(THREE)
+def make_linked_server() -> tuple[ServerHarness, FakeTransport, FakeTransport]:
+    """Return a server and its established outbound connections to nodes 2 and 3."""
+    server = ServerHarness()
+    server.links.start()
+    return server, server.link_up(NODE_2), server.link_up(NODE_3)
 
 
-def faulty(shell: Shell, *rules: str) -> FaultLayer:
-    faults = FaultLayer([parse_rule(rule) for rule in rules], random.Random(1), shell.links.now_ms())
-    shell.links.set_faults(faults)
+def inject_faults(server: ServerHarness, *rules: str) -> FaultLayer:
+    faults = FaultLayer([parse_rule(rule) for rule in rules], random.Random(1), server.links.now_ms())
+    server.links.set_faults(faults)
     return faults
 
 
 # Sending
 
 
-def test_a_message_goes_to_its_receivers_and_is_encoded_once() -> None:
-    shell, two, three = started()
+def test_broadcast_is_encoded_once() -> None:
+    server, to_node_2, to_node_3 = make_linked_server()
     encoded: list[Any] = []
-    shell.links._encode = lambda message: encoded.append(message) or encode(message)  # type: ignore[func-returns-value]
-    message = accept(ME)
-    shell.links.send((TWO, THREE), message)
-    shell.links.send((THREE,), heartbeat(ME))
-    shell.end_turn()
-    assert two.heard() == [encode(message)]
-    assert three.heard() == [encode(message), encode(heartbeat(ME))]
-    assert encoded == [message, heartbeat(ME)]
+    server.links._encode = lambda message: encoded.append(message) or encode(message)  # type: ignore[func-returns-value]
+    message = accept(NODE_1)
+    server.links.send((NODE_2, NODE_3), message)
+    server.links.send((NODE_3,), heartbeat(NODE_1))
+    server.end_turn()
+    assert to_node_2.written_frames() == [encode(message)]
+    assert to_node_3.written_frames() == [encode(message), encode(heartbeat(NODE_1))]
+    assert encoded == [message, heartbeat(NODE_1)]
 
 
 def test_messages_are_counted_by_peer_and_type() -> None:
-    shell, _, _ = started()
-    shell.links.send((TWO, THREE), accept(ME))
-    shell.links.send((TWO,), learn(ME))
+    server, _, _ = make_linked_server()
+    server.links.send((NODE_2, NODE_3), accept(NODE_1))
+    server.links.send((NODE_2,), learn(NODE_1))
     counts = {
-        node: {kind.__name__: n for kind, n in link.sent.items() if n} for node, link in shell.links.links.items()
+        node: {kind.__name__: n for kind, n in link.sent.items() if n} for node, link in server.links.links.items()
     }
-    assert counts == {TWO: {"Accept": 1, "Learn": 1}, THREE: {"Accept": 1}}
+    assert counts == {NODE_2: {"Accept": 1, "Learn": 1}, NODE_3: {"Accept": 1}}
 
 
-def test_all_types_are_counted_from_the_start() -> None:
-    shell = Shell()
-    names = {kind.__name__ for kind in shell.links.kinds}
-    assert {"Prepare", "Accept", "Learn", "SnapshotData", "Progress"} <= names
-    assert {kind.__name__ for kind in shell.links.links[TWO].sent} == names
+def test_counters_exist_for_all_message_types() -> None:
+    server = ServerHarness()
+    names = {kind.__name__ for kind in server.links.message_types}
+    assert {"Prepare", "Accept", "Learn", "SnapshotData", "ProgressReport"} <= names
+    assert {kind.__name__ for kind in server.links.links[NODE_2].sent} == names
 
 
-def test_what_was_sent_in_the_turn_of_a_stop_still_goes_out() -> None:
-    shell, two, _ = started()
-    shell.links.send((TWO,), heartbeat(ME))
-    shell.links.stop()
-    assert two.heard() == [encode(heartbeat(ME))]
-    assert two.is_half_closed
+def test_stop_flushes_pending_messages() -> None:
+    server, to_node_2, _ = make_linked_server()
+    server.links.send((NODE_2,), heartbeat(NODE_1))
+    server.links.stop()
+    assert to_node_2.written_frames() == [encode(heartbeat(NODE_1))]
+    assert to_node_2.is_half_closed
 
 
 # Receiving
 
 
-def test_a_peer_is_welcomed_and_heard() -> None:
-    shell = Shell()
-    peer = shell.accept_peer(TWO)
-    assert read_greeting(peer).greeting == PeerWelcome(NEWEST, ME)
-    peer.say(encode(accept()), encode(heartbeat()))
-    assert shell.received == [(TWO, accept()), (TWO, heartbeat())]
-    assert sum(shell.links.received[TWO].values()) == 2
-    assert not shell.connections.room.newcomers
+def test_accepted_peer_delivers_messages() -> None:
+    server = ServerHarness()
+    peer = server.accept_peer(NODE_2)
+    assert read_handshake(peer).reply == PeerWelcome(LATEST_FORMAT, NODE_1)
+    peer.feed_frames(encode(accept()), encode(heartbeat()))
+    assert server.received == [(NODE_2, accept()), (NODE_2, heartbeat())]
+    assert sum(server.links.received[NODE_2].values()) == 2
+    assert not server.connections.limiter.unauthenticated
 
 
-def test_messages_behind_the_greeting_in_the_same_chunk_are_heard() -> None:
-    shell = Shell()
-    peer = shell.accept()
-    peer.say(encode(peer_hello()), encode(heartbeat()))
-    assert shell.received == [(TWO, heartbeat())]
+def test_messages_pipelined_with_handshake_are_delivered() -> None:
+    server = ServerHarness()
+    peer = server.accept()
+    peer.feed_frames(encode(peer_hello()), encode(heartbeat()))
+    assert server.received == [(NODE_2, heartbeat())]
 
 
 @pytest.mark.parametrize(
     "message",
     [
-        pytest.param(Promise(ME, TWO, 1001, (Vote(0, 1, b"\xc0"),)), id="a promise"),
-        pytest.param(SnapshotData(TWO, 9, 0, b"piece"), id="a piece of a snapshot"),
-        pytest.param(accept(values=bytes(2 << 20)), id="a large run, larger than any frame of a client"),
+        pytest.param(Promise(NODE_1, NODE_2, 1001, (Vote(0, 1, b"\xc0"),)), id="promise"),
+        pytest.param(SnapshotData(NODE_2, 9, 0, b"chunk"), id="snapshot chunk"),
+        pytest.param(accept(values=bytes(2 << 20)), id="larger than the client frame limit"),
     ],
 )
-def test_every_kind_of_message_passes(message: Any) -> None:
-    shell = Shell()
-    shell.accept_peer(TWO).say(encode(message))
-    assert shell.received == [(TWO, message)]
+def test_message_is_delivered_intact(message: Any) -> None:
+    server = ServerHarness()
+    server.accept_peer(NODE_2).feed_frames(encode(message))
+    assert server.received == [(NODE_2, message)]
 
 
 @pytest.mark.parametrize(
     "payload",
     [
-        pytest.param(encode(heartbeat(THREE)), id="a message in the name of another node"),
-        pytest.param(encode(heartbeat(ME)), id="a message in our own name"),
-        pytest.param(encode(SnapshotData(THREE, 9, 0, b"")), id="a transfer in the name of another node"),
+        pytest.param(encode(heartbeat(NODE_3)), id="forged sender"),
+        pytest.param(encode(heartbeat(NODE_1)), id="sender is the receiver"),
+        pytest.param(encode(SnapshotData(NODE_3, 9, 0, b"")), id="forged snapshot sender"),
         pytest.param(b"\xc0", id="nil"),
-        pytest.param(b"\xc1", id="a byte that msgpack does not know"),
+        pytest.param(b"\xc1", id="invalid msgpack"),
         pytest.param(encode([99, 2, 3]), id="an unknown type"),
-        pytest.param(encode([3, 2, -1, 5, b""]), id="a slot below 0"),
+        pytest.param(encode([3, 2, -1, 5, b""]), id="negative slot"),
         pytest.param(encode([3, 2]), id="too few fields"),
-        pytest.param(encode(heartbeat()) + b"\x00", id="bytes behind the message"),
-        pytest.param(encode(heartbeat())[:-1], id="a message cut short"),
-        pytest.param(
-            b"\x98" + encode(heartbeat())[1:] + b"\x91" * 100_000, id="a field too many, nested a hundred thousand deep"
-        ),
+        pytest.param(encode(heartbeat()) + b"\x00", id="trailing bytes"),
+        pytest.param(encode(heartbeat())[:-1], id="truncated"),
+        pytest.param(b"\x98" + encode(heartbeat())[1:] + b"\x91" * 100_000, id="deep nesting"),
     ],
 )
-def test_a_peer_that_breaks_the_protocol_is_cut_off_and_nothing_else_happens(payload: bytes) -> None:
-    shell = Shell()
-    other = shell.accept_peer(THREE)
-    peer = shell.accept_peer(TWO)
-    peer.say(encode(heartbeat(stamp=1)), payload, encode(heartbeat(stamp=2)))
+def test_protocol_error_closes_only_that_peer(payload: bytes) -> None:
+    server = ServerHarness()
+    other = server.accept_peer(NODE_3)
+    peer = server.accept_peer(NODE_2)
+    peer.feed_frames(encode(heartbeat(stamp=1)), payload, encode(heartbeat(stamp=2)))
     assert peer.is_aborted
-    assert shell.received == [(TWO, heartbeat(stamp=1))]
-    assert shell.connections.rejected == {("peer", "frame"): 1}
-    peer.lose()
-    other.say(encode(heartbeat(THREE)))
-    assert shell.received[-1] == (THREE, heartbeat(THREE))
+    assert server.received == [(NODE_2, heartbeat(stamp=1))]
+    assert server.connections.rejection_counts == {("peer", "frame"): 1}
+    peer.disconnect()
+    other.feed_frames(encode(heartbeat(NODE_3)))
+    assert server.received[-1] == (NODE_3, heartbeat(NODE_3))
 
 
-def test_a_new_stream_of_a_peer_replaces_the_old_one() -> None:
-    shell = Shell()
-    old = shell.accept_peer(TWO)
-    new = shell.accept_peer(TWO)
+def test_new_inbound_connection_replaces_old_one() -> None:
+    server = ServerHarness()
+    old = server.accept_peer(NODE_2)
+    new = server.accept_peer(NODE_2)
     assert old.is_aborted
-    old.say(encode(heartbeat(stamp=1)))
-    old.lose()
-    new.say(encode(heartbeat(stamp=2)))
-    assert shell.received == [(TWO, heartbeat(stamp=2))]
-    assert shell.links.streams[TWO].connection is new.protocol
-    assert shell.links.bytes_received(TWO) == old.protocol.bytes_in + new.protocol.bytes_in
-    new.lose()
-    assert not shell.links.streams
+    old.feed_frames(encode(heartbeat(stamp=1)))
+    old.disconnect()
+    new.feed_frames(encode(heartbeat(stamp=2)))
+    assert server.received == [(NODE_2, heartbeat(stamp=2))]
+    assert server.links.streams[NODE_2].connection is new.protocol
+    assert server.links.bytes_received(NODE_2) == old.protocol.bytes_in + new.protocol.bytes_in
+    new.disconnect()
+    assert not server.links.streams
 
 
-def test_a_peer_that_dials_us_is_dialled_at_once() -> None:
-    shell = Shell()
-    shell.links.start()
-    for _ in range(8):  # until the wait between two attempts is long
-        attempt = [attempt for attempt in shell.sockets.attempts if attempt.port == 7102][-1]
+def test_inbound_handshake_triggers_immediate_redial() -> None:
+    server = ServerHarness()
+    server.links.start()
+    for _ in range(8):  # Let the backoff grow.
+        attempt = [attempt for attempt in server.sockets.attempts if attempt.port == 7102][-1]
         attempt.fail(ConnectionRefusedError())
-        shell.clock.advance(1)
-    shell.sockets.attempts[-1].fail(ConnectionRefusedError())
-    count = len(shell.sockets.attempts)
-    shell.accept_peer(TWO)
-    assert [attempt.port for attempt in shell.sockets.attempts[count:]] == [7102]
-    shell.accept_peer(TWO)
-    assert len(shell.sockets.attempts) == count + 1, "it is being dialled"
+        server.clock.advance(1)
+    server.sockets.attempts[-1].fail(ConnectionRefusedError())
+    count = len(server.sockets.attempts)
+    server.accept_peer(NODE_2)
+    assert [attempt.port for attempt in server.sockets.attempts[count:]] == [7102]
+    server.accept_peer(NODE_2)
+    assert len(server.sockets.attempts) == count + 1, "a dial is already in progress"
 
 
 @pytest.mark.parametrize(
@@ -186,146 +184,146 @@ def test_a_peer_that_dials_us_is_dialled_at_once() -> None:
         pytest.param({"settings": "other"}, "settings", id="other settings"),
     ],
 )
-def test_a_rejected_peer_is_told_why_and_its_messages_are_not_heard(fields: dict[str, Any], reason: str) -> None:
-    shell = Shell()
-    before = shell.accept_peer(TWO)
-    peer = shell.accept()
-    peer.say(encode(peer_hello(**fields)), encode(heartbeat()))
-    assert rejection(peer) == reason
+def test_rejected_peer_gets_reason_and_delivers_nothing(fields: dict[str, Any], reason: str) -> None:
+    server = ServerHarness()
+    existing = server.accept_peer(NODE_2)
+    peer = server.accept()
+    peer.feed_frames(encode(peer_hello(**fields)), encode(heartbeat()))
+    assert rejection_reason(peer) == reason
     assert peer.is_half_closed
-    assert shell.received == []
-    assert shell.connections.rejected == {("peer", reason): 1}
-    assert [text.startswith("node 2 is rejected: ") for text in shell.links.rejections()] == [True]
-    assert not before.is_aborted, "the stream that was good stays"
-    shell.accept_peer(TWO)
-    assert shell.links.rejections() == []
+    assert server.received == []
+    assert server.connections.rejection_counts == {("peer", reason): 1}
+    assert [text.startswith("rejected node 2: ") for text in server.links.rejections()] == [True]
+    assert not existing.is_aborted, "the existing connection must stay open"
+    server.accept_peer(NODE_2)
+    assert server.links.rejections() == []
 
 
-def test_strangers_with_ids_of_no_member_are_not_remembered() -> None:
-    shell = Shell()
+def test_non_member_rejections_are_not_tracked() -> None:
+    server = ServerHarness()
     for node in range(100, 200):
-        assert rejection(shell.accept_peer(NodeId(node))) == "node"
-    assert shell.links.rejections() == []
+        assert rejection_reason(server.accept_peer(NodeId(node))) == "node"
+    assert server.links.rejections() == []
 
 
-# Faults
+# Fault injection
 
 
 @pytest.mark.parametrize(
-    ("rule", "heard"),
+    ("rule", "copies"),
     [
         pytest.param("1->2 loss=1", 0, id="lost"),
-        pytest.param("1->2 duplicate=1", 2, id="doubled"),
-        pytest.param("2->1 loss=1", 1, id="the other way is not meant"),
+        pytest.param("1->2 duplicate=1", 2, id="duplicated"),
+        pytest.param("2->1 loss=1", 1, id="reverse direction"),
     ],
 )
-def test_sent_messages_pass_the_fault_layer(rule: str, heard: int) -> None:
-    shell, two, three = started()
-    faulty(shell, rule)
-    shell.links.send((TWO, THREE), heartbeat(ME))
-    shell.end_turn()
-    assert two.heard() == [encode(heartbeat(ME))] * heard
-    assert three.heard() == [encode(heartbeat(ME))]
+def test_faults_apply_to_sent_messages(rule: str, copies: int) -> None:
+    server, to_node_2, to_node_3 = make_linked_server()
+    inject_faults(server, rule)
+    server.links.send((NODE_2, NODE_3), heartbeat(NODE_1))
+    server.end_turn()
+    assert to_node_2.written_frames() == [encode(heartbeat(NODE_1))] * copies
+    assert to_node_3.written_frames() == [encode(heartbeat(NODE_1))]
 
 
-def test_delayed_messages_come_late_and_in_order() -> None:
-    shell, two, _ = started()
-    faulty(shell, "1->2 delay=50ms")
+def test_delayed_messages_keep_order() -> None:
+    server, to_node_2, _ = make_linked_server()
+    inject_faults(server, "1->2 delay=50ms")
     for stamp in range(3):
-        shell.links.send((TWO,), heartbeat(ME, stamp))
-    shell.clock.advance(0.049)
-    assert two.heard() == []
-    shell.clock.advance(0.002)
-    shell.end_turn()
-    assert two.heard() == [encode(heartbeat(ME, stamp)) for stamp in range(3)]
+        server.links.send((NODE_2,), heartbeat(NODE_1, stamp))
+    server.clock.advance(0.049)
+    assert to_node_2.written_frames() == []
+    server.clock.advance(0.002)
+    server.end_turn()
+    assert to_node_2.written_frames() == [encode(heartbeat(NODE_1, stamp)) for stamp in range(3)]
 
 
-def test_a_message_that_is_not_delayed_does_not_overtake_one_that_is_due_now() -> None:
-    shell, two, _ = started()
-    faulty(shell, "1->2 kinds=Accept delay=50ms")
-    shell.links.send((TWO,), accept(ME))
-    shell.clock.rightNow += 0.05  # the timer has not run yet
-    shell.links.send((TWO,), learn(ME))
-    shell.end_turn()
-    assert two.heard() == [encode(accept(ME)), encode(learn(ME))]
+def test_undelayed_message_does_not_overtake_due_message() -> None:
+    server, to_node_2, _ = make_linked_server()
+    inject_faults(server, "1->2 kinds=Accept delay=50ms")
+    server.links.send((NODE_2,), accept(NODE_1))
+    server.clock.rightNow += 0.05  # Advance the time without running timers.
+    server.links.send((NODE_2,), learn(NODE_1))
+    server.end_turn()
+    assert to_node_2.written_frames() == [encode(accept(NODE_1)), encode(learn(NODE_1))]
 
 
-def test_taking_the_faults_out_releases_what_they_hold() -> None:
-    shell, two, _ = started()
-    faults = faulty(shell, "*->* pause=60s")
-    shell.links.send((TWO,), heartbeat(ME))
-    shell.links.set_faults(None)
-    shell.end_turn()
-    assert two.heard() == [encode(heartbeat(ME))]
+def test_clearing_faults_releases_delayed_messages() -> None:
+    server, to_node_2, _ = make_linked_server()
+    faults = inject_faults(server, "*->* pause=60s")
+    server.links.send((NODE_2,), heartbeat(NODE_1))
+    server.links.set_faults(None)
+    server.end_turn()
+    assert to_node_2.written_frames() == [encode(heartbeat(NODE_1))]
     assert faults.delayed == 1
-    assert not shell.clock.getDelayedCalls()
+    assert not server.clock.getDelayedCalls()
 
 
-def test_messages_dropped_by_faults_are_counted_for_ever() -> None:
-    shell, _, _ = started()
-    faulty(shell, "1->2 loss=1")
-    shell.links.send((TWO,), heartbeat(ME))
-    faulty(shell, "1->2 loss=1")
-    shell.links.send((TWO,), heartbeat(ME))
-    shell.links.set_faults(None)
-    assert shell.links.dropped() == {"injected": 2, "overflow": 0, "unconnected": 0}
+def test_drop_count_spans_fault_layers() -> None:
+    server, _, _ = make_linked_server()
+    inject_faults(server, "1->2 loss=1")
+    server.links.send((NODE_2,), heartbeat(NODE_1))
+    inject_faults(server, "1->2 loss=1")
+    server.links.send((NODE_2,), heartbeat(NODE_1))
+    server.links.set_faults(None)
+    assert server.links.drop_counts() == {"injected": 2, "overflow": 0, "unconnected": 0}
 
 
-def test_a_partition_set_on_one_node_cuts_what_it_hears_too() -> None:
-    shell, two, _ = started()
-    peer = shell.accept_peer(TWO)
-    faulty(shell, "1<->2 partition")
-    shell.links.send((TWO,), heartbeat(ME))
-    peer.say(encode(heartbeat()))
-    shell.end_turn()
-    assert two.heard() == []
-    assert shell.received == []
-    assert shell.links.faults is not None
-    assert shell.links.faults.dropped == 2
+def test_local_partition_rule_drops_both_directions() -> None:
+    server, to_node_2, _ = make_linked_server()
+    peer = server.accept_peer(NODE_2)
+    inject_faults(server, "1<->2 partition")
+    server.links.send((NODE_2,), heartbeat(NODE_1))
+    peer.feed_frames(encode(heartbeat()))
+    server.end_turn()
+    assert to_node_2.written_frames() == []
+    assert server.received == []
+    assert server.links.faults is not None
+    assert server.links.faults.dropped == 2
 
 
-def test_held_messages_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert FAULT_MESSAGES_HELD_MAX >= 10_000
-    monkeypatch.setattr("paxos_twisted.server.peers.delay_queue.FAULT_MESSAGES_HELD_MAX", 10)
-    shell, _, _ = started()
-    faulty(shell, "1->2 delay=1s")
+def test_delay_queue_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert FAULT_DELAYED_MESSAGES_MAX >= 10_000
+    monkeypatch.setattr("paxos_twisted.server.peers.delay_queue.FAULT_DELAYED_MESSAGES_MAX", 10)
+    server, _, _ = make_linked_server()
+    inject_faults(server, "1->2 delay=1s")
     for _ in range(15):
-        shell.links.send((TWO,), heartbeat(ME))
-    assert shell.links.dropped()["overflow"] == 5
+        server.links.send((NODE_2,), heartbeat(NODE_1))
+    assert server.links.drop_counts()["overflow"] == 5
 
 
-def test_a_stop_forgets_what_is_held() -> None:
-    shell, two, _ = started()
-    faulty(shell, "1->2 delay=1s")
-    shell.links.send((TWO,), heartbeat(ME))
-    shell.links.stop()
-    assert two.heard() == []
-    two.lose()
-    assert [call for call in shell.clock.getDelayedCalls() if call.func == shell.links._held.release_due] == []
+def test_stop_discards_delayed_messages() -> None:
+    server, to_node_2, _ = make_linked_server()
+    inject_faults(server, "1->2 delay=1s")
+    server.links.send((NODE_2,), heartbeat(NODE_1))
+    server.links.stop()
+    assert to_node_2.written_frames() == []
+    to_node_2.disconnect()
+    assert [call for call in server.clock.getDelayedCalls() if call.func == server.links._delay_queue.release_due] == []
 
 
-def test_a_message_that_no_peer_would_take_is_not_sent() -> None:
-    shell, two, _ = started()
-    shell.links.send((TWO,), accept(ME, bytes(LIMITS.frame_bytes)))
-    shell.links.send((TWO,), heartbeat(ME))
-    shell.end_turn()
-    assert two.heard() == [encode(heartbeat(ME))]
+def test_oversized_message_is_dropped() -> None:
+    server, to_node_2, _ = make_linked_server()
+    server.links.send((NODE_2,), accept(NODE_1, bytes(LIMITS.frame_bytes)))
+    server.links.send((NODE_2,), heartbeat(NODE_1))
+    server.end_turn()
+    assert to_node_2.written_frames() == [encode(heartbeat(NODE_1))]
 
 
-def test_a_message_type_alone_is_no_union() -> None:
-    shell = Shell()
-    links = PeerLinks(
-        local=shell.local, addresses={}, message_type=HeartbeatRequest, sockets=shell.sockets,  # type: ignore[arg-type]
-        connections=shell.connections, receive=lambda src, message: None, on_link=lambda node, state: None,
+def test_single_message_type_is_supported() -> None:
+    server = ServerHarness()
+    links = PeerManager(
+        local_node=server.local, addresses={}, message_type=HeartbeatRequest, sockets=server.sockets,  # type: ignore[arg-type]
+        connections=server.connections, receive=lambda src, message: None, on_link=lambda node, state: None,
         rng=random.Random(1),
     )  # fmt: skip
-    assert links.kinds == (HeartbeatRequest,)
+    assert links.message_types == (HeartbeatRequest,)
 
 
-def test_a_peer_of_a_newer_epoch_is_told_to_the_node_at_once() -> None:
-    shell = Shell()
-    told: list[bool] = []
-    shell.links.on_newer_epoch = lambda: told.append(True)
+def test_newer_epoch_is_reported_immediately() -> None:
+    server = ServerHarness()
+    reports: list[bool] = []
+    server.links.on_newer_epoch = lambda: reports.append(True)
     for _ in range(2):
-        shell.accept().say(encode(peer_hello(epoch=1)))
-    assert told == [True]
+        server.accept().feed_frames(encode(peer_hello(epoch=1)))
+    assert reports == [True]

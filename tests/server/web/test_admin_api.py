@@ -1,4 +1,4 @@
-"""A node gives no backup that looks good and is not."""
+"""Tests that a node does not serve empty or possibly stale backups."""
 
 from typing import Any
 from unittest.mock import Mock
@@ -6,29 +6,29 @@ from unittest.mock import Mock
 import pytest
 
 from paxos_twisted.common.types import NO_SLOT
-from paxos_twisted.server.web.admin_api import Orders
-from paxos_twisted.server.web.http import Refusal
+from paxos_twisted.server.web.admin_api import AdminApi
+from paxos_twisted.server.web.http import AdminRequestError
 
 
 @pytest.mark.parametrize(
-    ("driver", "is_stale", "why"),
+    ("driver", "allow_stale", "message"),
     [
         pytest.param(
-            {"participation.standing.founders": (), "state.applied": NO_SLOT},
+            {"join_guard.metadata.initial_members": (), "state.applied": NO_SLOT},
             True,
-            "it has nothing to give",
-            id="the empty data directory of a new node",
+            "has no state to back up",
+            id="new node",
         ),
         pytest.param(
-            {"is_ordered": False, "lack": "nobody answers"},
+            {"is_ordered": False, "not_ready_reason": "no quorum"},
             False,
-            "cannot tell whether it has everything",
-            id="a replica of EPaxos that is cut off",
+            "cannot confirm that this node's state is current",
+            id="partitioned EPaxos replica",
         ),
     ],
 )
-def test_a_backup_is_refused(driver: dict[str, Any], is_stale: bool, why: str) -> None:
-    parts = Mock(driver=Mock(**driver), clients=Mock(rival=""))
-    orders = Orders(Mock(), Mock(), Mock(is_stopped=False), lambda: parts, Mock(), Mock())
-    with pytest.raises(Refusal, match=why):
-        orders.backup({"stale": is_stale})
+def test_unreliable_backup_is_rejected(driver: dict[str, Any], allow_stale: bool, message: str) -> None:
+    components = Mock(driver=Mock(**driver), clients=Mock(cluster_conflict=""))
+    admin_api = AdminApi(Mock(), Mock(), Mock(is_stopped=False), lambda: components, Mock(), Mock())
+    with pytest.raises(AdminRequestError, match=message):
+        admin_api.backup({"stale": allow_stale})

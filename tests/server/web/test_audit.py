@@ -1,33 +1,33 @@
-"""The record of orders outlasts the process, and never ends it."""
+"""Tests for audit log persistence and error handling."""
 
 from pathlib import Path
 
-from paxos_twisted.server.web.audit import FILE, KEPT_MAX, Audit, Given
+from paxos_twisted.server.web.audit import AUDIT_FILE, ENTRIES_MAX, AuditEntry, AuditLog
 
 
-def give(audit: Audit, count: int) -> None:
-    for number in range(count):
-        for outcome in "done", "you may not":
-            audit.add(Given(number, "ann", "::1", "handover", outcome))
-    assert audit.saved is not None
-    audit.saved.result()
+def add_entries(audit_log: AuditLog, count: int) -> None:
+    for time_ms in range(count):
+        for outcome in "done", "permission denied":
+            audit_log.add(AuditEntry(time_ms, "ann", "::1", "handover", outcome))
+    assert audit_log.save_future is not None
+    audit_log.save_future.result()
 
 
-def test_the_last_orders_that_were_carried_out_are_read_again(tmp_path: Path) -> None:
-    give(Audit(tmp_path), KEPT_MAX + 5)
-    assert [given.time_ms for given in Audit(tmp_path).done] == list(range(5, KEPT_MAX + 5))
+def test_recent_accepted_requests_are_reloaded(tmp_path: Path) -> None:
+    add_entries(AuditLog(tmp_path), ENTRIES_MAX + 5)
+    assert [entry.time_ms for entry in AuditLog(tmp_path).accepted] == list(range(5, ENTRIES_MAX + 5))
 
 
-def test_a_file_that_cannot_be_read_or_written_stops_nothing(tmp_path: Path) -> None:
-    (tmp_path / FILE).write_bytes(b"[\xff")
-    for folder in tmp_path, tmp_path / "gone":
-        audit = Audit(folder)
-        give(audit, 1)
-        assert len(audit.done) == 1
+def test_io_errors_are_not_fatal(tmp_path: Path) -> None:
+    (tmp_path / AUDIT_FILE).write_bytes(b"[\xff")
+    for directory in tmp_path, tmp_path / "gone":
+        audit_log = AuditLog(directory)
+        add_entries(audit_log, 1)
+        assert len(audit_log.accepted) == 1
 
 
-def test_an_order_that_may_still_be_decided_is_kept_too(tmp_path: Path) -> None:
-    audit = Audit(tmp_path)
-    audit.add(Given(0, "ann", "::1", "users", "unknown"))
-    give(audit, 1)
-    assert [given.outcome for given in Audit(tmp_path).done] == ["unknown", "done"]
+def test_request_with_unknown_outcome_is_persisted(tmp_path: Path) -> None:
+    audit_log = AuditLog(tmp_path)
+    audit_log.add(AuditEntry(0, "ann", "::1", "users", "unknown"))
+    add_entries(audit_log, 1)
+    assert [entry.outcome for entry in AuditLog(tmp_path).accepted] == ["unknown", "done"]

@@ -1,41 +1,41 @@
-"""A node that has left does not hear who is logged out."""
+"""Tests for data access on a removed node, which no longer learns of revocations."""
 
 from unittest.mock import Mock
 
 import pytest
 
-from paxos_twisted.common.principal import Who
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.node_metadata import Standing
-from paxos_twisted.protocol.command import Seat
-from paxos_twisted.replica.log_tail import Tail
-from paxos_twisted.server.web.authorization import LAST_WORDS_MS, Guard
-from paxos_twisted.server.web.http import Refusal
-from paxos_twisted.statemachine.users import Users
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.replica.log_tail import LogTail
+from paxos_twisted.server.web.authorization import ARCHIVE_GRACE_MS, Authorizer
+from paxos_twisted.server.web.http import AdminRequestError
+from paxos_twisted.statemachine.users import UserTable
 
 
-def test_it_tells_archives_how_its_epoch_has_ended_and_then_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    parts, ann = Mock(), Who("demo", "user", "ann")
-    parts.driver.participation.standing = Standing(forgotten="the members are others")
-    tail = parts.driver.tail = Tail(NO_SLOT, Mock(), Mock())
-    tail.add(0, Mock(slot=0, count=1, body=b"the seal"))
-    tail.ended = tail.end(Slot(0), Slot(0))
-    guard = Guard(lambda: parts, Mock(), Users)
-    monkeypatch.setattr("time.monotonic_ns", lambda: LAST_WORDS_MS * 1_000_000)
-    guard.check(ann, "", "archive")
-    monkeypatch.setattr("time.monotonic_ns", lambda: 2 * LAST_WORDS_MS * 1_000_000)
-    with pytest.raises(Refusal, match="is no member any more"):
-        guard.check(ann, "", "archive")
+def test_removed_node_serves_archivers_only_during_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
+    components, ann = Mock(), Principal("demo", "user", "ann")
+    components.driver.join_guard.metadata = NodeMetadata(fence_reason="removed from the cluster")
+    tail = components.driver.tail = LogTail(NO_SLOT, Mock(), Mock())
+    tail.add(0, Mock(slot=0, count=1, body=b"reconfiguration"))
+    tail.closed_logs = tail.close_epoch(Slot(0), Slot(0))
+    authorizer = Authorizer(lambda: components, Mock(), UserTable)
+    monkeypatch.setattr("time.monotonic_ns", lambda: ARCHIVE_GRACE_MS * 1_000_000)
+    authorizer.check(ann, "", "archive")
+    monkeypatch.setattr("time.monotonic_ns", lambda: 2 * ARCHIVE_GRACE_MS * 1_000_000)
+    with pytest.raises(AdminRequestError, match="is no longer a member"):
+        authorizer.check(ann, "", "archive")
 
 
-def test_one_that_has_missed_its_removal_gives_the_old_members_nothing() -> None:
-    parts, other = Mock(), Who("demo", "node", "2")
-    seats = tuple(Seat(NodeId(node), "", "", f"disk {node}") for node in (1, 2, 3))
-    participation = parts.driver.participation
-    participation.standing = Standing(forgotten="the members are others", seats=seats)
-    guard = Guard(lambda: parts, Mock(), Users)
-    participation.identity = "disk 4"  # it has seen the seal that names these
-    guard.check(other, "", "backup")
-    participation.identity = "disk 1"
-    with pytest.raises(Refusal, match="is no member any more"):
-        guard.check(other, "", "backup")
+def test_node_that_missed_its_removal_rejects_old_members() -> None:
+    components, peer = Mock(), Principal("demo", "node", "2")
+    members = tuple(MemberInfo(NodeId(node), "", "", f"disk {node}") for node in (1, 2, 3))
+    join_guard = components.driver.join_guard
+    join_guard.metadata = NodeMetadata(fence_reason="removed from the cluster", members=members)
+    authorizer = Authorizer(lambda: components, Mock(), UserTable)
+    join_guard.storage_id = "disk 4"  # Not in the list, so the node has applied its own removal.
+    authorizer.check(peer, "", "backup")
+    join_guard.storage_id = "disk 1"
+    with pytest.raises(AdminRequestError, match="is no longer a member"):
+        authorizer.check(peer, "", "backup")

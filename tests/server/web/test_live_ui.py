@@ -1,4 +1,4 @@
-"""A browser may ask all nodes for the live page, whatever their addresses are."""
+"""Tests for the live UI's content security policy."""
 
 from pathlib import Path
 from unittest.mock import Mock
@@ -6,12 +6,12 @@ from unittest.mock import Mock
 from twisted.internet.task import Clock
 
 from paxos_twisted.config.config import load, make_config
-from paxos_twisted.server.web.live_ui import Live
+from paxos_twisted.server.web.live_ui import LiveUi
 
 
-def test_hosts_that_a_policy_cannot_name_are_allowed_by_their_ports(tmp_path: Path) -> None:
+def test_csp_uses_wildcard_for_unsupported_hosts(tmp_path: Path) -> None:
     text = make_config(1, ports=[(7101, 7201), (7102, 7202), (7103, 7203)])
     path = tmp_path / "cluster.yml"
     path.write_text(text.replace("127.0.0.1:7201", "db_1:7201").replace("127.0.0.1:7202", '"[::1]:7202"'))
-    ((_, policy),) = Live(load(path), Clock()).page(Mock()).headers
+    ((_, policy),) = LiveUi(load(path), Clock()).render_page(Mock()).headers
     assert policy.endswith("connect-src 'self' http://*:7201 http://*:7202 http://127.0.0.1:7203")

@@ -1,15 +1,15 @@
 ---
-# Settings of your cluster. These are the ones that people change; all others: roles/*/meta/argument_specs.yml.
+# Common cluster settings. Each role's README describes the rest.
 cluster_name: lab
 
-# default: fast, a working leader stays. lab: the rules of the university lab (one slot at a time, highest id leads).
+# default: pipelined proposals and a stable leader. lab: the course's rules (one slot at a time; the highest ID leads).
 cluster_profile: default
 
-# Every request takes a slot, as the university lab counts them. false: reads take none, which is faster.
-cluster_reads_take_slots: true
+# log: every read occupies a slot, as the course requires. read-index: reads bypass the log, which is faster.
+cluster_read_mode: log
 
-# How Grafana gets onto the monitor. repo: from the vendor's package repository. file: from a package that you have
-# downloaded (grafana_package_file). existing: it is there already. none: only put the provisioning files in place.
+# repo: install from Grafana's package repository. file: install grafana_package_file.
+# existing: add the dashboards to your own Grafana. none: only write the provisioning files.
 grafana_install_method: repo
 
 # If the hosts already run these services, add the cluster to them instead. See the README of each role.

@@ -1,20 +1,20 @@
 ---
-# Settings of the virtual lab. Which ones there are: roles/*/meta/argument_specs.yml.
+# Settings of the virtual lab. Each role's README describes its variables.
 cluster_name: virtual
-cluster_reads_take_slots: true
-cluster_load: true
-# Two labs on one machine are two clusters.
-cluster_certs: "{{ playbook_dir }}/.secrets/virtual-{{ lab_network }}"
+cluster_read_mode: log
+cluster_test_load_enabled: true
+# Each lab on this host has its own CA.
+cluster_cert_dir: "{{ playbook_dir }}/.secrets/virtual-{{ lab_network }}"
 
 # Install Grafana if the monitor can download it. Otherwise, print a notice and continue without it.
 grafana_install_method: auto
 
-# How failover_test.yml cuts the power of a machine, and switches it on again.
-crash_test_power_cut: "{{ lab_command + ['power-cut', '{}'] if lab_can_cut_power | bool else [] }}"
-crash_test_power_on: "{{ lab_command + ['boot', '{}'] }}"
+# Commands that failover_test.yml uses to power a host off and on.
+crash_test_power_off_command: "{{ lab_command + ['power-cut', '{}'] if lab_can_cut_power | bool else [] }}"
+crash_test_power_on_command: "{{ lab_command + ['boot', '{}'] }}"
 lab_ssh: "{{ playbook_dir }}/paxoslab{{ '' if lab_subnet == '10.77.0.0/24' else ' --subnet ' ~ lab_subnet }} ssh"
 # Ansible tasks have no terminal, so sudo cannot prompt. Cached credentials are ignored because they could expire while
-# a host is powered off. If sudo requires a password, the power-cut scenario is skipped.
+# a host is powered off. If sudo requires a password, the power-loss scenario is skipped.
 lab_can_cut_power: >-
   {{ lookup('ansible.builtin.pipe', lab_command | map('quote') | join(' ') ~ ' --help >/dev/null 2>&1 && echo yes || echo no') }}
 lab_command: >-

@@ -1,4 +1,4 @@
 ---
-backup_folder: /var/backups/paxos-twisted
-backup_calendar: daily
-backup_keep: 14
+backup_dir: /var/backups/paxos-twisted
+backup_schedule: daily
+backup_retention_count: 14

@@ -3,12 +3,12 @@ argument_specs:
   main:
     short_description: Schedule backups and test restores with systemd timers
     options:
-      backup_folder:
+      backup_dir:
         type: path
         description: Directory that stores the backups. Prefer a mount of remote storage.
-      backup_calendar:
+      backup_schedule:
         type: str
         description: Backup schedule, in systemd's OnCalendar format. PaxosBackupOld fires unless backups run at least daily.
-      backup_keep:
+      backup_retention_count:
         type: int
         description: Number of backups to retain.

@@ -40,7 +40,7 @@
     name: cluster
     tasks_from: stop_load
   # A test restore must also work when the cluster is down.
-  when: cluster_load | bool or not backup_is_trial | default(false)
+  when: cluster_test_load_enabled | bool or not backup_is_verification | default(false)
 
 - name: Check that the job succeeded
   ansible.builtin.assert:

@@ -1,15 +1,15 @@
 ---
-# The job to schedule. restore.yml sets backup_is_trial.
-backup_job: "{{ backup_verify_job if backup_is_trial | default(false) else backup_create_job }}"
+# The job to schedule. restore.yml sets backup_is_verification.
+backup_job: "{{ backup_verify_job if backup_is_verification | default(false) else backup_create_job }}"
 backup_create_job:
   name: paxos-backup
   description: Backup
-  arguments: "{{ backup_folder }} {{ backup_keep }}"
-  calendar: "{{ backup_calendar }}"
+  arguments: "{{ backup_dir }} {{ backup_retention_count }}"
+  calendar: "{{ backup_schedule }}"
   success_pattern: is good
 backup_verify_job:
   name: paxos-backup-trial
   description: Test restore
-  arguments: "{{ backup_folder }}"
+  arguments: "{{ backup_dir }}"
   calendar: weekly
   success_pattern: was restored

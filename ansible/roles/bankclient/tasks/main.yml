@@ -4,12 +4,12 @@
     name: cluster
     tasks_from: files
   vars:
-    cluster_files: "{{ bankclient_folders + bankclient_certificate + bankclient_settings }}"
+    cluster_files: "{{ bankclient_directories + bankclient_certificate + bankclient_settings }}"
   when: not ansible_check_mode or cluster_release.release in cluster_machine.facts.programs.complete
 
 - name: Send a read request
   ansible.builtin.command:
-    argv: "{{ ['/usr/local/bin/' ~ cluster_client[0], '--config', cluster_client_config, '--timeout', '10s'] + bankclient_questions[cluster_application] }}"
+    argv: "{{ ['/usr/local/bin/' ~ cluster_client[0], '--config', cluster_client_config, '--timeout', '10s'] + bankclient_probe_commands[cluster_application] }}"
   changed_when: false
-  when: not ansible_check_mode and cluster_application in bankclient_questions
+  when: not ansible_check_mode and cluster_application in bankclient_probe_commands
   tags: [verify]

@@ -1,15 +1,15 @@
 ---
 # A read request for each application that also succeeds on empty state.
-bankclient_questions:
+bankclient_probe_commands:
   bank: [balance, "0"]
   kv: [list, deploy]
   chat: [rooms]
   auction: [auctions]
 bankclient_certificate: >-
-  {{ (cluster_trust + ['operator.crt']) | copies(cluster_certs, cluster_client_certs, owner=bankclient_user, mode='0444')
-     + ['operator.key'] | copies(cluster_certs, cluster_client_certs, owner=bankclient_user, mode='0400')
+  {{ (cluster_trust + ['operator.crt']) | copies(cluster_cert_dir, cluster_client_certs, owner=bankclient_user, mode='0444')
+     + ['operator.key'] | copies(cluster_cert_dir, cluster_client_certs, owner=bankclient_user, mode='0400')
      if cluster_security == 'tls' else [] }}
-bankclient_folders:
+bankclient_directories:
   - {path: "{{ cluster_client_config | dirname }}"}
   - {path: "{{ cluster_client_certs }}"}
 bankclient_settings:

@@ -19,13 +19,13 @@ argument_specs:
       cluster_profile:
         type: str
         choices: [default, lab]
-        description: Preset that provides the defaults for alpha and the failure detector policy. See docs/configuration.md.
+        description: Preset that provides the defaults for alpha, leader election and the read mode. See docs/configuration.md.
       cluster_alpha:
         type: int
         description: Maximum number of slots in flight beyond the decided prefix. The default depends on the profile.
-      cluster_detector:
+      cluster_failure_detector:
         type: dict
-        description: Failure detector settings (policy, heartbeat, delay, delta). See docs/configuration.md.
+        description: Failure detector settings (heartbeat_interval, timeout, timeout_increment). See docs/configuration.md.
       cluster_timeouts:
         type: dict
         description: Timeouts (phase1, phase2, catch_up, disk_slow). See docs/configuration.md.
@@ -34,37 +34,41 @@ argument_specs:
         description: Multi-Paxos settings (thrifty). See docs/configuration.md.
       cluster_epaxos:
         type: dict
-        description: EPaxos settings (thrifty, answer, recover, hold). See docs/configuration.md.
+        description: EPaxos settings (thrifty, retransmit_timeout, recovery_timeout, execution_stall_timeout). See docs/configuration.md.
       cluster_primary_backup:
         type: dict
         description: Primary-backup settings (mode). See docs/configuration.md.
-      cluster_snapshot_every:
+      cluster_snapshot_interval_slots:
         type: int
         description: Number of slots between snapshots.
-      cluster_session_expiry:
+      cluster_session_ttl_slots:
         type: int
         description: Number of slots after which an idle client session expires.
-      cluster_state_mib:
+      cluster_state_quota_mib:
         type: int
         description: Size limit for the application state, in MiB.
-      cluster_reads_take_slots:
-        type: bool
-        description: Whether reads go through the log like writes. The default depends on the profile.
+      cluster_read_mode:
+        type: str
+        choices: [read-index, log]
+        description: Whether reads use ReadIndex or go through the log like writes. The default depends on the profile.
       cluster_port:
         type: int
         description: TCP port for peer and client connections.
       cluster_http_port:
         type: int
         description: TCP port for metrics, health checks, status and the admin API.
-      cluster_pages:
+      cluster_leader_election:
         type: str
-        choices: [closed, open]
-        description: Whether read-only HTTP endpoints require authentication (closed, the default) or not (open).
+        choices: [sticky, monarchical]
+        description: Whether a healthy leader stays (sticky) or the highest ID leads (monarchical). The default depends on the profile.
+      cluster_http_anonymous_read:
+        type: bool
+        description: Whether read-only HTTP endpoints are accessible without authentication. The default is false.
       cluster_security:
         type: str
-        choices: [tls, clear]
-        description: Whether connections use mutual TLS (tls) or unauthenticated plaintext (clear).
-      cluster_certs:
+        choices: [tls, plaintext]
+        description: Whether connections use mutual TLS or unauthenticated plaintext.
+      cluster_cert_dir:
         type: path
         description: >-
           Directory on the controller that holds the certificates and private keys, including the CA key. The first
@@ -78,7 +82,7 @@ argument_specs:
       cluster_install_dir:
         type: path
         description: Installation directory on the hosts. Each release gets a subdirectory.
-      cluster_load:
+      cluster_test_load_enabled:
         type: bool
         description: >-
           Whether to run a benchmark during maintenance playbooks and fail if any request fails. The benchmark writes random

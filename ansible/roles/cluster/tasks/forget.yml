@@ -1,7 +1,7 @@
 ---
 - name: Remove the cluster's certificates
   ansible.builtin.file:
-    path: "{{ cluster_certs }}"
+    path: "{{ cluster_cert_dir }}"
     state: absent
   become: false
   delegate_to: localhost

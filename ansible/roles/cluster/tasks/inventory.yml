@@ -8,7 +8,7 @@
       - {{ problem }}
       {% endfor %}
   vars:
-    cluster_problems: "{{ cluster_hosts_known | with_variables(hostvars) | inventory_problems(groups, role_path | dirname) }}"
+    cluster_problems: "{{ cluster_inventory_hosts | with_variables(hostvars) | inventory_problems(groups, role_path | dirname) }}"
   # Validate only once. Later, hostvars also contains registered variables, which would be rejected as unknown.
   when: cluster_inventory_checked is not defined and cluster_problems | length > 0
   register: cluster_inventory_checked

@@ -1,5 +1,5 @@
 ---
-# If cluster_load is set, run a benchmark on the play's first host until stop_load.yml stops it.
+# If cluster_test_load_enabled is set, run a benchmark on the play's first host until stop_load.yml stops it.
 
 - name: Choose an auction name for the test load
   ansible.builtin.set_fact:
@@ -11,7 +11,7 @@
   ansible.builtin.command:
     argv: [/usr/local/bin/auctionclient, "--config={{ cluster_client_config }}", start, "{{ cluster_auction }}", open]
   changed_when: false
-  when: cluster_load | bool and cluster_application == 'auction'
+  when: cluster_test_load_enabled | bool and cluster_application == 'auction'
   run_once: true
 
 - name: Stop any test load left by a failed run
@@ -20,7 +20,7 @@
     state: stopped
   changed_when: false
   failed_when: false
-  when: cluster_load | bool
+  when: cluster_test_load_enabled | bool
   run_once: true
 
 - name: Start the paxos-load service
@@ -46,7 +46,7 @@
       - --no-progress
       - --metrics-file=/run/paxos-load/metrics
   changed_when: false
-  when: cluster_load | bool
+  when: cluster_test_load_enabled | bool
   run_once: true
 
 # Without this wait, a short operation could finish before the benchmark starts.
@@ -56,5 +56,5 @@
     search_regex: bankclient_request_duration_seconds_count\S* [1-9]
     timeout: 60
     msg: The test load received no replies. Check that the cluster is available, and see `journalctl --unit=paxos-load`.
-  when: cluster_load | bool and not ansible_check_mode
+  when: cluster_test_load_enabled | bool and not ansible_check_mode
   run_once: true

@@ -15,7 +15,7 @@
       were made. If you no longer need that data, remove it with destroy.yml.
   vars:
     cluster_with_data: "{{ cluster_found | dict2items | selectattr('value.data.has_log') | map(attribute='key') }}"
-  when: paxosnode_backup | default('') | length > 0
+  when: paxosnode_restore_from | default('') | length > 0
   run_once: true
 
 - name: Reject unsafe cluster changes
@@ -30,10 +30,10 @@
     cluster_configs: "{{ dict(cluster_with_data | map(attribute='key') | zip(cluster_with_data | map(attribute='value.config'))) }}"
     cluster_problems: >-
       {{ cluster_config_content | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_new_ids)
-         + (cluster_found | start_problems(paxosnode_first_start | default([]), cluster_ids, replace_node | default('')))
-         + ([] if paxosnode_backup | default('') | length > 0 else cluster_machines | founding_problems(groups['paxosnodes'], cluster_name | string)) }}
+         + (cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default('')))
+         + ([] if paxosnode_restore_from | default('') | length > 0 else cluster_machines | bootstrap_problems(groups['paxosnodes'], cluster_name | string)) }}
     cluster_machines: "{{ dict(groups['all'] | zip(groups['all'] | map('extract', hostvars, ['cluster_machine', 'facts']) | map('default', none))) }}"
-    cluster_ids: "{{ cluster_nodes_known | items2dict(key_name='host', value_name='id') }}"
+    cluster_ids: "{{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
   run_once: true
 
@@ -43,7 +43,7 @@
   block:
     - name: Query the membership epoch
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, members]
+        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, member, list]
       register: cluster_members
       changed_when: false
       failed_when: false
@@ -65,7 +65,7 @@
       were made. Restore the certificate directory that the cluster was deployed with, or pass -e deploy_stop_all=yes to
       replace all certificates.
   vars:
-    cluster_authority: "{{ cluster_certs }}/ca.crt"
+    cluster_authority: "{{ cluster_cert_dir }}/ca.crt"
     cluster_own: "{{ lookup('ansible.builtin.file', cluster_authority) | trim | hash('sha256') if cluster_authority is exists else '' }}"
     cluster_others: "{{ cluster_found.values() | map(attribute='authority_digest') | reject('equalto', '') | unique | difference([cluster_own]) }}"
   run_once: true
@@ -74,11 +74,11 @@
 - name: Issue missing and expiring certificates
   ansible.builtin.command:
     argv: >-
-      {{ [ansible_playbook_python, '-m', 'paxos_twisted.security.ca', cluster_certs, cluster_name] + cluster_hosts_named
-         + (['--anew'] if cluster_renew_all | default(false) else []) }}
+      {{ [ansible_playbook_python, '-m', 'paxos_twisted.security.ca', cluster_cert_dir, cluster_name] + cluster_hosts_named
+         + (['--force'] if cluster_renew_all | default(false) else []) }}
   vars:
     cluster_hosts_named: >-
-      {{ cluster_nodes_known | map(attribute='id') | zip(cluster_nodes_known | map(attribute='address')
+      {{ cluster_inventory_nodes | map(attribute='id') | zip(cluster_inventory_nodes | map(attribute='address')
          | map('regex_replace', ':[0-9]+$', '') | map('trim', '[]')) | map('join', '=') }}
   environment:
     PYTHONPATH: "{{ cluster_source }}"

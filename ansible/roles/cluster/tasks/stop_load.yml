@@ -2,7 +2,7 @@
 # Stop the benchmark that load.yml started. Fail if any request failed or the replicas have diverged.
 
 - name: Evaluate the test load
-  when: cluster_load | bool and not ansible_check_mode
+  when: cluster_test_load_enabled | bool and not ansible_check_mode
   run_once: true
   block:
     - name: Stop the paxos-load service

@@ -2,8 +2,8 @@
 # Internal variables derived from the inventory. Do not override them.
 cluster_repository: "{{ '.' | repository_path }}"
 cluster_config_content: "{{ lookup('ansible.builtin.template', cluster_repository ~ '/ansible/roles/cluster/templates/cluster.yml.j2') }}"
-cluster_hosts_known: "{{ hostvars | cluster_hosts(groups['all']) }}"
-cluster_nodes_known: "{{ groups['paxosnodes'] | cluster_nodes(cluster_hosts_known) }}"
+cluster_inventory_hosts: "{{ hostvars | cluster_hosts(groups['all']) }}"
+cluster_inventory_nodes: "{{ groups['paxosnodes'] | cluster_nodes(cluster_inventory_hosts) }}"
 cluster_unit: paxosnode.service
 cluster_node_config: /etc/paxosnode/cluster.yml
 cluster_node_certs: /etc/paxosnode/certs
@@ -15,7 +15,7 @@ cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
 cluster_client: >-
   {{ [cluster_application ~ 'client'] if cluster_application in ['bank', 'kv', 'chat', 'auction'] else ['paxosclient', cluster_application] }}
 # The CA certificate and the revocation list, if there is one.
-cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_certs ~ '/ca.revoked') is exists else []) }}"
+cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_cert_dir ~ '/ca.revoked') is exists else []) }}"
 # IDs of the nodes that join an existing cluster with an empty data directory.
 cluster_new_ids: >-
-  {{ cluster_nodes_known | selectattr('host', 'in', paxosnode_first_start | default([]) + [replace_node | default('')]) | map(attribute='id') }}
+  {{ cluster_inventory_nodes | selectattr('host', 'in', paxosnode_init_hosts | default([]) + [replace_node | default('')]) | map(attribute='id') }}

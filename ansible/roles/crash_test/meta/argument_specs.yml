@@ -6,21 +6,21 @@ argument_specs:
       crash_test_scenarios:
         type: str
         description: Comma-separated scenario names, or all.
-      crash_test_folder:
+      crash_test_report_dir:
         type: path
         description: Report directory on the controller.
       crash_test_port:
         type: int
         description: Port of the fault injection agent on each node.
-      crash_test_power_cut:
+      crash_test_power_off_command:
         type: list
         elements: str
         description: Controller command that powers off a host, with {} for its name. If empty, the power loss scenario is skipped.
-      crash_test_power_on:
+      crash_test_power_on_command:
         type: list
         elements: str
         description: Controller command that powers the host on again.
-      crash_test_strict_times:
+      crash_test_enforce_outage_limits:
         type: bool
         description: Also fail if an outage exceeds its limit, which can happen on any busy host.
       crash_test_agents_dir:

@@ -14,7 +14,7 @@
     crash_test_unit: paxos-crash-agent.service
     crash_test_secret: PAXOS_AGENT_TOKEN={{ crash_test_token }}
     crash_test_command: >-
-      --service-type=notify --property=ExecStopPost={{ (crash_test_agent ~ ' mend') | quote }}
+      --service-type=notify --property=ExecStopPost={{ (crash_test_agent ~ ' heal') | quote }}
       {{ crash_test_agent }} {{ crash_test_machines.agents[paxosnode_id | string] | quote }}
   register: crash_test_started
   changed_when: false

@@ -2,7 +2,7 @@
 # Templates are evaluated lazily, so values that depend on the time or on chance must become facts.
 - name: Choose the report directory and the relay token
   ansible.builtin.set_fact:
-    crash_test_report_path: "{{ [lookup('ansible.builtin.env', 'PWD'), crash_test_folder | expanduser] | path_join }}"
+    crash_test_report_path: "{{ [lookup('ansible.builtin.env', 'PWD'), crash_test_report_dir | expanduser] | path_join }}"
     crash_test_relay_token: "{{ crash_test_random_token }}"
   run_once: true
   no_log: true
@@ -43,7 +43,7 @@
 
     - name: Link the credentials into the work directory
       ansible.builtin.file:
-        src: "{{ cluster_certs }}"
+        src: "{{ cluster_cert_dir }}"
         dest: "{{ crash_test_work_dir }}/certs"
         state: link
       when: cluster_security == 'tls'

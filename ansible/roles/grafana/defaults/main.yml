@@ -7,9 +7,9 @@ grafana_repo_key: "{{ grafana_repo }}/gpg.key"
 # Grafana requires an IP address here, so a host that the inventory lists by name listens on every interface.
 grafana_listen_address: "{{ ansible_host if ansible_host | default('') is match('[0-9.]+$') else '0.0.0.0' }}"
 grafana_port: 3000
-grafana_admin_password_file: "{{ cluster_certs }}/grafana-admin-password"
+grafana_admin_password_file: "{{ cluster_cert_dir }}/grafana-admin-password"
 grafana_anonymous: true
-grafana_folder: /etc/grafana
+grafana_config_dir: /etc/grafana
 grafana_prometheus_url: http://127.0.0.1:{{ prometheus_port | default(9090) }}
 # cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
 grafana_dashboards: >-

@@ -31,7 +31,7 @@ argument_specs:
       grafana_anonymous:
         type: bool
         description: Whether visitors can view dashboards and query metrics without logging in.
-      grafana_folder:
+      grafana_config_dir:
         type: path
         description: Grafana's configuration directory.
       grafana_prometheus_url:

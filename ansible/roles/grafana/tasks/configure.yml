@@ -24,7 +24,7 @@
     name: cluster
     tasks_from: files
   vars:
-    cluster_files: "{{ grafana_dashboard_names | copies(grafana_dashboards, grafana_folder ~ '/paxos') | with_folders }}"
+    cluster_files: "{{ grafana_dashboard_names | copies(grafana_dashboards, grafana_config_dir ~ '/paxos') | with_parent_dirs }}"
 
 - name: Write the provisioning files
   ansible.builtin.template:
@@ -38,15 +38,15 @@
 
 - name: List the deployed dashboards
   ansible.builtin.find:
-    paths: "{{ grafana_folder }}/paxos"
+    paths: "{{ grafana_config_dir }}/paxos"
     patterns: "*.json"
     recurse: true
   register: grafana_deployed_dashboards
 
 - name: Remove obsolete dashboards
   ansible.builtin.file:
-    path: "{{ grafana_folder }}/paxos/{{ item }}"
+    path: "{{ grafana_config_dir }}/paxos/{{ item }}"
     state: absent
   loop: >-
-    {{ grafana_deployed_dashboards.files | map(attribute='path') | map('relpath', grafana_folder ~ '/paxos')
+    {{ grafana_deployed_dashboards.files | map(attribute='path') | map('relpath', grafana_config_dir ~ '/paxos')
        | difference(grafana_dashboard_names) }}

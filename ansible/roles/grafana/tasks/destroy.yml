@@ -6,7 +6,7 @@
   ansible.builtin.file:
     path: "{{ item }}"
     state: absent
-  loop: "{{ grafana_provisioning_files.values() | list + [grafana_folder ~ '/paxos'] }}"
+  loop: "{{ grafana_provisioning_files.values() | list + [grafana_config_dir ~ '/paxos'] }}"
   when: grafana_state.foreign_files | length == 0
 
 - name: Hand over to the owner of an existing server

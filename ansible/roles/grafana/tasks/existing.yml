@@ -20,4 +20,4 @@
 
 - name: Explain how to apply the provisioning files
   ansible.builtin.debug:
-    msg: Your Grafana was not restarted. Restart it to apply changes in {{ grafana_folder }}/provisioning.
+    msg: Your Grafana was not restarted. Restart it to apply changes in {{ grafana_config_dir }}/provisioning.

@@ -47,7 +47,7 @@
 
 - name: Record the Grafana URL and password file
   ansible.builtin.set_fact:
-    grafana_url: "{{ 'http://' ~ grafana_host | place(grafana_port) if grafana_is_managed or grafana_install_method == 'existing' else '' }}"
+    grafana_url: "{{ 'http://' ~ grafana_host | host_port(grafana_port) if grafana_is_managed or grafana_install_method == 'existing' else '' }}"
     grafana_admin_password_file: "{{ grafana_admin_password_file if grafana_is_managed else '' }}"
   vars:
     grafana_host: "{{ ansible_host | default(inventory_hostname) if grafana_listens_everywhere else grafana_listen_address }}"

@@ -29,7 +29,7 @@
   ansible.builtin.command:
     cmd: >-
       runuser -u grafana -- /usr/share/grafana/bin/grafana cli
-      --homepath /usr/share/grafana --config {{ grafana_folder | quote }}/grafana.ini
+      --homepath /usr/share/grafana --config {{ grafana_config_dir | quote }}/grafana.ini
       --configOverrides "cfg:default.paths.data=/var/lib/grafana cfg:default.paths.logs=/var/log/grafana"
       admin reset-admin-password --password-from-stdin
     chdir: /usr/share/grafana

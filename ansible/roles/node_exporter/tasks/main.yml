@@ -12,7 +12,7 @@
         dest: /etc/default/prometheus-node-exporter
         content: |
           # Written by ansible/deploy.yml.
-          ARGS="--web.listen-address={{ node_exporter_listen_address | place(node_exporter_port) }}"
+          ARGS="--web.listen-address={{ node_exporter_listen_address | host_port(node_exporter_port) }}"
         owner: root
         group: root
         mode: "0644"

@@ -28,10 +28,10 @@ argument_specs:
       paxosnode_ready_timeout:
         type: int
         description: Time to wait for a node to become ready and catch up, or for a membership change, in seconds.
-      paxosnode_first_start:
+      paxosnode_init_hosts:
         type: list
         elements: str
         description: Hosts that may join an existing cluster with an empty data directory. Set it only on the command line.
-      paxosnode_backup:
+      paxosnode_restore_from:
         type: str
         description: Backup file on the controller to initialize a new cluster from. Set it only on the command line.

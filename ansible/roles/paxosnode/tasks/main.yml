@@ -18,7 +18,7 @@
     tasks_from: files
   vars:
     cluster_files_description: the node's certificate, configuration and systemd unit
-    cluster_files: "{{ paxosnode_folders + paxosnode_certificate + paxosnode_settings }}"
+    cluster_files: "{{ paxosnode_directories + paxosnode_certificate + paxosnode_settings }}"
   when: not ansible_check_mode or cluster_machine.facts.unit.exists
 
 - name: Reload systemd if the unit changed

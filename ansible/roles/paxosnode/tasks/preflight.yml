@@ -25,10 +25,10 @@
     quiet: true
   when: paxosnode_dump is not skipped
 
-# After `paxosctl members upgrade`, the cluster uses a format version that older releases do not support.
+# After `paxosctl upgrade finalize`, the cluster uses a format version that older releases do not support.
 - name: Query the running node's format version
   ansible.builtin.uri:
-    url: "{{ paxosnode_pages }}/status"
+    url: "{{ paxosnode_api_url }}/status"
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
     validate_certs: false # the host connects to its own node

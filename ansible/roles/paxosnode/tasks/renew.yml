@@ -1,7 +1,7 @@
 ---
 - name: Read the current certificate's expiry time
   ansible.builtin.uri:
-    url: "{{ paxosnode_pages }}/metrics"
+    url: "{{ paxosnode_api_url }}/metrics"
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
     validate_certs: false # the host connects to its own node
@@ -19,7 +19,7 @@
 
 - name: Wait until the node loads the new certificate
   ansible.builtin.uri:
-    url: "{{ paxosnode_pages }}/metrics"
+    url: "{{ paxosnode_api_url }}/metrics"
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
     validate_certs: false # the host connects to its own node
@@ -31,5 +31,5 @@
   retries: "{{ paxosnode_ready_timeout }}"
   delay: 1
   vars:
-    paxosnode_end: "(?m)^paxos_certificate_end_timestamp_seconds.*"
+    paxosnode_end: "(?m)^paxos_certificate_expiry_timestamp_seconds.*"
   when: cluster_security == 'tls' and not ansible_check_mode

@@ -17,7 +17,7 @@
   ansible.builtin.uri:
     url: "http://{{ item.http }}/readyz"
     timeout: 3
-  loop: "{{ cluster_nodes_known | rejectattr('host', 'equalto', inventory_hostname) }}"
+  loop: "{{ cluster_inventory_nodes | rejectattr('host', 'equalto', inventory_hostname) }}"
   loop_control:
     label: node {{ item.id }} at {{ item.http }}
   register: paxosnode_others

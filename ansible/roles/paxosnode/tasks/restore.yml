@@ -1,13 +1,13 @@
 ---
-# Create the node's data directory from paxosnode_backup. The node verifies the state hash at startup.
+# Create the node's data directory from paxosnode_restore_from. The node verifies the state hash at startup.
 
 - name: Restore the backup
   vars:
-    paxosnode_copy: "{{ cluster_node_data | dirname }}/{{ paxosnode_backup | basename }}"
+    paxosnode_copy: "{{ cluster_node_data | dirname }}/{{ paxosnode_restore_from | basename }}"
   block:
     - name: Copy the backup to the host
       ansible.builtin.copy:
-        src: "{{ paxosnode_backup }}"
+        src: "{{ paxosnode_restore_from }}"
         dest: "{{ paxosnode_copy }}"
         owner: "{{ paxosnode_user }}"
         mode: "0600"

@@ -3,7 +3,7 @@
 
 - name: Initialize the node from a backup
   ansible.builtin.include_tasks: restore.yml
-  when: paxosnode_backup | length > 0 and not ansible_check_mode
+  when: paxosnode_restore_from | length > 0 and not ansible_check_mode
 
 - name: Initialize the data directory of a new node
   ansible.builtin.command:
@@ -39,21 +39,21 @@
   block:
     - name: Wait for the node's HTTP endpoint
       ansible.builtin.uri:
-        url: "{{ paxosnode_pages }}/status"
+        url: "{{ paxosnode_api_url }}/status"
         client_cert: "{{ paxosnode_cert or omit }}"
         client_key: "{{ paxosnode_key or omit }}"
         validate_certs: false # the host connects to its own node
         timeout: 3
-      register: paxosnode_answers
-      until: paxosnode_answers is succeeded
+      register: paxosnode_responses
+      until: paxosnode_responses is succeeded
       retries: "{{ paxosnode_ready_timeout }}"
       delay: 1
 
     - name: Apply the membership change
       ansible.builtin.command:
-        argv: ["{{ cluster_home }}/bin/paxosctl", --config, "{{ cluster_node_config }}", members, set, --wait, "{{ paxosnode_ready_timeout }}s"]
+        argv: ["{{ cluster_home }}/bin/paxosctl", -c, "{{ cluster_node_config }}", --output=json, member, apply, --wait, "{{ paxosnode_ready_timeout }}s"]
       register: paxosnode_members
-      changed_when: "'nothing to do' not in paxosnode_members.stderr"
+      changed_when: paxosnode_members.rc != 0 or (paxosnode_members.stdout | from_json).changed
       run_once: true
 
 - name: Wait for the node to become ready

@@ -3,7 +3,7 @@
   block:
     - name: Wait until the node is ready and has caught up
       ansible.builtin.uri:
-        url: "{{ paxosnode_pages }}/status"
+        url: "{{ paxosnode_api_url }}/status"
         client_cert: "{{ paxosnode_cert or omit }}"
         client_key: "{{ paxosnode_key or omit }}"
         validate_certs: false # the host connects to its own node

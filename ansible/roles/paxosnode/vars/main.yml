@@ -6,18 +6,18 @@ paxosnode_unit_file: /etc/systemd/system/{{ cluster_unit }}
 paxosnode_deployment: >-
   {{ (cluster_config_content | regex_replace('  - {id: (?!' ~ paxosnode_id ~ ',).*\n', '')
       ~ lookup('ansible.builtin.template', 'paxosnode.service.j2', template_vars={'paxosnode_deployment': ''})) | hash('sha256') | truncate(16, true, '') }}
-paxosnode_http: "http://{{ cluster_nodes_known | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}"
+paxosnode_http: "http://{{ cluster_inventory_nodes | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}"
 # All endpoints except the health checks require a client certificate.
-paxosnode_pages: "{{ paxosnode_http | replace('http:', 'https:', 1) if cluster_security == 'tls' else paxosnode_http }}"
+paxosnode_api_url: "{{ paxosnode_http | replace('http:', 'https:', 1) if cluster_security == 'tls' else paxosnode_http }}"
 paxosnode_cert: "{{ cluster_node_certs ~ '/node-' ~ paxosnode_id ~ '.crt' if cluster_security == 'tls' else '' }}"
 paxosnode_key: "{{ paxosnode_cert | regex_replace('crt$', 'key') }}"
-paxosnode_folders:
+paxosnode_directories:
   - {path: "{{ cluster_node_config | dirname }}", group: "{{ paxosnode_user }}", mode: "0750"}
   - {path: "{{ cluster_node_certs }}", group: "{{ paxosnode_user }}", mode: "0750"}
   - {path: "{{ cluster_node_data | dirname }}", owner: "{{ paxosnode_user }}", group: "{{ paxosnode_user }}", mode: "0750"}
 paxosnode_certificate: >-
   {{ (cluster_trust + ['node-%s.crt' % paxosnode_id, 'node-%s.key' % paxosnode_id] if cluster_security == 'tls' else [])
-     | copies(cluster_certs, cluster_node_certs, owner=paxosnode_user, group=paxosnode_user, mode='0400') }}
+     | copies(cluster_cert_dir, cluster_node_certs, owner=paxosnode_user, group=paxosnode_user, mode='0400') }}
 paxosnode_settings:
   - path: "{{ cluster_node_config }}"
     content: "{{ cluster_config_content }}"

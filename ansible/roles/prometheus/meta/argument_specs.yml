@@ -40,6 +40,6 @@ argument_specs:
       prometheus_group:
         type: str
         description: Group of that user. It can read the client key.
-      prometheus_files:
+      prometheus_source_dir:
         type: path
         description: Directory on the controller that contains prometheus.yml and the rules.

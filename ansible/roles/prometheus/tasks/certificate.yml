@@ -17,9 +17,9 @@
             import pathlib, sys
             from paxos_twisted.security.ca import issue
             print(*issue(pathlib.Path(sys.argv[1]), sys.argv[2], {}, ["prometheus"]))
-          - "{{ cluster_certs }}"
+          - "{{ cluster_cert_dir }}"
           - "{{ cluster_name }}"
-        creates: "{{ cluster_certs }}/prometheus.crt"
+        creates: "{{ cluster_cert_dir }}/prometheus.crt"
       environment:
         PYTHONPATH: "{{ cluster_source }}"
       check_mode: false
@@ -37,7 +37,7 @@
 
     - name: Copy the certificates and the private key
       ansible.builtin.copy:
-        src: "{{ cluster_certs }}/{{ item }}"
+        src: "{{ cluster_cert_dir }}/{{ item }}"
         dest: "{{ prometheus_directory }}/certs/{{ item }}"
         owner: root
         group: "{{ prometheus_group }}"

@@ -1,7 +1,7 @@
 ---
 - name: Record the Prometheus URL
   ansible.builtin.set_fact:
-    prometheus_url: http://{{ prometheus_host | place(prometheus_port) }}
+    prometheus_url: http://{{ prometheus_host | host_port(prometheus_port) }}
   vars:
     prometheus_host: "{{ ansible_host | default(inventory_hostname) if prometheus_listen_address == '0.0.0.0' else prometheus_listen_address }}"
 

@@ -1,4 +1,4 @@
-// etcd as its own main program starts it, so that a pinned version can be built as a Go module.
+// Command etcd wraps etcd's entry point, so that go.mod can pin the version to build.
 package main
 
 import (

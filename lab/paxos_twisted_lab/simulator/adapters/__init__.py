@@ -1,14 +1,14 @@
-"""The engines in the simulator, by the name that the cluster configuration gives them."""
+"""Simulator adapters for the engines, by configuration name."""
 
 from typing import Any, Final
 
-from paxos_twisted_lab.simulator.adapters.base import Subject
-from paxos_twisted_lab.simulator.adapters.epaxos import EPaxosSubject
-from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosSubject
-from paxos_twisted_lab.simulator.adapters.primary_backup import PrimaryBackupSubject
+from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
+from paxos_twisted_lab.simulator.adapters.epaxos import EPaxosAdapter
+from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter
+from paxos_twisted_lab.simulator.adapters.primary_backup import PrimaryBackupAdapter
 
-SUBJECTS: Final[dict[str, Subject[Any, Any]]] = {
-    one.name: one for one in (MultiPaxosSubject(), EPaxosSubject(), PrimaryBackupSubject())
+ADAPTERS: Final[dict[str, EngineAdapter[Any, Any]]] = {
+    adapter.name: adapter for adapter in (MultiPaxosAdapter(), EPaxosAdapter(), PrimaryBackupAdapter())
 }
 
-__all__ = ["SUBJECTS", "Subject"]
+__all__ = ["ADAPTERS", "EngineAdapter"]

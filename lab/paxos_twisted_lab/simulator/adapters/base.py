@@ -1,4 +1,4 @@
-"""What the simulator must know of an engine: how it is checked, who leads, how long it may take."""
+"""The interface through which the simulator configures, inspects and checks an engine."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -8,59 +8,59 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted_lab.simulator.invariants import Invariants
-from paxos_twisted_lab.simulator.model import Model
+from paxos_twisted_lab.simulator.model import ReferenceModel
 
-Its = TypeVar("Its", bound=Engine)
-ItsSettings = TypeVar("ItsSettings")
+EngineT = TypeVar("EngineT", bound=Engine)
+SettingsT = TypeVar("SettingsT")
 
 
-class Subject(ABC, Generic[Its, ItsSettings]):
-    """One engine, and its settings."""
+class EngineAdapter(ABC, Generic[EngineT, SettingsT]):
+    """The engine-specific part of the simulator."""
 
     name: ClassVar[str]
-    """As in the cluster configuration."""
+    """The engine's name in the cluster configuration."""
     settings: ClassVar[Any]
-    """The engine's settings in runs that do not draw them: shorter times than the defaults, in the same relations."""
+    """Default simulation settings, with proportionally shorter timeouts than in production."""
     message_kinds: ClassVar[tuple[tuple[str, ...], ...]]
-    """Message types that a message fault may single out: what overtakes what matters more than how late all is."""
-    proposals: ClassVar[tuple[str, ...]]
-    """Messages that carry new commands: a node that limps reaches only some of the others with them."""
+    """Groups of message types that a fault can target, to reorder them relative to other messages."""
+    proposal_kinds: ClassVar[tuple[str, ...]]
+    """The message types that carry new commands, which partial-broadcast faults target."""
     has_leader: ClassVar[bool] = True
 
     @abstractmethod
-    def invariants(
-        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: ItsSettings
+    def make_invariants(
+        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: SettingsT
     ) -> Invariants:
-        """The checks, for one cluster that runs `application` (an empty one) with these settings of the engine."""
+        """Create the invariant checker for a cluster, given a fresh instance of its `application`."""
 
     @abstractmethod
-    def leader(self, engines: Mapping[NodeId, Its]) -> NodeId | None:
-        """Which of the running engines leads, seen from outside; None when none does, or when the engine has none."""
+    def find_leader(self, engines: Mapping[NodeId, EngineT]) -> NodeId | None:
+        """Return the leader among the running engines, or None if there is none."""
 
-    def term(self, engine: Its) -> int:
-        """A number that grows with each change of the leader."""
+    def term(self, engine: EngineT) -> int:
+        """Return a number that increases with each leader change."""
         return 0
 
     @abstractmethod
-    def describe(self, engine: Its) -> str:
-        """The state of an engine in a few words."""
+    def describe(self, engine: EngineT) -> str:
+        """Summarize an engine's state in one line."""
 
     @abstractmethod
-    def kept_bytes(self, engine: Its) -> tuple[int, int]:
-        """Bytes of commands in its memory: those that it cannot apply yet, and those that it keeps for others."""
+    def retained_bytes(self, engine: EngineT) -> tuple[int, int]:
+        """Return the sizes of the unapplied and the applied commands that an engine holds in memory."""
 
     @abstractmethod
-    def election_ms(self, settings: ItsSettings) -> int:
-        """How long it may take, after the last fault, until commands are taken again."""
+    def recovery_bound_ms(self, settings: SettingsT) -> int:
+        """Return the maximum time from the last fault until the cluster accepts commands again."""
 
     @abstractmethod
-    def draw_settings(self, rand: Callable[[], float]) -> ItsSettings:
-        """Settings of a run of the swarm."""
+    def generate_settings(self, rand: Callable[[], float]) -> SettingsT:
+        """Generate random settings for a swarm run."""
 
-    def window(self, settings: ItsSettings) -> int:
-        """How many commands may be under way at a time."""
+    def window_size(self, settings: SettingsT) -> int:
+        """Return the maximum number of in-flight commands."""
         return 64
 
-    def survives_rot(self, settings: ItsSettings) -> bool:
-        """Whether a cluster gets over one node that must keep silent about what has rotted on its disk."""
+    def tolerates_corruption(self, settings: SettingsT) -> bool:
+        """Return whether the cluster stays available while one node abstains because of log corruption."""
         return True

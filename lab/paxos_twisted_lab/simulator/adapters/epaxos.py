@@ -1,18 +1,12 @@
-"""EPaxos in the simulator: what its replicas have stored and said, instance by instance.
+"""The simulator adapter and invariant checker for EPaxos.
 
-EA is broken by a decision without votes for it (a fast quorum that pre-accepted exactly what the owner had sent, or a
-majority that accepted it in one ballot), and by two decisions of one instance.
-
-EV is broken by two decided instances that interfere when neither is among the dependencies of the other.
-
-EX is broken when interfering commands run in different orders, see `paxos_twisted_lab.simulator.adapters.order`, or
-when a command runs more often than it is decided.
-
-ONE is broken by two proposals in one instance and ballot; by a ballot or an instance that somebody else uses than its
-owner, or another incarnation of it.
-
-PRO is broken by an answer that a crash would take back; by a ballot or a vote that falls; by an answer to Prepare that
-hides a vote; by a second answer to PreAccept.
+* Agreement: an instance commits one value, backed by a fast quorum of unchanged pre-accepts or by a majority of accepts
+  in one ballot.
+* Visibility: of two committed instances that interfere, at least one depends on the other.
+* Execution order: interfering commands execute in the same order everywhere, and no more often than they commit.
+* Unique proposals: each ballot of an instance has one value and is used by one incarnation of its owner.
+* Promise integrity: replies reflect durable state, ballots and votes never regress, a PrepareReply omits no vote, and a
+  pre-accept never changes.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -30,8 +24,8 @@ from paxos_twisted.consensus.epaxos.messages import (
     PREACCEPTED,
     Accept,
     AcceptReply,
-    Census,
     Commit,
+    HighestInstanceQuery,
     PreAccept,
     PreAcceptReply,
     Prepare,
@@ -41,75 +35,74 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.epaxos.settings import Settings
-from paxos_twisted.consensus.records import Cell, Decisions, Record
+from paxos_twisted.consensus.records import CommitBatchRecord, InstanceRecord, Record
 from paxos_twisted.protocol.command import (
-    BARRIER_HEAD,
+    BARRIER_PREFIX,
     NOOP,
-    WEIGH,
+    RECOMPUTE_USAGE,
     Command,
-    Own,
-    Series,
-    array_of,
-    request_type,
+    InternalCommand,
+    OpBatch,
+    make_request_type,
     split_run,
+    wrap_in_array,
 )
 from paxos_twisted.statemachine.application import Application, Footprint
-from paxos_twisted_lab.simulator.adapters.base import Subject
-from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants, operations_of
-from paxos_twisted_lab.simulator.invariants import Invariants, Violation
-from paxos_twisted_lab.simulator.model import Model
+from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
+from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants, get_operations
+from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants
+from paxos_twisted_lab.simulator.model import ReferenceModel
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 SETTINGS = Settings(
     heartbeat_ms=60,
     delay_ms=300,
     delta_ms=60,
-    answer_ms=100,
-    recover_ms=300,
+    retransmit_timeout_ms=100,
+    recovery_timeout_ms=300,
     catch_up_ms=60,
-    hold_ms=300,
+    execution_stall_timeout_ms=300,
 )
-"""Shorter than the defaults, in the same relations."""
+"""Simulation settings, with proportionally shorter timeouts than in production."""
 
 InstanceId = tuple[int, Slot]
 
-FAST = -1
-"""Stands for the ballot of a decision that has a fast quorum and nothing else."""
+FAST_PATH_BALLOT = -1
+"""Pseudo-ballot for a commit that is backed only by a fast quorum."""
 
 
-class Value(NamedTuple):
-    """What an instance is decided to be. The commands are those that its owner began it with, or none."""
+class InstanceValue(NamedTuple):
+    """An instance's attributes, and whether a no-op replaces its commands."""
 
     deps: tuple[int, ...]
     seq: int
     is_noop: bool
 
 
-class Begun(NamedTuple):
-    """What an owner has sent."""
+class InitialProposal(NamedTuple):
+    """The contents of an instance's PreAccept."""
 
     deps: tuple[int, ...]
     seq: int
     body: bytes
-    size: int
-    """Number of commands."""
+    command_count: int
 
 
-class Touch(NamedTuple):
-    """What the commands of an instance touch, worked out from the application's footprints alone."""
+class ReferenceAccess(NamedTuple):
+    """An instance's access set, computed from the application's footprints independently of the engine."""
 
     reads: frozenset[Any]
     writes: frozenset[Any]
     reads_all: bool
     writes_all: bool
 
-    def interferes(self, other: "Touch") -> bool:
-        """Whether their order can matter."""
+    def interferes(self, other: "ReferenceAccess") -> bool:
+        """Return whether the execution order of the two instances can matter."""
         if self.writes_all or other.writes_all:
             return True
-        if (self.reads_all and other.writes_a_key) or (other.reads_all and self.writes_a_key):
+        if (self.reads_all and other.writes_any_key) or (other.reads_all and self.writes_any_key):
             return True
         return not (
             self.writes.isdisjoint(other.writes)
@@ -118,315 +111,383 @@ class Touch(NamedTuple):
         )
 
     @property
-    def writes_a_key(self) -> bool:
-        """Whether it changes any data, and not only the sessions of its clients."""
+    def writes_any_key(self) -> bool:
+        """Whether the instance writes application data, as opposed to only sessions."""
         return any(key[0] == "key" for key in self.writes)
 
 
 class EPaxosInvariants(PartialOrderInvariants):
-    """Votes, ballots and dependencies."""
+    """Checker for the votes, ballots and dependencies of an EPaxos cluster."""
 
-    def __init__(self, nodes: Sequence[NodeId], model: Model, application: Application) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application) -> None:
         super().__init__(nodes, model, application.footprint)
-        self.fast_size = fast_quorum(len(nodes))
-        self.begun: dict[InstanceId, Begun] = {}
-        self.owners: dict[tuple[int, Slot, int], int] = {}
-        """(replica, slot, ballot) -> incarnation of the node that used it."""
-        self.proposed: dict[InstanceId, dict[int, Value]] = {}
-        """What was to be accepted, by ballot."""
+        self.fast_quorum_size = fast_quorum(len(nodes))
+        self.initial_proposals: dict[InstanceId, InitialProposal] = {}
+        self.ballot_incarnations: dict[tuple[int, Slot, int], int] = {}
+        """The incarnation that used each `(replica, slot, ballot)`."""
+        self.proposed: dict[InstanceId, dict[int, InstanceValue]] = {}
+        """The value proposed in each ballot of each instance."""
         self.pre_accepts: dict[InstanceId, dict[NodeId, tuple[tuple[int, ...], int]]] = {}
-        """What each replica has durably pre-accepted."""
-        self.accepts: dict[InstanceId, dict[NodeId, dict[int, Value]]] = {}
-        """What each replica has durably accepted, by ballot."""
+        """Each node's durable pre-accept vote for each instance."""
+        self.accepts: dict[InstanceId, dict[NodeId, dict[int, InstanceValue]]] = {}
+        """Each node's durable accept votes for each instance, by ballot."""
         self.ballots: dict[tuple[NodeId, InstanceId], int] = {}
-        """The ballot that a replica has durably joined."""
-        self.forgetful: set[NodeId] = set()
-        """Replicas that have said that they have lost some of their answers."""
-        self.decided: dict[InstanceId, Value] = {}
-        self.decided_in: dict[InstanceId, int] = {}
-        """In which ballot; 0 for a fast quorum, too."""
-        self.fast = 0
-        """Decisions that had a fast quorum and nothing else."""
-        self.decided_times: dict[tuple[int, int], int] = {}
-        """(client, seq) -> in how many decided instances the request stands."""
-        self._touches: dict[InstanceId, Touch] = {}
+        """The highest ballot that each node has durably joined for each instance."""
+        self.corrupted_nodes: set[NodeId] = set()
+        """Nodes that have reported lost votes."""
+        self.decided: dict[InstanceId, InstanceValue] = {}
+        self.deciding_ballots: dict[InstanceId, int] = {}
+        """The ballot in which each instance committed. The fast path counts as ballot 0."""
+        self.fast_commit_count = 0
+        """The number of commits backed only by a fast quorum."""
+        self.commit_counts: dict[tuple[int, int], int] = {}
+        """The number of committed instances that contain each `(client, seq)` request."""
+        self._accesses: dict[InstanceId, ReferenceAccess] = {}
         self._by_key: dict[Any, list[InstanceId]] = {}
-        command_type = request_type(application.op_type, application.series_type)
+        command_type = make_request_type(application.op_type, application.op_batch_type)
         self._decode: Callable[[bytes], list[Any]] = msgspec.msgpack.Decoder(
-            list[command_type | Own | None]  # type: ignore[valid-type]
+            list[command_type | InternalCommand | None]  # type: ignore[valid-type]
         ).decode
 
-    def go_on(self, before: Invariants) -> None:
-        """As in the base class. Instances begin anew."""
-        super().go_on(before)
-        assert isinstance(before, EPaxosInvariants)
-        self.decided_times = before.decided_times
+    def inherit_from(self, previous: Invariants) -> None:
+        """Carry the commit counts over from the previous epoch. Instance numbering restarts."""
+        super().inherit_from(previous)
+        assert isinstance(previous, EPaxosInvariants)
+        self.commit_counts = previous.commit_counts
 
-    def owner(self, replica: int) -> NodeId:
-        """The node with this number."""
+    def command_leader(self, replica: int) -> NodeId:
+        """Return the node ID for a replica index."""
         return self.nodes[replica]
 
-    # ---- messages
+    # Messages
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """ONE, VAL, PRO and EA for what leaves a node."""
+        """Check an outgoing message against the sender's durable state and all earlier proposals."""
         match message:
-            case Census():
-                self.forgetful.add(node)
+            case HighestInstanceQuery():
+                self.corrupted_nodes.add(node)
             case PreAccept():
                 self._on_pre_accept(node, message)
             case PreAcceptReply():
-                said = self.pre_accepts.get((message.replica, message.slot), {}).get(node)
-                if said != (message.deps, message.seq):
-                    self.broken_promise(f"PRO: node {node} answers {message!r}; durable is {said!r}")
+                durable_vote = self.pre_accepts.get((message.replica, message.slot), {}).get(node)
+                if durable_vote != (message.deps, message.seq):
+                    self.report_rule_breach(
+                        f"promise-integrity: node {node} replies with {message!r}, but its durable vote is "
+                        f"{durable_vote!r}"
+                    )
             case Accept():
                 self._on_accept(node, message)
             case AcceptReply():
                 votes = self.accepts.get((message.replica, message.slot), {}).get(node, {})
                 if message.ballot not in votes:
-                    self.broken_promise(f"PRO: node {node} tells of a vote that is not durable: {message!r}")
+                    self.report_rule_breach(
+                        f"promise-integrity: node {node} reports a vote that is not durable: {message!r}"
+                    )
             case Commit():
-                where = (message.replica, message.slot)
-                value = Value(message.deps, message.seq, message.body == NOOP)
-                if not value.is_noop and message.body not in (None, self._as_begun(where).body):
-                    raise Violation(f"EA: node {node} tells of other commands than the owner's [{message!r}]")
-                self.decide(node, where, value)
+                instance_id = (message.replica, message.slot)
+                value = InstanceValue(message.deps, message.seq, message.body == NOOP)
+                if not value.is_noop and message.body not in (None, self._get_initial_proposal(instance_id).body):
+                    raise InvariantError(
+                        f"instance-agreement: node {node} commits commands that the command leader did not "
+                        f"propose [{message!r}]"
+                    )
+                self.decide(node, instance_id, value)
             case Prepare():
-                self._own(node, message.replica, message.slot, message.ballot)
+                self._check_ballot_owner(node, message.replica, message.slot, message.ballot)
             case PrepareReply():
                 self._on_prepare_reply(node, message)
             case Validate():
-                self._own(node, message.replica, message.slot, message.ballot)
-                begun = self._as_begun((message.replica, message.slot))
-                if (message.deps, message.seq, message.body) != begun[:3]:
-                    raise Violation(f"EA: node {node} validates something else than the owner sent [{message!r}]")
+                self._check_ballot_owner(node, message.replica, message.slot, message.ballot)
+                initial = self._get_initial_proposal((message.replica, message.slot))
+                if (message.deps, message.seq, message.body) != initial[:3]:
+                    raise InvariantError(
+                        f"instance-agreement: node {node} validates a value other than the initial "
+                        f"proposal [{message!r}]"
+                    )
 
-    def _as_begun(self, where: InstanceId) -> Begun:
-        begun = self.begun.get(where)
-        if begun is None:
-            raise Violation(f"VAL: instance {where} has commands, and its owner has never sent any")
-        return begun
+    def _get_initial_proposal(self, instance_id: InstanceId) -> InitialProposal:
+        initial = self.initial_proposals.get(instance_id)
+        if initial is None:
+            raise InvariantError(
+                f"validity: instance {instance_id} has commands, but its command leader never proposed any",
+                slots=[instance_id],
+            )
+        return initial
 
-    def _own(self, node: NodeId, replica: int, slot: Slot, ballot: int) -> None:
-        owner = self.owner(replica) if ballot == 0 else ballot % ROUND_STRIDE
+    def _check_ballot_owner(self, node: NodeId, replica: int, slot: Slot, ballot: int) -> None:
+        owner = self.command_leader(replica) if ballot == 0 else ballot % ROUND_STRIDE
         if owner != node:
-            raise Violation(
-                f"ONE: node {node} uses ballot {ballot} of instance {(replica, slot)}, which is not its own"
+            raise InvariantError(
+                f"uniqueness: node {node} uses ballot {ballot} of instance {(replica, slot)}, which "
+                "belongs to another node",
+                slots=[(replica, slot)],
             )
         incarnation = self.views[node].incarnation
-        if self.owners.setdefault((replica, slot, ballot), incarnation) != incarnation:
-            self.broken_promise(
-                f"ONE: node {node} uses ballot {ballot} of instance {(replica, slot)} again after a restart"
+        if self.ballot_incarnations.setdefault((replica, slot, ballot), incarnation) != incarnation:
+            self.report_rule_breach(
+                f"uniqueness: node {node} reuses ballot {ballot} of instance {(replica, slot)} after a restart",
+                slots=[(replica, slot)],
             )
 
     def _on_pre_accept(self, node: NodeId, message: PreAccept) -> None:
-        where = (message.replica, message.slot)
-        self._own(node, *where, 0)
-        self.begin(node, where, Begun(message.deps, message.seq, message.body, message.count))
+        instance_id = (message.replica, message.slot)
+        self._check_ballot_owner(node, *instance_id, 0)
+        self.record_initial_proposal(
+            node, instance_id, InitialProposal(message.deps, message.seq, message.body, message.count)
+        )
 
-    def begin(self, node: NodeId, where: InstanceId, begun: Begun) -> None:
-        """ONE and VAL: the owner begins an instance, in a message or for itself."""
-        known = self.begun.get(where)
-        if known is None:
-            for raw in split_run(begun.body, begun.size):
-                if raw[:2] != BARRIER_HEAD and raw != WEIGH:
-                    self.check_sent(raw, f"instance {where}")
-            self.begun[where] = begun
-        elif known != begun:
-            raise Violation(f"ONE: node {node} uses instance {where} twice: {known!r} and {begun!r}")
+    def record_initial_proposal(self, node: NodeId, instance_id: InstanceId, initial: InitialProposal) -> None:
+        """Record a proposal seen in a message or log record, and check that it is valid and unique."""
+        existing = self.initial_proposals.get(instance_id)
+        if existing is None:
+            for raw in split_run(initial.body, initial.command_count):
+                if raw[:2] != BARRIER_PREFIX and raw != RECOMPUTE_USAGE:
+                    self.check_validity(raw, f"instance {instance_id}")
+            self.initial_proposals[instance_id] = initial
+        elif existing != initial:
+            raise InvariantError(
+                f"uniqueness: node {node} uses instance {instance_id} twice: {existing!r} and {initial!r}",
+                slots=[instance_id],
+            )
 
     def _on_accept(self, node: NodeId, message: Accept) -> None:
-        where = (message.replica, message.slot)
-        self._own(node, *where, message.ballot)
-        self._propose(node, where, message.ballot, Value(message.deps, message.seq, message.body == NOOP))
-        if message.body not in (None, NOOP) and message.body != self._as_begun(where).body:
-            raise Violation(f"EA: node {node} proposes other commands than the owner's [{message!r}]")
+        instance_id = (message.replica, message.slot)
+        self._check_ballot_owner(node, *instance_id, message.ballot)
+        self._propose(node, instance_id, message.ballot, InstanceValue(message.deps, message.seq, message.body == NOOP))
+        if message.body not in (None, NOOP) and message.body != self._get_initial_proposal(instance_id).body:
+            raise InvariantError(
+                f"instance-agreement: node {node} proposes commands other than the command leader's [{message!r}]"
+            )
 
-    def _is_alone_with(self, where: InstanceId, node: NodeId) -> bool:
-        """Nobody else has ever voted for this instance: it cannot be decided, and may be forgotten after a loss."""
-        voters = self.pre_accepts.get(where, {}).keys() | self.accepts.get(where, {}).keys()
+    def _is_sole_voter(self, instance_id: InstanceId, node: NodeId) -> bool:
+        """Return whether only `node` has voted for the instance, in which case losing that vote is safe."""
+        voters = self.pre_accepts.get(instance_id, {}).keys() | self.accepts.get(instance_id, {}).keys()
         return voters == {node}
 
-    def _propose(self, node: NodeId, where: InstanceId, ballot: int, value: Value) -> None:
-        proposed = self.proposed.setdefault(where, {})
+    def _propose(self, node: NodeId, instance_id: InstanceId, ballot: int, value: InstanceValue) -> None:
+        proposed = self.proposed.setdefault(instance_id, {})
         if proposed.setdefault(ballot, value) != value:
-            raise Violation(f"ONE: node {node} proposes {value!r} in {where}, ballot {ballot}, after {proposed!r}")
-        decided = self.decided.get(where)
-        if decided is not None and decided != value and self.decided_in[where] < ballot:
-            raise Violation(
-                f"EA: instance {where} is decided, and ballot {ballot} proposes something else [{decided!r}, {value!r}]"
+            raise InvariantError(
+                f"uniqueness: node {node} proposes {value!r} in {instance_id}, ballot {ballot}, after {proposed!r}"
+            )
+        decided = self.decided.get(instance_id)
+        if decided is not None and decided != value and self.deciding_ballots[instance_id] < ballot:
+            raise InvariantError(
+                f"instance-agreement: instance {instance_id} is decided, but ballot {ballot} proposes a "
+                "different value "
+                f"[{decided!r}, {value!r}]",
+                slots=[instance_id],
             )
 
     def _on_prepare_reply(self, node: NodeId, reply: PrepareReply) -> None:
-        where = (reply.replica, reply.slot)
-        if self.ballots.get((node, where), 0) < reply.ballot:
-            self.broken_promise(f"PRO: node {node} has not durably joined the ballot of {reply!r}")
-        votes = self.accepts.get(where, {}).get(node, {})
+        instance_id = (reply.replica, reply.slot)
+        if self.ballots.get((node, instance_id), 0) < reply.ballot:
+            self.report_rule_breach(f"promise-integrity: node {node} has not durably joined the ballot of {reply!r}")
+        votes = self.accepts.get(instance_id, {}).get(node, {})
         earlier = [ballot for ballot in votes if ballot < reply.ballot]
-        pre_accepted = self.pre_accepts.get(where, {}).get(node)
+        pre_accepted = self.pre_accepts.get(instance_id, {}).get(node)
         if reply.status == ACCEPTED:
-            vote = Value(reply.deps, reply.seq, reply.body == NOOP)
+            vote = InstanceValue(reply.deps, reply.seq, reply.body == NOOP)
             if votes.get(reply.vbal) != vote or (earlier and max(earlier) > reply.vbal):
-                self.broken_promise(f"PRO: node {node} answers {reply!r}; its durable votes are {votes!r}")
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} replies with {reply!r}, but its durable votes are {votes!r}"
+                )
         elif earlier:
-            self.broken_promise(f"PRO: node {node} hides its votes {votes!r} in {reply!r}")
+            self.report_rule_breach(f"promise-integrity: node {node} omits its votes {votes!r} from {reply!r}")
         elif reply.status == PREACCEPTED:
             if pre_accepted != (reply.deps, reply.seq):
-                self.broken_promise(f"PRO: node {node} answers {reply!r}; pre-accepted durably is {pre_accepted!r}")
-        elif pre_accepted is not None and not (node in self.forgetful and self._is_alone_with(where, node)):
-            self.broken_promise(f"PRO: node {node} hides that it has pre-accepted {pre_accepted!r}, in {reply!r}")
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} replies with {reply!r}, but it pre-accepted {pre_accepted!r}"
+                )
+        elif pre_accepted is not None and not (node in self.corrupted_nodes and self._is_sole_voter(instance_id, node)):
+            self.report_rule_breach(
+                f"promise-integrity: node {node} omits its pre-accept {pre_accepted!r} from {reply!r}"
+            )
 
-    # ---- the disk
+    # Log records
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """PRO for what is durable."""
+        """Check a record that has become durable."""
         match record:
-            case Cell():
-                self._on_cell(node, record)
-            case Decisions():
-                for replica, slot, seq, is_noop, deps in record.cells:
-                    self.decide(node, (replica, slot), Value(deps, seq, is_noop))
+            case InstanceRecord():
+                self._on_instance_record(node, record)
+            case CommitBatchRecord():
+                for replica, slot, seq, is_noop, deps in record.commits:
+                    self.decide(node, (replica, slot), InstanceValue(deps, seq, is_noop))
             case _:
                 super().on_record(node, record)
 
-    def _on_cell(self, node: NodeId, cell: Cell) -> None:
-        where = (cell.replica, cell.slot)
-        ballot = self.ballots.get((node, where), 0)
-        if cell.bal < ballot and cell.status < COMMITTED:  # whoever knows the decision needs no ballot any more
-            self.broken_promise(f"PRO: the durable ballot of node {node} in instance {where} falls to {cell.bal}")
-        self.ballots[node, where] = max(cell.bal, ballot)
-        value = Value(cell.deps, cell.seq, cell.is_noop)
-        if cell.status == PREACCEPTED:
-            if self.owner(cell.replica) == node and cell.values is not None and cell.vbal == 0:
-                self.begin(node, where, Begun(cell.deps, cell.seq, cell.values, cell.count))
-            pre_accepts = self.pre_accepts.setdefault(where, {})
-            if pre_accepts.setdefault(node, value[:2]) != value[:2]:
-                self.broken_promise(f"PRO: node {node} pre-accepts {where} again, otherwise: {cell!r}")
-            if self.accepts.get(where, {}).get(node):
-                self.broken_promise(f"PRO: node {node} has accepted {where}, and falls back to pre-accepted")
-        elif cell.status == ACCEPTED:
-            votes = self.accepts.setdefault(where, {}).setdefault(node, {})
-            if votes and max(votes) > cell.vbal:
-                self.broken_promise(f"PRO: the vote of node {node} in {where} falls to ballot {cell.vbal}")
-            if cell.vbal % ROUND_STRIDE == node or (cell.vbal == 0 and self.owner(cell.replica) == node):
-                self._propose(node, where, cell.vbal, value)  # to itself: no message need have left yet
-            elif self.proposed.get(where, {}).get(cell.vbal) != value:
-                raise Violation(f"VAL: node {node} accepts in {where} what nobody has proposed: {cell!r}")
-            votes[cell.vbal] = value
-        elif cell.status > ACCEPTED:
-            self.decide(node, where, value)
-
-    # ---- decisions
-
-    def decide(self, node: NodeId, where: InstanceId, value: Value) -> None:
-        """EA and EV: somebody says, or writes, that an instance is decided."""
-        known = self.decided.get(where)
-        if known is not None:
-            if known != value:
-                raise Violation(f"EA: instance {where} is decided in two ways [{known!r}; node {node}: {value!r}]")
-            return
-        ballot = self._deciding_ballot(where, value)
-        if ballot is None:
-            raise Violation(
-                f"EA: node {node} says that instance {where} is decided, and it is not "
-                f"[{value!r}; pre-accepted durably: {self.pre_accepts.get(where)!r}, "
-                f"accepted: {self.accepts.get(where)!r}, begun: {self.begun.get(where)!r}]"
+    def _on_instance_record(self, node: NodeId, record: InstanceRecord) -> None:
+        instance_id = (record.replica, record.slot)
+        ballot = self.ballots.get((node, instance_id), 0)
+        if record.bal < ballot and record.status < COMMITTED:  # The ballot is irrelevant after the commit.
+            self.report_rule_breach(
+                f"promise-integrity: the durable ballot of node {node} in instance {instance_id} drops to {record.bal}",
+                slots=[instance_id],
             )
-        self.decided[where] = value
-        self.fast += ballot == FAST
-        self.decided_in[where] = ballot = max(ballot, 0)
-        for later, proposed in self.proposed.get(where, {}).items():
-            if later > ballot and proposed != value:
-                raise Violation(
-                    f"EA: instance {where} is decided, and ballot {later} proposes something else "
-                    f"[{value!r}, {proposed!r}]"
+        self.ballots[node, instance_id] = max(record.bal, ballot)
+        value = InstanceValue(record.deps, record.seq, record.is_noop)
+        if record.status == PREACCEPTED:
+            if self.command_leader(record.replica) == node and record.values is not None and record.vbal == 0:
+                self.record_initial_proposal(
+                    node, instance_id, InitialProposal(record.deps, record.seq, record.values, record.count)
+                )
+            pre_accepts = self.pre_accepts.setdefault(instance_id, {})
+            if pre_accepts.setdefault(node, value[:2]) != value[:2]:
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} pre-accepts {instance_id} again with different "
+                    f"attributes: {record!r}"
+                )
+            if self.accepts.get(instance_id, {}).get(node):
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} reverts {instance_id} from accepted to pre-accepted"
+                )
+        elif record.status == ACCEPTED:
+            votes = self.accepts.setdefault(instance_id, {}).setdefault(node, {})
+            if votes and max(votes) > record.vbal:
+                self.report_rule_breach(
+                    f"promise-integrity: the vote of node {node} in {instance_id} drops to ballot {record.vbal}"
+                )
+            if record.vbal % ROUND_STRIDE == node or (record.vbal == 0 and self.command_leader(record.replica) == node):
+                self._propose(node, instance_id, record.vbal, value)  # A local vote can precede the Accept.
+            elif self.proposed.get(instance_id, {}).get(record.vbal) != value:
+                raise InvariantError(
+                    f"validity: node {node} accepts a value in {instance_id} that was never proposed: {record!r}"
+                )
+            votes[record.vbal] = value
+        elif record.status > ACCEPTED:
+            self.decide(node, instance_id, value)
+
+    # Commits
+
+    def decide(self, node: NodeId, instance_id: InstanceId, value: InstanceValue) -> None:
+        """Check a sent or logged commit for agreement and visibility."""
+        existing = self.decided.get(instance_id)
+        if existing is not None:
+            if existing != value:
+                raise InvariantError(
+                    f"instance-agreement: instance {instance_id} has two decided values [{existing!r}; "
+                    f"node {node}: {value!r}]",
+                    slots=[instance_id],
+                )
+            return
+        ballot = self._deciding_ballot(instance_id, value)
+        if ballot is None:
+            raise InvariantError(
+                f"instance-agreement: node {node} commits instance {instance_id} without a quorum [{value!r}; durable "
+                f"pre-accepts: {self.pre_accepts.get(instance_id)!r}, accepts: {self.accepts.get(instance_id)!r}, "
+                f"proposal: {self.initial_proposals.get(instance_id)!r}]",
+                slots=[instance_id],
+            )
+        self.decided[instance_id] = value
+        self.fast_commit_count += ballot == FAST_PATH_BALLOT
+        self.deciding_ballots[instance_id] = ballot = max(ballot, 0)
+        for other_ballot, proposed in self.proposed.get(instance_id, {}).items():
+            if other_ballot > ballot and proposed != value:
+                raise InvariantError(
+                    f"instance-agreement: instance {instance_id} is decided, but ballot {other_ballot} "
+                    "proposes a different value "
+                    f"[{value!r}, {proposed!r}]",
+                    slots=[instance_id],
                 )
         if value.is_noop:
             return
-        begun = self._as_begun(where)
-        touch = self._touches[where] = self._touch(begun)
-        for other in self._neighbours(touch):
-            if other != where and self._touches[other].interferes(touch):
-                theirs = self.decided[other].deps
-                if other[1] > value.deps[other[0]] and where[1] > theirs[where[0]]:
-                    raise Violation(
-                        f"EV: instance {where} and instance {other} interfere, and neither depends on the other "
-                        f"[{value!r}, {self.decided[other]!r}]"
+        initial = self._get_initial_proposal(instance_id)
+        access = self._accesses[instance_id] = self._record_commands(initial)
+        for other in self._conflict_candidates(access):
+            if other != instance_id and self._accesses[other].interferes(access):
+                other_deps = self.decided[other].deps
+                if other[1] > value.deps[other[0]] and instance_id[1] > other_deps[instance_id[0]]:
+                    raise InvariantError(
+                        f"dependency-visibility: instance {instance_id} and instance {other} interfere, "
+                        "and neither depends on the other "
+                        f"[{value!r}, {self.decided[other]!r}]",
+                        slots=[instance_id, other],
                     )
-        for key in touch.reads | touch.writes:
-            self._by_key.setdefault(key, []).append(where)
+        for key in access.reads | access.writes:
+            self._by_key.setdefault(key, []).append(instance_id)
 
-    def _deciding_ballot(self, where: InstanceId, value: Value) -> int | None:
-        """The lowest ballot in which this value has a quorum of durable votes; `FAST`; None when it has nowhere."""
+    def _deciding_ballot(self, instance_id: InstanceId, value: InstanceValue) -> int | None:
+        """Return the lowest ballot with a durable quorum for `value`, or else `FAST_PATH_BALLOT` or None."""
         voters: dict[int, int] = {}
-        for votes in self.accepts.get(where, {}).values():
+        for votes in self.accepts.get(instance_id, {}).values():
             for ballot, vote in votes.items():
                 if vote == value:
                     voters[ballot] = voters.get(ballot, 0) + 1
         accepted = [ballot for ballot, count in voters.items() if count >= self.quorum_size]
         if accepted:
             return min(accepted)
-        # Only the owner makes a fast quorum a decision. While it has not, others may still decide otherwise.
-        begun = self.begun.get(where)
-        pre_accepts = self.pre_accepts.get(where, {})
-        if begun is None or value != Value(begun.deps, begun.seq, False) or self.owner(where[0]) not in pre_accepts:
+        # Only the command leader can commit on the fast path. Until it does, a recovery may choose another value.
+        initial = self.initial_proposals.get(instance_id)
+        pre_accepts = self.pre_accepts.get(instance_id, {})
+        if (
+            initial is None
+            or value != InstanceValue(initial.deps, initial.seq, False)
+            or self.command_leader(instance_id[0]) not in pre_accepts
+        ):
             return None
-        if sum(vote == begun[:2] for vote in pre_accepts.values()) < self.fast_size:
+        if sum(vote == initial[:2] for vote in pre_accepts.values()) < self.fast_quorum_size:
             return None
-        return FAST
+        return FAST_PATH_BALLOT
 
-    def _touch(self, begun: Begun) -> Touch:
+    def _record_commands(self, initial: InitialProposal) -> ReferenceAccess:
         reads: set[Any] = set()
         writes: set[Any] = set()
         reads_all = writes_all = False
-        for command in self._decode(array_of(begun.body, begun.size)):
-            if not isinstance(command, Command | Series):
+        for command in self._decode(wrap_in_array(initial.body, initial.command_count)):
+            if not isinstance(command, Command | OpBatch):
                 writes_all = writes_all or command is not None
                 continue
-            where = (command.client, command.seq)
-            self.decided_times[where] = self.decided_times.get(where, 0) + 1
+            request_id = (command.client, command.seq)
+            self.commit_counts[request_id] = self.commit_counts.get(request_id, 0) + 1
             writes.add(("client", command.client))
-            for op in operations_of(command):
+            for op in get_operations(command):
                 footprint: Footprint = self._footprint(op)
                 (writes if footprint.writes else reads).update(("key", key) for key in footprint.keys)
                 if footprint.everything:
                     writes_all, reads_all = writes_all or footprint.writes, reads_all or not footprint.writes
-        return Touch(frozenset(reads), frozenset(writes), reads_all, writes_all)
+        return ReferenceAccess(frozenset(reads), frozenset(writes), reads_all, writes_all)
 
-    def _neighbours(self, touch: Touch) -> set[InstanceId]:
-        """Decided instances that may interfere."""
-        if touch.reads_all or touch.writes_all:
-            return set(self._touches)
-        found = {where for key in touch.reads | touch.writes for where in self._by_key.get(key, ())}
-        found.update(where for where, other in self._touches.items() if other.reads_all or other.writes_all)
-        return found
+    def _conflict_candidates(self, access: ReferenceAccess) -> set[InstanceId]:
+        """Return the committed instances that may interfere with `access`."""
+        if access.reads_all or access.writes_all:
+            return set(self._accesses)
+        candidates = {instance_id for key in access.reads | access.writes for instance_id in self._by_key.get(key, ())}
+        candidates.update(
+            instance_id for instance_id, other in self._accesses.items() if other.reads_all or other.writes_all
+        )
+        return candidates
 
-    def on_command(self, node: NodeId, command: Command[Any] | Series[Any], times: int) -> None:
-        """EX: a command runs only where it is decided."""
-        where = (command.client, command.seq)
-        if times > self.decided_times.get(where, 0):
+    def on_command(self, node: NodeId, command: Command[Any] | OpBatch[Any], execution_count: int) -> None:
+        """Check that a command is not executed more often than it is committed."""
+        request_id = (command.client, command.seq)
+        if execution_count > self.commit_counts.get(request_id, 0):
             self._find_decisions(node)
-        decided = self.decided_times.get(where, 0)
-        if times > decided:
-            raise Violation(
-                f"EX: node {node} executes a command more often than it is decided [{command!r}: {times}, {decided}]"
+        decided = self.commit_counts.get(request_id, 0)
+        if execution_count > decided:
+            raise InvariantError(
+                f"execution-order: node {node} executes a command more often than it is decided "
+                f"[{command!r}: {execution_count}, {decided}]"
             )
 
     def _find_decisions(self, node: NodeId) -> None:
-        """A node that is alone may execute what it decided before it has told anybody, and before its disk knows.
-        Not on the fast path: only the owner's record decides there. Without it a recovery may choose a no-op."""
-        for where in self.begun:
-            if where in self.decided:
+        """Infer commits from durable accept quorums, since a node can execute before it sends or logs the commit.
+
+        This does not apply to the fast path. Until the command leader's commit is durable, a recovery may choose a
+        no-op.
+        """
+        for instance_id in self.initial_proposals:
+            if instance_id in self.decided:
                 continue
-            values = {value for votes in self.accepts.get(where, {}).values() for value in votes.values()}
+            values = {value for votes in self.accepts.get(instance_id, {}).values() for value in votes.values()}
             for value in values:
-                if self._deciding_ballot(where, value) not in (None, FAST):
-                    self.decide(node, where, value)
+                if self._deciding_ballot(instance_id, value) not in (None, FAST_PATH_BALLOT):
+                    self.decide(node, instance_id, value)
                     break
 
 
-class EPaxosSubject(Subject[EPaxos, Settings]):
-    """See `Subject`."""
+class EPaxosAdapter(EngineAdapter[EPaxos, Settings]):
+    """The simulator adapter for EPaxos."""
 
     name = "epaxos"
     settings = SETTINGS
@@ -440,48 +501,51 @@ class EPaxosSubject(Subject[EPaxos, Settings]):
         ("Validate", "ValidateReply", "Waiting"),
         ("Heartbeat",),
     )
-    proposals = ("PreAccept", "Accept", "Commit")
+    proposal_kinds = ("PreAccept", "Accept", "Commit")
     has_leader = False
 
-    def invariants(
-        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
+    def make_invariants(
+        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: Settings
     ) -> EPaxosInvariants:
-        """Votes, ballots and dependencies."""
+        """Create the EPaxos invariant checker."""
         return EPaxosInvariants(nodes, model, application)
 
-    def leader(self, engines: Mapping[NodeId, EPaxos]) -> NodeId | None:
-        """There is none."""
+    def find_leader(self, engines: Mapping[NodeId, EPaxos]) -> NodeId | None:
+        """Return None, because EPaxos has no leader."""
         return None
 
     def describe(self, engine: EPaxos) -> str:
-        """How far it is."""
-        return f"lacks {engine.lack or None} waiting {engine.waiting} executed {engine.adu}"
+        """Summarize the replica's readiness, backlog and execution position."""
+        return f"{engine.not_ready_reason or 'ready'}, pending {engine.pending_count}, executed {engine.adu}"
 
-    def kept_bytes(self, engine: EPaxos) -> tuple[int, int]:
-        """Instances that are not executed, and those that are."""
-        executed = sum(len(instance.body) for instance in engine.grid if instance.status == EXECUTED)
-        return engine.acceptor.open_bytes, executed
+    def retained_bytes(self, engine: EPaxos) -> tuple[int, int]:
+        """Return the sizes of the unexecuted and the executed instances in memory."""
+        executed = sum(len(instance.body) for instance in engine.instances if instance.status == EXECUTED)
+        return engine.acceptor.unexecuted_bytes, executed
 
-    def election_ms(self, settings: Settings) -> int:
-        """An owner that is gone must be missed; then its instances are recovered, and those that wait for them."""
+    def recovery_bound_ms(self, settings: Settings) -> int:
+        """Return the time needed to detect a failed command leader and recover the affected instances."""
         delay = DELAY_GROWTH_MAX * settings.delay_ms + settings.delay_ms
-        return delay + 4 * settings.recover_ms + 20 * settings.answer_ms
+        return delay + 4 * settings.recovery_timeout_ms + 20 * settings.retransmit_timeout_ms
 
-    def draw_settings(self, rand: Callable[[], float]) -> Settings:
-        """Thrifty or not."""
+    def generate_settings(self, rand: Callable[[], float]) -> Settings:
+        """Randomize thrifty mode, the heartbeat interval and the retransmission timeout."""
         return msgspec.structs.replace(
-            SETTINGS, thrifty=rand() < 0.6, heartbeat_ms=50 + int(rand() * 50), answer_ms=60 + int(rand() * 100)
+            SETTINGS,
+            thrifty=rand() < 0.6,
+            heartbeat_ms=50 + int(rand() * 50),
+            retransmit_timeout_ms=60 + int(rand() * 100),
         )
 
 
-def evidence(cluster: "Cluster") -> EPaxosInvariants:
-    """What is known of a cluster that runs EPaxos."""
+def get_invariants(cluster: "SimCluster") -> EPaxosInvariants:
+    """Return the invariant checker of an EPaxos cluster."""
     assert isinstance(cluster.invariants, EPaxosInvariants)
     return cluster.invariants
 
 
-def engine_of(cluster: "Cluster", node: NodeId) -> EPaxos:
-    """The engine of a node that is up."""
+def get_engine(cluster: "SimCluster", node: NodeId) -> EPaxos:
+    """Return the engine of a running node."""
     engine = cluster.nodes[node].engine
     assert isinstance(engine, EPaxos)
     return engine

@@ -1,10 +1,8 @@
-"""Multi-Paxos in the simulator: who leads, how long an election may take, and what its messages must not say.
+"""The simulator adapter and invariant checker for Multi-Paxos.
 
-| name | broken when |
-|--|--|
-| AGR | a slot has two values with a durable quorum of votes in one round each; a replica applies what has none |
-| ONE | two values are proposed in one (slot, round); a round is used by another node or incarnation than its own |
-| PRO | a durable round falls; a message speaks of a promise or vote that is not durable; a promise hides a vote |
+* Agreement: at most one value per slot gets a durable quorum of votes in a round, and only that value is applied.
+* Unique proposals: each `(slot, round)` has one value, and each round is used by one incarnation of its owner.
+* Promise integrity: a durable round never decreases, messages report only durable state, and promises omit no vote.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -25,16 +23,23 @@ from paxos_twisted.consensus.multipaxos.messages import (
     Promise,
 )
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
-from paxos_twisted.consensus.records import Promised, Record, Voted
+from paxos_twisted.consensus.records import PromiseRecord, Record, VoteRecord
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.protocol.command import split_run
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted_lab.simulator.adapters.base import Subject
-from paxos_twisted_lab.simulator.invariants import AnyCommand, Invariants, LogInvariants, NodeView, Violation, encoded
-from paxos_twisted_lab.simulator.model import Model
+from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
+from paxos_twisted_lab.simulator.invariants import (
+    AnyCommand,
+    InvariantError,
+    Invariants,
+    LogInvariants,
+    NodeView,
+    encode_command,
+)
+from paxos_twisted_lab.simulator.model import ReferenceModel
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 SETTINGS = Settings(
     alpha=64,
@@ -46,54 +51,54 @@ SETTINGS = Settings(
     catch_up_ms=60,
     disk_slow_ms=300,
 )
-"""Shorter than the defaults, so that a run of a few virtual seconds holds many time-outs, with the same relations."""
+"""Simulation settings, with proportionally shorter timeouts so that a short run exercises many of them."""
 
 
-class VoterView(NodeView):
-    """What the world knows of an acceptor."""
+class AcceptorView(NodeView):
+    """The checker's record of an acceptor's durable state."""
 
     def __init__(self) -> None:
         super().__init__()
         self.durable_rnd: Round = NO_ROUND
-        self.newest: dict[Slot, Round] = {}
-        """Slot -> round of its newest durable vote."""
+        self.latest_vote_rounds: dict[Slot, Round] = {}
+        """The round of the latest durable vote for each slot."""
 
 
 class MultiPaxosInvariants(LogInvariants):
-    """Votes, rounds and promises."""
+    """Checker for the votes, rounds and promises of a Multi-Paxos cluster."""
 
-    def __init__(self, nodes: Sequence[NodeId], model: Model) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel) -> None:
         super().__init__(nodes, model)
-        self.voter_views: dict[NodeId, VoterView] = {node: VoterView() for node in nodes}
-        self.views.update(self.voter_views)
+        self.acceptor_views: dict[NodeId, AcceptorView] = {node: AcceptorView() for node in nodes}
+        self.views.update(self.acceptor_views)
         self.proposed: dict[tuple[Slot, Round], bytes] = {}
         self.voters: dict[tuple[Slot, Round], int] = {}
-        """Bit n: node n has a durable vote."""
+        """For each `(slot, round)`, a bitmask of the nodes with a durable vote."""
         self.chosen: dict[Slot, tuple[Round, bytes]] = {}
-        """Slots with a durable quorum of votes in one round: the lowest such round and its value."""
-        self.owners: dict[Round, int] = {}
-        """Round -> incarnation of its owner that used it."""
-        self.leading: set[Round] = set()
-        """Rounds in which some node said that it leads: their number tells of leader changes."""
+        """For each chosen slot, the lowest round with a durable quorum and its value."""
+        self.round_incarnations: dict[Round, int] = {}
+        """The incarnation that used each round."""
+        self.leader_rounds: set[Round] = set()
+        """The rounds in which a node has announced itself as the leader."""
         self.prepare_slots: dict[Round, Slot] = {}
-        self._runs: set[tuple[Slot, Round, bytes]] = set()
+        self._checked_runs: set[tuple[Slot, Round, bytes]] = set()
         self._rounds_by_slot: dict[Slot, list[Round]] = {}
-        self._told: Slot = NO_SLOT  # up to here it was said, rightly, that everything is decided
+        self._verified_adu: Slot = NO_SLOT
 
-    def go_on(self, before: Invariants) -> None:
-        """As in the base class. Votes and rounds begin anew."""
-        super().go_on(before)
-        self._told = len(self.commands) - 1
+    def inherit_from(self, previous: Invariants) -> None:
+        """Continue the log of the previous epoch, with no votes or rounds."""
+        super().inherit_from(previous)
+        self._verified_adu = len(self.commands) - 1
 
     @property
     def leader_changes(self) -> int:
-        """Rounds that were led, less the first."""
-        return max(len(self.leading) - 1, 0)
+        """The number of rounds that had a leader, excluding the first."""
+        return max(len(self.leader_rounds) - 1, 0)
 
-    # ---- messages
+    # Messages
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """ONE, VAL and PRO for what leaves a node."""
+        """Check an outgoing message against the sender's durable state and all earlier proposals."""
         kind = type(message)
         if kind is Accept:
             self._on_accept(node, message)
@@ -108,42 +113,52 @@ class MultiPaxosInvariants(LogInvariants):
             self._on_promise(node, message)
         elif kind is CatchUpReply:
             self._on_catch_up(node, message)
-        elif kind is HeartbeatRequest and message.leading != NO_ROUND:
-            self.leading.add(message.leading)
+        elif kind is HeartbeatRequest and message.leader_rnd != NO_ROUND:
+            self.leader_rounds.add(message.leader_rnd)
 
-    def _own(self, node: NodeId, rnd: Round) -> None:
+    def _check_round_owner(self, node: NodeId, rnd: Round) -> None:
         if rnd % ROUND_STRIDE != node:
-            raise Violation(f"ONE: node {node} uses round {rnd}, which is not its own")
+            raise InvariantError(
+                f"uniqueness: node {node} uses round {rnd}, which belongs to another node", rounds=[rnd]
+            )
         incarnation = self.views[node].incarnation
-        if self.owners.setdefault(rnd, incarnation) != incarnation:
-            self.broken_promise(f"ONE: node {node} uses round {rnd} again after a restart")
+        if self.round_incarnations.setdefault(rnd, incarnation) != incarnation:
+            self.report_rule_breach(f"uniqueness: node {node} reuses round {rnd} after a restart", rounds=[rnd])
 
     def _on_prepare(self, node: NodeId, prepare: Prepare) -> None:
-        self._own(node, prepare.crnd)
-        if self.voter_views[node].durable_rnd < prepare.crnd:
-            self.broken_promise(f"PRO: node {node} prepares round {prepare.crnd}, which is not durable there")
-        known = self.prepare_slots.get(prepare.crnd)
-        if known is None or prepare.slot > known:
+        self._check_round_owner(node, prepare.crnd)
+        if self.acceptor_views[node].durable_rnd < prepare.crnd:
+            self.report_rule_breach(
+                f"promise-integrity: node {node} prepares round {prepare.crnd} before persisting it",
+                rounds=[prepare.crnd],
+            )
+        previous_slot = self.prepare_slots.get(prepare.crnd)
+        if previous_slot is None or prepare.slot > previous_slot:
             self.prepare_slots[prepare.crnd] = prepare.slot
 
     def _on_accept(self, node: NodeId, accept: Accept) -> None:
-        self._own(node, accept.rnd)
+        self._check_round_owner(node, accept.rnd)
         self.propose(accept.slot, accept.rnd, accept.values, accept.count)
 
     def propose(self, slot: Slot, rnd: Round, values: bytes, count: int) -> None:
-        """ONE and VAL: the owner of `rnd` proposes these values, in a message or to itself."""
+        """Record a proposal seen in a message or local vote, and check that it is unique, valid and safe."""
         key = (slot, rnd, values)
-        if key in self._runs:
+        if key in self._checked_runs:
             return
-        self._runs.add(key)
+        self._checked_runs.add(key)
         for value in split_run(values, count):
             if self.proposed.setdefault((slot, rnd), value) != value:
-                raise Violation(f"ONE: two values proposed in slot {slot}, round {rnd}")
-            self.check_sent(value, f"slot {slot}, round {rnd}")
+                raise InvariantError(
+                    f"uniqueness: two values proposed in slot {slot}, round {rnd}", slots=[slot], rounds=[rnd]
+                )
+            self.check_validity(value, f"slot {slot}, round {rnd}")
             chosen = self.chosen.get(slot)
             if chosen is not None and chosen[0] < rnd and chosen[1] != value:
-                raise Violation(
-                    f"AGR: slot {slot} was chosen in round {chosen[0]}, and round {rnd} proposes another value"
+                raise InvariantError(
+                    f"agreement: slot {slot} was chosen in round {chosen[0]}, but round {rnd} proposes a "
+                    "different value",
+                    slots=[slot],
+                    rounds=[chosen[0], rnd],
                 )
             rounds = self._rounds_by_slot.setdefault(slot, [])
             if rnd not in rounds:
@@ -151,17 +166,22 @@ class MultiPaxosInvariants(LogInvariants):
             slot += 1
 
     def _on_decided(self, node: NodeId, adu: Slot) -> None:
-        while self._told < adu:
-            if self._told + 1 not in self.chosen:
-                raise Violation(f"AGR: node {node} tells that slot {self._told + 1} is decided, and it is not")
-            self._told += 1
+        while self._verified_adu < adu:
+            if self._verified_adu + 1 not in self.chosen:
+                raise InvariantError(
+                    f"agreement: node {node} reports undecided slot {self._verified_adu + 1} as decided",
+                    slots=[self._verified_adu + 1],
+                )
+            self._verified_adu += 1
 
     def _on_learn(self, node: NodeId, learn: Learn) -> None:
         bit, rnd, voters = 1 << node, learn.rnd, self.voters
         for slot in range(learn.slot, learn.slot + learn.count):
             if not voters.get((slot, rnd), 0) & bit:
-                self.broken_promise(
-                    f"PRO: node {node} tells of a vote in slot {slot}, round {rnd}, that is not durable"
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} reports a vote in slot {slot}, round {rnd}, that is not durable",
+                    slots=[slot],
+                    rounds=[rnd],
                 )
 
     def _on_catch_up(self, node: NodeId, reply: CatchUpReply) -> None:
@@ -169,162 +189,201 @@ class MultiPaxosInvariants(LogInvariants):
             for slot, value in enumerate(split_run(reply.values, reply.count), reply.slot):
                 chosen = self.chosen.get(slot)
                 if chosen is None or chosen[1] != value:
-                    raise Violation(f"AGR: node {node} tells that slot {slot} is decided, and it is not, or not so")
+                    raise InvariantError(
+                        f"agreement: node {node} sends a catch-up value for slot {slot} that was not chosen",
+                        slots=[slot],
+                    )
 
     def _on_promise(self, node: NodeId, promise: Promise) -> None:
-        view = self.voter_views[node]
+        view = self.acceptor_views[node]
         rnd = promise.rnd
         if view.durable_rnd < rnd:
-            self.broken_promise(f"PRO: node {node} promises round {rnd}, durable is {view.durable_rnd}")
+            self.report_rule_breach(
+                f"promise-integrity: node {node} promises round {rnd}, but has only persisted {view.durable_rnd}",
+                rounds=[rnd],
+            )
         if promise.first > max(view.snapshot, view.applied) + 1:
-            self.broken_promise(f"PRO: node {node} has truncated below {promise.first} and applied only {view.applied}")
-        told: dict[Slot, Round] = {}
+            self.report_rule_breach(
+                f"promise-integrity: node {node} has truncated below {promise.first} but applied only {view.applied}"
+            )
+        reported: dict[Slot, Round] = {}
         for vote in promise.votes:
             for slot, value in enumerate(split_run(vote.vval, vote.count), vote.slot):
-                if slot in told:
-                    self.broken_promise(f"PRO: the promise of node {node} in round {rnd} names slot {slot} twice")
-                told[slot] = vote.vrnd
+                if slot in reported:
+                    self.report_rule_breach(
+                        f"promise-integrity: the promise of node {node} in round {rnd} lists slot {slot} twice",
+                        slots=[slot],
+                        rounds=[rnd],
+                    )
+                reported[slot] = vote.vrnd
                 if not self.voters.get((slot, vote.vrnd), 0) >> node & 1:
-                    self.broken_promise(f"PRO: node {node} promises with a vote of slot {slot} that is not durable")
+                    self.report_rule_breach(
+                        f"promise-integrity: node {node} reports a vote for slot {slot} that is not durable",
+                        slots=[slot],
+                    )
                 if self.proposed.get((slot, vote.vrnd)) != value:
-                    self.broken_promise(f"PRO: node {node} reports a wrong value in slot {slot}, round {vote.vrnd}")
+                    self.report_rule_breach(
+                        f"promise-integrity: node {node} reports a wrong value in slot {slot}, round {vote.vrnd}",
+                        slots=[slot],
+                        rounds=[vote.vrnd],
+                    )
         start = max(self.prepare_slots.get(rnd, 0), promise.first)
-        for slot, vrnd in view.newest.items():
-            if start <= slot and vrnd < rnd and told.get(slot, NO_ROUND) < vrnd:
-                self.broken_promise(
-                    f"PRO: node {node} promises round {rnd} and hides its vote of slot {slot}, round {vrnd}"
+        for slot, vrnd in view.latest_vote_rounds.items():
+            if start <= slot and vrnd < rnd and reported.get(slot, NO_ROUND) < vrnd:
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} promises round {rnd} but omits its vote for slot "
+                    f"{slot}, round {vrnd}",
+                    slots=[slot],
+                    rounds=[rnd, vrnd],
                 )
 
-    # ---- the disk
+    # Log records
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """AGR and PRO for records that a crash cannot take back any more."""
-        view = self.voter_views[node]
+        """Check a record that has become durable."""
+        view = self.acceptor_views[node]
         kind = type(record)
-        if kind is Voted:
-            assert isinstance(record, Voted)
+        if kind is VoteRecord:
+            assert isinstance(record, VoteRecord)
             self._raise_round(node, view, record.rnd)
             self._on_vote(node, view, record)
-        elif kind is Promised:
-            assert isinstance(record, Promised)
+        elif kind is PromiseRecord:
+            assert isinstance(record, PromiseRecord)
             self._raise_round(node, view, record.rnd)
         else:
             super().on_record(node, record)
 
-    def _raise_round(self, node: NodeId, view: VoterView, rnd: Round) -> None:
+    def _raise_round(self, node: NodeId, view: AcceptorView, rnd: Round) -> None:
         if rnd < view.durable_rnd:
-            self.broken_promise(f"PRO: the durable round of node {node} falls from {view.durable_rnd} to {rnd}")
+            self.report_rule_breach(
+                f"promise-integrity: the durable round of node {node} drops from {view.durable_rnd} to {rnd}",
+                rounds=[view.durable_rnd, rnd],
+            )
         view.durable_rnd = rnd
 
-    def _on_vote(self, node: NodeId, view: VoterView, vote: Voted) -> None:
+    def _on_vote(self, node: NodeId, view: AcceptorView, vote: VoteRecord) -> None:
         rnd, slot = vote.rnd, vote.slot
         if rnd % ROUND_STRIDE == node:
-            self.propose(slot, rnd, vote.values, vote.count)  # to itself: no message need have left yet
+            self.propose(slot, rnd, vote.values, vote.count)  # A local vote can precede the Accept.
         for value in split_run(vote.values, vote.count):
             key = (slot, rnd)
             if self.proposed.get(key) != value:
-                raise Violation(f"VAL: node {node} votes in slot {slot}, round {rnd} for what was not proposed there")
-            before = self.voters.get(key, 0)
-            after = before | 1 << node
-            if after != before:
-                self.voters[key] = after
-                if after.bit_count() == self.quorum_size:
+                raise InvariantError(
+                    f"validity: node {node} votes in slot {slot}, round {rnd} for an unproposed value",
+                    slots=[slot],
+                    rounds=[rnd],
+                )
+            old_mask = self.voters.get(key, 0)
+            new_mask = old_mask | 1 << node
+            if new_mask != old_mask:
+                self.voters[key] = new_mask
+                if new_mask.bit_count() == self.quorum_size:
                     self._choose(slot, rnd, value)
-            if view.newest.get(slot, NO_ROUND) < rnd:
-                view.newest[slot] = rnd
+            if view.latest_vote_rounds.get(slot, NO_ROUND) < rnd:
+                view.latest_vote_rounds[slot] = rnd
             slot += 1
 
     def _choose(self, slot: Slot, rnd: Round, value: bytes) -> None:
         chosen = self.chosen.get(slot)
         if chosen is not None and chosen[1] != value:
-            raise Violation(f"AGR: slot {slot} has one value chosen in round {chosen[0]} and another in round {rnd}")
+            raise InvariantError(
+                f"agreement: slot {slot} has one value chosen in round {chosen[0]} and another in round {rnd}",
+                slots=[slot],
+                rounds=[chosen[0], rnd],
+            )
         if chosen is None or rnd < chosen[0]:
             self.chosen[slot] = (rnd, value)
-            for other in self._rounds_by_slot[slot]:
-                if other > rnd and self.proposed[slot, other] != value:
-                    raise Violation(
-                        f"AGR: slot {slot} is chosen in round {rnd}, and round {other} has proposed another value"
+            for other_rnd in self._rounds_by_slot[slot]:
+                if other_rnd > rnd and self.proposed[slot, other_rnd] != value:
+                    raise InvariantError(
+                        f"agreement: slot {slot} is chosen in round {rnd}, but round {other_rnd} proposed "
+                        "a different value",
+                        slots=[slot],
+                        rounds=[rnd, other_rnd],
                     )
 
-    # ---- applying
+    # Applied commands
 
-    def check_first(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
-        """AGR: a quorum has voted for it, in one round."""
+    def check_decided(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
+        """Check that a quorum durably voted for the command in one round."""
         chosen = self.chosen.get(slot)
         if chosen is None:
-            raise Violation(
-                f"AGR: node {node} applies slot {slot}, for which no quorum has a durable vote in one round"
+            raise InvariantError(
+                f"agreement: node {node} applies slot {slot}, for which no quorum has a durable vote in one round",
+                slots=[slot],
             )
-        if chosen[1] != encoded(command):
-            raise Violation(f"AGR: node {node} applies another command in slot {slot} than was chosen")
+        if chosen[1] != encode_command(command):
+            raise InvariantError(
+                f"agreement: node {node} applies a command in slot {slot} that was not chosen", slots=[slot]
+            )
 
 
-class MultiPaxosSubject(Subject[MultiPaxos, Settings]):
-    """See `Subject`."""
+class MultiPaxosAdapter(EngineAdapter[MultiPaxos, Settings]):
+    """The simulator adapter for Multi-Paxos."""
 
     name = "multipaxos"
     settings = SETTINGS
     message_kinds = (("Prepare",), ("Promise",), ("Accept",), ("Learn",), ("HeartbeatRequest",), ("CatchUpReply",))
-    proposals = ("Accept",)
+    proposal_kinds = ("Accept",)
 
-    def invariants(
-        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
+    def make_invariants(
+        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: Settings
     ) -> MultiPaxosInvariants:
-        """Votes and rounds."""
+        """Create the Multi-Paxos invariant checker."""
         return MultiPaxosInvariants(nodes, model)
 
-    def leader(self, engines: Mapping[NodeId, MultiPaxos]) -> NodeId | None:
-        """The node that believes it leads, in the highest round."""
+    def find_leader(self, engines: Mapping[NodeId, MultiPaxos]) -> NodeId | None:
+        """Return the self-declared leader with the highest round, or None."""
         leaders = [(engine.round, node) for node, engine in engines.items() if engine.role == "leader"]
         return max(leaders)[1] if leaders else None
 
     def term(self, engine: MultiPaxos) -> int:
-        """The round."""
+        """Return the engine's round."""
         return engine.round
 
     def describe(self, engine: MultiPaxos) -> str:
-        """Role, leader, round."""
+        """Summarize the replica's role, leader, round and `adu`."""
         return f"{engine.role} follows {engine.leader} round {engine.round} adu {engine.adu}"
 
-    def kept_bytes(self, engine: MultiPaxos) -> tuple[int, int]:
-        """Votes above a hole, and the log."""
-        return engine.ahead_bytes, sum(len(run.body) for run in engine.runs)
+    def retained_bytes(self, engine: MultiPaxos) -> tuple[int, int]:
+        """Return the sizes of the unapplied votes and of the decided log."""
+        return engine.unapplied_bytes, sum(len(run.body) for run in engine.runs)
 
-    def election_ms(self, settings: Settings) -> int:
-        """The largest detector delay, a phase 1 that times out at its longest, the longest back-off."""
+    def recovery_bound_ms(self, settings: Settings) -> int:
+        """Return the sum of the worst-case failure detection, phase 1 timeout and backoff."""
         return DELAY_GROWTH_MAX * settings.delay_ms + 10 * settings.phase1_ms + settings.delay_ms
 
-    def draw_settings(self, rand: Callable[[], float]) -> Settings:
-        """Windows and both detectors."""
+    def generate_settings(self, rand: Callable[[], float]) -> Settings:
+        """Randomize the window, election policy, heartbeat interval and thrifty mode."""
         alpha = (1, 3, 8, 64, 64, 1024)[int(rand() * 6)]
-        policy = "lab" if rand() < 0.12 else "sticky"
+        policy = "monarchical" if rand() < 0.12 else "sticky"
         heartbeat_ms = 50 + int(rand() * 50)
         return msgspec.structs.replace(
             SETTINGS, alpha=alpha, policy=policy, heartbeat_ms=heartbeat_ms, thrifty=heartbeat_ms % 4 > 0
         )
 
-    def window(self, settings: Settings) -> int:
-        """Alpha."""
+    def window_size(self, settings: Settings) -> int:
+        """Return the pipeline window, `alpha`."""
         return settings.alpha
 
-    def survives_rot(self, settings: Settings) -> bool:
-        """Not with the lab's detector, which has no answer to a leader that must keep silent."""
-        return settings.policy != "lab"
+    def tolerates_corruption(self, settings: Settings) -> bool:
+        """Return False for the monarchical policy, which cannot replace a leader that must abstain."""
+        return settings.policy != "monarchical"
 
 
-def evidence(cluster: "Cluster") -> MultiPaxosInvariants:
-    """What is known of a cluster that runs Multi-Paxos."""
+def get_invariants(cluster: "SimCluster") -> MultiPaxosInvariants:
+    """Return the invariant checker of a Multi-Paxos cluster."""
     assert isinstance(cluster.invariants, MultiPaxosInvariants)
     return cluster.invariants
 
 
-def engine_of(cluster: "Cluster", node: NodeId) -> MultiPaxos:
-    """The engine of a node that is up."""
+def get_engine(cluster: "SimCluster", node: NodeId) -> MultiPaxos:
+    """Return the engine of a running node."""
     engine = cluster.nodes[node].engine
     assert isinstance(engine, MultiPaxos)
     return engine
 
 
-def rounds_burnt(cluster: "Cluster") -> int:
-    """Counter of the highest round any node has prepared."""
-    return max(evidence(cluster).owners, default=0) // ROUND_STRIDE
+def highest_round_counter(cluster: "SimCluster") -> int:
+    """Return the counter part of the highest round that any node has used."""
+    return max(get_invariants(cluster).round_incarnations, default=0) // ROUND_STRIDE

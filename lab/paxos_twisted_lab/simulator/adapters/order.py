@@ -1,9 +1,8 @@
-"""Replicas that execute in different orders: what must be the same all the same. [rules 60, 73]
+"""Invariants for replicas that agree only on the order of interfering commands [rules 60, 73].
 
-Two commands interfere when the order in which they run can matter. Interfering commands must run in the same order
-everywhere; then the order in which commands were executed *first*, by whichever replica, is an order that explains all
-results: whoever executes y as the first of all has executed whatever interferes with y and runs before it. So the model
-takes the commands in that order, and every replica's results are compared with it.
+The order in which commands are *first* executed, on any replica, is a valid serial order: the first replica to execute
+a command has already executed all of its interfering predecessors. The model applies commands in that order, and every
+replica's results are compared with the model's.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -13,228 +12,251 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.records import Record, SnapshotTaken
-from paxos_twisted.protocol.command import Command, Own, Series
+from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
+from paxos_twisted.protocol.command import Command, InternalCommand, OpBatch
 from paxos_twisted.statemachine.application import Footprint
-from paxos_twisted.statemachine.table import Parts
-from paxos_twisted_lab.simulator.invariants import Invariants, NodeView, Violation
-from paxos_twisted_lab.simulator.model import Model, ModelError
+from paxos_twisted.statemachine.table import ShardedTable
+from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, NodeView
+from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 
-Ident = tuple[int, int, int]
-"""(client, seq, how often this replica had executed that request before): a request may be committed twice."""
+ExecutionId = tuple[int, int, int]
+"""A tuple of `(client, seq, earlier executions)`. The count is needed because a request can commit twice."""
 
 BARRIER_CLIENT = -1
-"""Stands for the client of a barrier, which has none; barriers are counted by their seq."""
+"""Pseudo-client for barriers, which are numbered in execution order."""
 
 
 class ReplicaView(NodeView):
-    """What a replica has executed."""
+    """The checker's record of the commands that a replica has executed."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.seen: dict[tuple[int, int], int] = {}
-        """(client, seq) -> how often."""
-        self.writes: dict[Any, int] = {}
-        """Key -> how many of the executed commands write it."""
-        self.all_sum = 0
-        """Names the set of executed commands: a sum over them."""
-        self.write_sum = 0
-        """The same for those that write some key of the application."""
+        self.execution_counts: dict[tuple[int, int], int] = {}
+        """The number of executions of each `(client, seq)` request."""
+        self.write_counts: dict[Any, int] = {}
+        """The number of executed writes to each key."""
+        self.executed_hash = 0
+        """An order-independent hash of all executed commands."""
+        self.writes_hash = 0
+        """An order-independent hash of the executed commands that write application data."""
         self.count = 0
         self.barriers = 0
 
     def copy_from(self, other: "ReplicaView") -> None:
-        """Have executed what `other` has."""
+        """Replace the execution state with a copy of that in `other`."""
         self.applied = other.applied
-        self.seen = dict(other.seen)
-        self.writes = dict(other.writes)
-        self.all_sum = other.all_sum
-        self.write_sum = other.write_sum
+        self.execution_counts = dict(other.execution_counts)
+        self.write_counts = dict(other.write_counts)
+        self.executed_hash = other.executed_hash
+        self.writes_hash = other.writes_hash
         self.count = other.count
         self.barriers = other.barriers
 
 
-def operations_of(command: Command[Any] | Series[Any]) -> tuple[Any, ...]:
-    """What a client asks for in one request."""
-    return tuple(command.ops) if isinstance(command, Series) else (command.op,)
+def get_operations(command: Command[Any] | OpBatch[Any]) -> tuple[Any, ...]:
+    """Return the operations in a request."""
+    return tuple(command.ops) if isinstance(command, OpBatch) else (command.op,)
 
 
 class PartialOrderInvariants(Invariants):
-    """EX, XO and EQ of replicas that agree on the order of interfering commands only."""
+    """Checker for execution order, exactly-once execution and state equality under a partial order."""
 
-    def __init__(self, nodes: Sequence[NodeId], model: Model, footprint: Callable[[Any], Footprint]) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, footprint: Callable[[Any], Footprint]) -> None:
         super().__init__(nodes, model)
         self.views: dict[NodeId, ReplicaView] = {node: ReplicaView() for node in nodes}
-        self.outcomes: dict[Ident, Any] = {}
-        """What each execution of each request gave: the same on every replica."""
-        self.writers: dict[Any, list[Ident]] = {}
-        """Key -> the commands that write it, in their one order."""
+        self.outcomes: dict[ExecutionId, Any] = {}
+        """The result of each execution, which must be the same on every replica."""
+        self.writers: dict[Any, list[ExecutionId]] = {}
+        """The global order of the writes to each key."""
         self._footprint = footprint
-        self._places: dict[Ident, dict[Any, int]] = {}
-        self._sums: dict[Ident, int] = {}
-        self._begun: dict[tuple[NodeId, Slot], ReplicaView] = {}
-        self._pictures: dict[tuple[Slot, str], ReplicaView] = {}
-        self._contents: dict[int, str] = {}
+        self._write_positions: dict[ExecutionId, dict[Any, int]] = {}
+        self._predecessor_hashes: dict[ExecutionId, int] = {}
+        self._pending_snapshots: dict[tuple[NodeId, Slot], ReplicaView] = {}
+        self._snapshots: dict[tuple[Slot, str], ReplicaView] = {}
+        self._state_hashes: dict[int, str] = {}
 
-    def go_on(self, before: Invariants) -> None:
-        """As in the base class: the one order goes on."""
-        super().go_on(before)
-        assert isinstance(before, PartialOrderInvariants)
-        self.outcomes, self.writers = before.outcomes, before.writers
-        self._places, self._sums, self._contents = before._places, before._sums, before._contents
-        self._pictures = before._pictures
+    def inherit_from(self, previous: Invariants) -> None:
+        """Carry the execution order over from the previous epoch."""
+        super().inherit_from(previous)
+        assert isinstance(previous, PartialOrderInvariants)
+        self.outcomes, self.writers = previous.outcomes, previous.writers
+        self._write_positions, self._predecessor_hashes, self._state_hashes = (
+            previous._write_positions,
+            previous._predecessor_hashes,
+            previous._state_hashes,
+        )
+        self._snapshots = previous._snapshots
 
-    def on_copied(self, node: NodeId, slot: Slot, digest: str) -> None:
-        """Others will have executed what this replica has."""
-        picture = ReplicaView()
-        picture.copy_from(self.views[node])
-        picture.applied = slot
-        self._pictures[slot, digest] = picture
+    def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:
+        """Record the executed set of a state that is being copied to other nodes."""
+        snapshot = ReplicaView()
+        snapshot.copy_from(self.views[node])
+        snapshot.applied = slot
+        self._snapshots[slot, digest] = snapshot
 
     def view(self, node: NodeId) -> ReplicaView:
-        """As in the base class."""
+        """Return the execution state of `node`."""
         return self.views[node]
 
     def has_executed(self, node: NodeId, client: int, seq: int) -> bool:
-        """At least once."""
-        return (client, seq) in self.views[node].seen
+        """Return whether `node` has executed the request at least once."""
+        return (client, seq) in self.views[node].execution_counts
 
-    def is_level(self, nodes: Iterable[NodeId]) -> bool:
-        """All have executed everything that anybody has."""
+    def has_converged(self, nodes: Iterable[NodeId]) -> bool:
+        """Return whether all `nodes` have executed every command that any replica has."""
         total = len(self.outcomes)
         return all(self.views[node].count == total for node in nodes)
 
     def on_started(self, node: NodeId, incarnation: int) -> None:
-        """The state is empty, or will be that of the snapshot."""
+        """Reset the execution state of a restarted node."""
         self.views[node].copy_from(ReplicaView())
         super().on_started(node, incarnation)
 
-    # ---- executing
+    # Execution
 
     def on_applied(
         self,
         node: NodeId,
         slot: Slot,
-        commands: Sequence[Command[Any] | Series[Any] | Own | None],
+        commands: Sequence[Command[Any] | OpBatch[Any] | InternalCommand | None],
         results: list[Any],
     ) -> None:
-        """EX, XO and EQ; ADU for the local positions."""
+        """Check that applied commands have consecutive positions, a consistent order and correct results."""
         view = self.views[node]
         if slot != view.applied + 1:
-            raise Violation(f"ADU: node {node} applies position {slot} after {view.applied}")
+            raise InvariantError(f"apply-order: node {node} applies position {slot} after {view.applied}")
         for command, result in zip(commands, results, strict=True):
             if command is not None:
                 self._on_command(node, view, command, result)
         view.applied += len(commands)
 
     def _on_command(
-        self, node: NodeId, view: ReplicaView, command: Command[Any] | Series[Any] | Own, result: Any
+        self, node: NodeId, view: ReplicaView, command: Command[Any] | OpBatch[Any] | InternalCommand, result: Any
     ) -> None:
-        if isinstance(command, Own):
+        if isinstance(command, InternalCommand):
             key: tuple[int, int] = (BARRIER_CLIENT, view.barriers)
             view.barriers += 1
             footprints = [Footprint(everything=True)]
         else:
             key = (command.client, command.seq)
-            footprints = [self._footprint(op) for op in operations_of(command)]
-        again = view.seen.get(key, 0)
-        view.seen[key] = again + 1
-        if not isinstance(command, Own):
-            self.on_command(node, command, again + 1)
-        ident = (*key, again)
-        self._check_place(node, view, ident, footprints)
-        if ident in self.outcomes:
-            if self.outcomes[ident] != result:
-                raise Violation(
-                    f"EQ: {command!r} gave {result!r} at node {node} and {self.outcomes[ident]!r} at another"
+            footprints = [self._footprint(op) for op in get_operations(command)]
+        prior_executions = view.execution_counts.get(key, 0)
+        view.execution_counts[key] = prior_executions + 1
+        if not isinstance(command, InternalCommand):
+            self.on_command(node, command, prior_executions + 1)
+        execution_id = (*key, prior_executions)
+        self._check_order(node, view, execution_id, footprints)
+        if execution_id in self.outcomes:
+            if self.outcomes[execution_id] != result:
+                raise InvariantError(
+                    f"state-equality: {command!r} returned {result!r} on node {node} but "
+                    f"{self.outcomes[execution_id]!r} on "
+                    "another node"
                 )
             return
-        self.outcomes[ident] = result
+        self.outcomes[execution_id] = result
         try:
             self.model.check(len(self.model.results), command, result)
         except ModelError as error:
-            raise Violation(f"{error} (node {node})") from error
+            raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
 
-    def on_command(self, node: NodeId, command: Command[Any] | Series[Any], times: int) -> None:
-        """A replica executes this command for the `times`-th time: may it?"""
+    def on_command(self, node: NodeId, command: Command[Any] | OpBatch[Any], execution_count: int) -> None:
+        """Check that `node` may execute `command` this many times. Subclasses override this hook."""
 
-    def _check_place(self, node: NodeId, view: ReplicaView, ident: Ident, footprints: Sequence[Footprint]) -> None:
-        """EX: as many writers of each key before it as everywhere, and the same ones. `footprints`: of a series, those
-        of all its operations, which are one place in the order together."""
-        everything = any(footprint.everything for footprint in footprints)
+    def _check_order(
+        self, node: NodeId, view: ReplicaView, execution_id: ExecutionId, footprints: Sequence[Footprint]
+    ) -> None:
+        """Check that a command follows the same writes to its keys on every replica.
+
+        `footprints` has one entry per operation. All operations of a batch share one position in the order.
+        """
+        accesses_all = any(footprint.everything for footprint in footprints)
         writes = any(footprint.writes for footprint in footprints)
-        mine = ("client", ident[0])
-        written: set[Any] = {mine}
-        keys: dict[Any, None] = {mine: None}
+        client_key = ("client", execution_id[0])
+        written: set[Any] = {client_key}
+        keys: dict[Any, None] = {client_key: None}
         for footprint in footprints:
             if not footprint.everything:
                 keys.update(dict.fromkeys(footprint.keys))
                 if footprint.writes:
                     written.update(footprint.keys)
-        places: dict[Any, int] = {}
+        positions: dict[Any, int] = {}
         for key in keys:
-            place = places[key] = view.writes.get(key, 0)
+            position = positions[key] = view.write_counts.get(key, 0)
             if key not in written:
                 continue
             writers = self.writers.setdefault(key, [])
-            if place == len(writers):
-                writers.append(ident)
-            elif writers[place] != ident:
-                raise Violation(
-                    f"EX: node {node} executes commands that interfere in another order than others "
-                    f"[{ident} as writer number {place} of {key!r}; at another replica that was {writers[place]}]"
+            if position == len(writers):
+                writers.append(execution_id)
+            elif writers[position] != execution_id:
+                raise InvariantError(
+                    f"execution-order: node {node} executes interfering commands in a different order than its peers "
+                    f"[{execution_id} is write {position} to {key!r}; on another replica, that is {writers[position]}]"
                 )
-            view.writes[key] = place + 1
-        if self._places.setdefault(ident, places) != places:
-            raise Violation(
-                f"EX: node {node} executes commands that interfere in another order than others "
-                f"[{ident} behind {places} writers of its keys, others behind {self._places[ident]}]"
+            view.write_counts[key] = position + 1
+        if self._write_positions.setdefault(execution_id, positions) != positions:
+            raise InvariantError(
+                f"execution-order: node {node} executes interfering commands in a different order than its peers "
+                f"[{execution_id} follows write counts {positions}; "
+                f"on another replica, {self._write_positions[execution_id]}]"
             )
-        if everything:
-            before = view.all_sum if writes else view.write_sum
-            if self._sums.setdefault(ident, before) != before:
-                raise Violation(f"EX: node {node} executes what interferes with all behind other commands [{ident}]")
-        name = int.from_bytes(blake2b(repr(ident).encode(), digest_size=12).digest(), "big")
-        view.all_sum += name
+        if accesses_all:
+            predecessor_hash = view.executed_hash if writes else view.writes_hash
+            if self._predecessor_hashes.setdefault(execution_id, predecessor_hash) != predecessor_hash:
+                raise InvariantError(
+                    f"execution-order: node {node} executes a global command after a different set of "
+                    f"commands [{execution_id}]"
+                )
+        id_hash = int.from_bytes(blake2b(repr(execution_id).encode(), digest_size=12).digest(), "big")
+        view.executed_hash += id_hash
         if writes:
-            view.write_sum += name
+            view.writes_hash += id_hash
         view.count += 1
 
-    # ---- snapshots
+    # Snapshots
 
-    def on_photograph(self, node: NodeId, tables: Sequence[Parts[Any, Any]]) -> None:
-        """EQ: replicas that have executed the same commands have the same state. And note what this picture shows."""
+    def on_snapshot_started(self, node: NodeId, tables: Sequence[ShardedTable[Any, Any]]) -> None:
+        """Check that equal executed sets produce equal states, and record what the new snapshot covers."""
         view = self.views[node]
-        contents = blake2b(msgspec.msgpack.encode([[*table.items()] for table in tables])).hexdigest()
-        if self._contents.setdefault(view.all_sum, contents) != contents:
-            raise Violation(
-                f"EQ: node {node} has another state than others that have executed the same {view.count} commands"
+        state_hash = blake2b(msgspec.msgpack.encode([[*table.items()] for table in tables])).hexdigest()
+        if self._state_hashes.setdefault(view.executed_hash, state_hash) != state_hash:
+            raise InvariantError(
+                f"state-equality: the state of node {node} differs from that of a peer after the same "
+                f"{view.count} commands"
             )
-        picture = ReplicaView()
-        picture.copy_from(view)
-        self._begun[node, view.applied] = picture
+        snapshot = ReplicaView()
+        snapshot.copy_from(view)
+        self._pending_snapshots[node, view.applied] = snapshot
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """A snapshot is durable."""
-        if type(record) is not SnapshotTaken:
+        """Associate a durable snapshot with its executed set."""
+        if type(record) is not SnapshotCompleteRecord:
             return
         view = self.views[node]
         view.snapshot = max(view.snapshot, record.slot)
-        picture = self._begun.get((node, record.slot))
-        if picture is None:
-            return  # it came from a peer
-        # The same position means other commands at another replica: who took the snapshot has said first what it shows.
-        self._pictures.setdefault((record.slot, record.digest), picture)
+        snapshot = self._pending_snapshots.get((node, record.slot))
+        if snapshot is None:
+            return  # The snapshot came from a peer.
+        # A position covers different commands on each replica, so keep the entry from the snapshot's creator.
+        self._snapshots.setdefault((record.slot, record.digest), snapshot)
 
-    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_foreign: bool) -> None:
-        """The replica has executed now what the picture shows. Nothing that it had executed before may be missing."""
+    def on_installed(self, node: NodeId, slot: Slot, digest: str, is_from_peer: bool) -> None:
+        """Adopt a snapshot's executed set, which must include everything that the replica has executed."""
         view = self.views[node]
-        picture = self._pictures.get((slot, digest))
-        if picture is None:
-            raise Violation(f"ADU: node {node} installs a snapshot of position {slot} that nobody has taken")
-        missing = [key for key, times in view.seen.items() if picture.seen.get(key, 0) < times]
+        snapshot = self._snapshots.get((slot, digest))
+        if snapshot is None:
+            raise InvariantError(
+                f"apply-order: node {node} installs a snapshot of position {slot} that was never taken"
+            )
+        missing = [
+            key
+            for key, execution_count in view.execution_counts.items()
+            if snapshot.execution_counts.get(key, 0) < execution_count
+        ]
         if missing:
-            raise Violation(f"ADU: node {node} installs a snapshot without {missing[:3]}, which it has executed")
-        view.copy_from(picture)
-        if is_foreign:
+            raise InvariantError(
+                f"apply-order: node {node} installs a snapshot without {missing[:3]}, which it has executed"
+            )
+        view.copy_from(snapshot)
+        if is_from_peer:
             view.installs += 1

@@ -1,15 +1,11 @@
-"""Primary-backup in the simulator: one primary in each view, nothing acknowledged that the whole view does not hold.
+"""The simulator adapter and invariant checker for primary-backup replication.
 
-AGR is broken when a slot is applied that not all members of a view hold durably, as its primary gave it; when a later
-primary gives another command to it, or begins without it.
+* Agreement: a slot is applied only when it is durable on all members of a view, and later primaries preserve it.
+* Unique proposals: each view number has one view and one primary incarnation, which assigns one command per slot.
+* Promise integrity: acknowledgments reflect durable state, a node's durable view number never decreases, and it stores
+  no entries from older views.
 
-ONE is broken by two views of one epoch; by somebody else than its primary who speaks for an epoch, or by another
-incarnation of it; by two commands in one (slot, epoch).
-
-PRO is broken by an acknowledgement of what is not durable; when the durable epoch of a node falls; when it holds what
-the primary of an older one gave.
-
-The view log inside is Multi-Paxos and is checked as such.
+The embedded view log is checked with the Multi-Paxos invariants.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -20,52 +16,70 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.detectors.failure import DELAY_GROWTH_MAX
-from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, Deposed, NewView, Standing, Update, ViewPart
+from paxos_twisted.consensus.primary_backup.messages import (
+    Ack,
+    Commit,
+    Deposed,
+    Heartbeat,
+    NewView,
+    Update,
+    ViewLogMessage,
+)
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.settings import SAFE, Settings
-from paxos_twisted.consensus.primary_backup.view import Epoch, View
-from paxos_twisted.consensus.records import Entered, Held, Record, ViewKept, ViewLog, Voted
+from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
+from paxos_twisted.consensus.records import (
+    AppendRecord,
+    Record,
+    ViewEnteredRecord,
+    ViewLogRecord,
+    ViewSnapshotRecord,
+    VoteRecord,
+)
 from paxos_twisted.protocol.client import Reply
-from paxos_twisted.protocol.command import Seal, split_run
+from paxos_twisted.protocol.command import Reconfiguration, split_run
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted_lab.simulator.adapters.base import Subject
+from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.adapters.multipaxos import SETTINGS as VIEW_SETTINGS
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
-from paxos_twisted_lab.simulator.invariants import AnyCommand, Invariants, LogInvariants, Violation, encoded
-from paxos_twisted_lab.simulator.model import Model
+from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants, LogInvariants, encode_command
+from paxos_twisted_lab.simulator.model import ReferenceModel
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import Cluster
+    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 SETTINGS = Settings(**{name: getattr(VIEW_SETTINGS, name) for name in VIEW_SETTINGS.__struct_fields__})
-"""As for Multi-Paxos."""
+"""Simulation settings, copied from those for Multi-Paxos."""
 
 
 class ViewLogInvariants(MultiPaxosInvariants):
-    """Of the Multi-Paxos part that decides views."""
+    """Checker for the embedded Multi-Paxos instance that decides views."""
 
-    def check_sent(self, raw: bytes, where: str) -> None:
-        """What is proposed there, the nodes propose themselves."""
+    def check_validity(self, raw: bytes, location: str) -> None:
+        """Skip the validity check, because view changes come from nodes instead of clients."""
 
-    def on_kept(self, node: NodeId, kept: ViewKept) -> None:
-        """A node has forgotten how views were decided, up to a slot."""
-        view = self.voter_views[node]
-        if kept.rnd < view.durable_rnd:
-            self.broken_promise(
-                f"PRO: node {node} forgets that it had promised round {view.durable_rnd}, not {kept.rnd}"
+    def on_view_snapshot(self, node: NodeId, snapshot: ViewSnapshotRecord) -> None:
+        """Check that a view log snapshot preserves the node's promised round."""
+        view = self.acceptor_views[node]
+        if snapshot.rnd < view.durable_rnd:
+            self.report_rule_breach(
+                f"promise-integrity: the view snapshot of node {node} lowers its promised round from "
+                f"{view.durable_rnd} "
+                f"to {snapshot.rnd}",
+                rounds=[view.durable_rnd, snapshot.rnd],
             )
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """As in the base class; but a node that truncates its log writes votes of the past again."""
-        is_repeated = isinstance(record, Voted) and all(
+        """Check a durable record, ignoring old votes that are rewritten during compaction."""
+        is_repeated = isinstance(record, VoteRecord) and all(
             self.voters.get((slot, record.rnd), 0) >> node & 1
             for slot in range(record.slot, record.slot + record.count)
         )
         if not is_repeated:
             super().on_record(node, record)
 
-    def on_told(self) -> None:
-        """All that is decided without a hole may be applied, and so forgotten, anywhere."""
+    def mark_chosen_as_applied(self) -> None:
+        """Treat the chosen prefix as applied on every node, so that any of them may compact it."""
         slot = -1
         while slot + 1 in self.chosen:
             slot += 1
@@ -74,217 +88,243 @@ class ViewLogInvariants(MultiPaxosInvariants):
 
 
 class PrimaryBackupInvariants(LogInvariants):
-    """Views, and who holds what."""
+    """Checker for the views and stored entries of a primary-backup cluster."""
 
-    def __init__(self, nodes: Sequence[NodeId], model: Model, mode: str) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, mode: str) -> None:
         super().__init__(nodes, model)
         self.is_safe = mode == SAFE
-        self.split = ""
-        """Mode no-partitions: how it showed that two primaries had taken commands."""
+        self.split_brain_error = ""
+        """In no-partitions mode, the violation that revealed a split brain, or "" if there was none."""
         self.view_log = ViewLogInvariants(nodes, model)
-        self.epochs: dict[Epoch, View] = {}
-        """Every view that anybody has heard of."""
-        self.served: dict[Epoch, NodeId] = {}
-        """Epoch -> who said that it serves in it."""
-        self.owners: dict[Epoch, int] = {}
-        """Epoch -> incarnation of its primary."""
-        self.given: dict[tuple[Slot, Epoch], bytes] = {}
-        """What the primary of an epoch gave to a slot."""
-        self.held: dict[NodeId, set[tuple[Slot, Epoch]]] = {node: set() for node in nodes}
-        """What each node has ever held durably. (What it throws away later, it has still acknowledged rightly.)"""
-        self.durable_epoch: dict[NodeId, Epoch] = dict.fromkeys(nodes, 0)
-        self.begun: dict[Epoch, Slot] = {}
-        """Epoch -> its primary held the slots below when it began."""
-        self.committed_in: list[Epoch] = []
-        """By slot: the lowest epoch whose view held it when it was applied first."""
-        self._or_in: list[list[Epoch]] = []
-        """By slot: later epochs whose view held it then, too. An epoch in between may be heard of late."""
+        self.known_views: dict[ViewNumber, View] = {}
+        """Every view seen in a message or record, by number."""
+        self.active_primaries: dict[ViewNumber, NodeId] = {}
+        """The node that announced itself as the active primary of each view."""
+        self.primary_incarnations: dict[ViewNumber, int] = {}
+        """The incarnation of each view's primary."""
+        self.assigned: dict[tuple[Slot, ViewNumber], bytes] = {}
+        """The command assigned to each `(slot, view number)`."""
+        self.stored: dict[NodeId, set[tuple[Slot, ViewNumber]]] = {node: set() for node in nodes}
+        """The entries that each node has ever stored durably. Discarding one does not invalidate its Ack."""
+        self.durable_view_numbers: dict[NodeId, ViewNumber] = dict.fromkeys(nodes, 0)
+        self.inherited_stops: dict[ViewNumber, Slot] = {}
+        """The end (exclusive) of each primary's log when its view began."""
+        self.commit_views: list[ViewNumber] = []
+        """For each slot, the lowest view whose members all stored it when it was first applied."""
+        self._alternative_commit_views: list[list[ViewNumber]] = []
+        """For each slot, later views that could also have committed it, in case a view in between is seen late."""
 
-    def go_on(self, before: Invariants) -> None:
-        """As in the base class. Views begin anew."""
-        super().go_on(before)
-        self.committed_in = [0] * len(self.commands)
-        self._or_in = [[] for _ in self.commands]
+    def inherit_from(self, previous: Invariants) -> None:
+        """Continue the log of the previous epoch, with no views."""
+        super().inherit_from(previous)
+        self.commit_views = [0] * len(self.commands)
+        self._alternative_commit_views = [[] for _ in self.commands]
 
     @property
     def leader_changes(self) -> int:
-        """How often the primary changed."""
-        primaries = [self.served[epoch] for epoch in sorted(self.served)]
-        return sum(before != after for before, after in pairwise(primaries))
+        """The number of times that the primary has changed."""
+        primaries = [self.active_primaries[view_number] for view_number in sorted(self.active_primaries)]
+        return sum(previous != current for previous, current in pairwise(primaries))
 
     def newest_view(self) -> View:
-        """The view of the highest epoch in which somebody serves."""
-        served = [epoch for epoch in self.served if epoch in self.epochs]
-        return self.epochs[max(served)] if served else View(0, ())
+        """Return the latest view that has had an active primary."""
+        active_views = [view_number for view_number in self.active_primaries if view_number in self.known_views]
+        return self.known_views[max(active_views)] if active_views else View(0, ())
 
     def on_started(self, node: NodeId, incarnation: int) -> None:
-        """As in the base class."""
+        """Record a new incarnation in both this checker and the view log's."""
         super().on_started(node, incarnation)
         self.view_log.on_started(node, incarnation)
 
-    # ---- messages
+    # Messages
 
     def on_send(self, node: NodeId, message: Any) -> None:
-        """ONE, VAL and PRO for what leaves a node."""
+        """Check an outgoing message against the sender's durable state and the known views."""
         match message:
             case Update():
-                self._own(node, message.epoch)
-                self._give(node, message.slot, message.epoch, message.values, message.count)
+                self._check_primary(node, message.view_number)
+                self._record_assignment(node, message.slot, message.view_number, message.values, message.count)
             case Ack():
                 self._on_ack(node, message)
             case NewView():
-                self._learn(message.view)
-                self._own(node, message.view.epoch)
-                self._begin(message.view.epoch, message.stop)
+                self._record_view(message.view)
+                self._check_primary(node, message.view.number)
+                self._check_view_start(message.view.number, message.stop)
             case Commit():
-                self._own(node, message.epoch)
-            case Standing() if message.serving:
-                self._own(node, message.epoch)
-                self.served[message.epoch] = node
+                self._check_primary(node, message.view_number)
+            case Heartbeat() if message.is_serving:
+                self._check_primary(node, message.view_number)
+                self.active_primaries[message.view_number] = node
             case Deposed():
-                self._learn(message.view)
-            case ViewPart():
-                self.view_log.on_told()
+                self._record_view(message.view)
+            case ViewLogMessage():
+                self.view_log.mark_chosen_as_applied()
                 self.view_log.on_send(node, message.message)
 
-    def _begin(self, epoch: Epoch, stop: Slot) -> None:
-        """The primary of `epoch` says what it had when it began."""
-        if epoch in self.begun:
+    def _check_view_start(self, view_number: ViewNumber, stop: Slot) -> None:
+        """Check that a new primary's log includes every slot committed in earlier views."""
+        if view_number in self.inherited_stops:
             return
-        self.begun[epoch] = stop
-        for slot in range(stop, len(self.committed_in)):
-            if self.committed_in[slot] >= epoch:
+        self.inherited_stops[view_number] = stop
+        for slot in range(stop, len(self.commit_views)):
+            if self.commit_views[slot] >= view_number:
                 continue
-            later = [other for other in self._or_in[slot] if other >= epoch]
-            if later:  # so not before this one, of which nobody had heard then
-                self.committed_in[slot] = later[0]
+            later_views = [candidate for candidate in self._alternative_commit_views[slot] if candidate >= view_number]
+            if later_views:  # The slot must have committed in a later view instead.
+                self.commit_views[slot] = later_views[0]
             elif self.is_safe:
-                raise Violation(f"AGR: the primary of epoch {epoch} begins without slot {slot}, committed before")
+                raise InvariantError(
+                    f"agreement: the primary of view {view_number} starts without committed slot {slot}", slots=[slot]
+                )
 
-    def _learn(self, view: View) -> None:
-        known = self.epochs.setdefault(view.epoch, view)
-        if known != view:
-            raise Violation(f"ONE: there are two views of epoch {view.epoch} [{known!r}, {view!r}]")
+    def _record_view(self, view: View) -> None:
+        existing = self.known_views.setdefault(view.number, view)
+        if existing != view:
+            raise InvariantError(f"uniqueness: two different views have number {view.number} [{existing!r}, {view!r}]")
 
-    def _own(self, node: NodeId, epoch: Epoch) -> None:
-        view = self.epochs.get(epoch)
+    def _check_primary(self, node: NodeId, view_number: ViewNumber) -> None:
+        view = self.known_views.get(view_number)
         if view is not None and view.primary != node:
-            raise Violation(f"ONE: node {node} speaks as primary of epoch {epoch}, which is that of {view!r}")
+            raise InvariantError(
+                f"uniqueness: node {node} acts as the primary of view {view_number}, but that view is {view!r}"
+            )
         incarnation = self.views[node].incarnation
-        if self.owners.setdefault(epoch, incarnation) != incarnation:
-            raise Violation(f"ONE: node {node} serves in epoch {epoch} again after a restart")
+        if self.primary_incarnations.setdefault(view_number, incarnation) != incarnation:
+            raise InvariantError(f"uniqueness: node {node} serves in view {view_number} again after a restart")
 
-    def _give(self, node: NodeId, slot: Slot, epoch: Epoch, body: bytes, count: int) -> None:
+    def _record_assignment(self, node: NodeId, slot: Slot, view_number: ViewNumber, body: bytes, count: int) -> None:
         for value in split_run(body, count):
-            if self.given.setdefault((slot, epoch), value) != value:
-                raise Violation(f"ONE: node {node} gives two commands to slot {slot} in epoch {epoch}")
-            self.check_sent(value, f"slot {slot}, epoch {epoch}")
-            is_decided = self.is_safe and slot < len(self.committed_in) and self.committed_in[slot] < epoch
-            if is_decided and encoded(self.commands[slot]) != value:
-                raise Violation(f"AGR: node {node} gives another command to slot {slot}, which was committed before")
+            if self.assigned.setdefault((slot, view_number), value) != value:
+                raise InvariantError(
+                    f"uniqueness: node {node} assigns two commands to slot {slot} in view {view_number}", slots=[slot]
+                )
+            self.check_validity(value, f"slot {slot}, view {view_number}")
+            is_decided = self.is_safe and slot < len(self.commit_views) and self.commit_views[slot] < view_number
+            if is_decided and encode_command(self.commands[slot]) != value:
+                raise InvariantError(
+                    f"agreement: node {node} assigns a different command to committed slot {slot}", slots=[slot]
+                )
             slot += 1
 
     def _on_ack(self, node: NodeId, ack: Ack) -> None:
-        if self.durable_epoch[node] < ack.epoch:
-            self.broken_promise(
-                f"PRO: node {node} acknowledges in epoch {ack.epoch}; durably it obeys that of "
-                f"{self.durable_epoch[node]}"
+        if self.durable_view_numbers[node] < ack.view_number:
+            self.report_rule_breach(
+                f"promise-integrity: node {node} acknowledges in view {ack.view_number}, but has only persisted view "
+                f"{self.durable_view_numbers[node]}"
             )
         for slot in range(len(self.commands), ack.slot + 1):
-            if (slot, ack.epoch) not in self.held[node] and not self._is_committed_behind_seal(slot):
-                self.broken_promise(
-                    f"PRO: node {node} acknowledges slot {slot} of epoch {ack.epoch}, which is not durable"
+            if (slot, ack.view_number) not in self.stored[node] and not self._is_committed_after_reconfiguration(slot):
+                self.report_rule_breach(
+                    f"promise-integrity: node {node} acknowledges slot {slot} of view {ack.view_number}, "
+                    "which is not durable",
+                    slots=[slot],
                 )
 
-    def _is_committed_behind_seal(self, slot: Slot) -> bool:
-        """Nobody applies such a slot, so it is not among `commands`. But a whole view holds it."""
+    def _is_committed_after_reconfiguration(self, slot: Slot) -> bool:
+        """Return whether `slot` committed after a reconfiguration command, and so is never applied."""
         last: object = self.commands[-1] if self.commands else None
-        return type(last) is Seal and any(self._is_held_by(view, slot) for view in self.epochs.values())
+        return type(last) is Reconfiguration and any(
+            self._is_stored_by_all(view, slot) for view in self.known_views.values()
+        )
 
-    def _is_held_by(self, view: View, slot: Slot) -> bool:
-        return all((slot, view.epoch) in self.held[member] for member in view.members)
+    def _is_stored_by_all(self, view: View, slot: Slot) -> bool:
+        return all((slot, view.number) in self.stored[member] for member in view.members)
 
-    # ---- the disk
+    # Log records
 
     def on_record(self, node: NodeId, record: Record) -> None:
-        """PRO and AGR for what is durable."""
+        """Check a record that has become durable."""
         match record:
-            case Held():
-                if record.epoch != self.durable_epoch[node]:
-                    self.broken_promise(
-                        f"PRO: node {node} holds what the primary of epoch {record.epoch} gave, and obeys that of "
-                        f"{self.durable_epoch[node]}"
+            case AppendRecord():
+                if record.view_number != self.durable_view_numbers[node]:
+                    self.report_rule_breach(
+                        f"promise-integrity: node {node} stores an entry of view {record.view_number} while in view "
+                        f"{self.durable_view_numbers[node]}"
                     )
-                view = self.epochs[record.epoch]
-                if view.primary == node:  # to itself: no message need have left yet
-                    self._give(node, record.slot, record.epoch, record.values, record.count)
+                view = self.known_views[record.view_number]
+                if view.primary == node:  # The local write can precede the Update.
+                    self._record_assignment(node, record.slot, record.view_number, record.values, record.count)
                 for slot, value in enumerate(split_run(record.values, record.count), record.slot):
-                    if self.given.get((slot, record.epoch)) != value:
-                        raise Violation(f"VAL: node {node} holds in slot {slot} what no primary gave it")
-                    self.held[node].add((slot, record.epoch))
-            case Entered():
-                if record.epoch < self.durable_epoch[node]:
-                    self.broken_promise(
-                        f"PRO: the durable epoch of node {node} falls from {self.durable_epoch[node]} to {record.epoch}"
+                    if self.assigned.get((slot, record.view_number)) != value:
+                        raise InvariantError(
+                            f"validity: node {node} stores a command in slot {slot} that no primary assigned",
+                            slots=[slot],
+                        )
+                    self.stored[node].add((slot, record.view_number))
+            case ViewEnteredRecord():
+                if record.view_number < self.durable_view_numbers[node]:
+                    self.report_rule_breach(
+                        f"promise-integrity: the durable view of node {node} drops from "
+                        f"{self.durable_view_numbers[node]} to "
+                        f"{record.view_number}",
+                        rounds=[self.durable_view_numbers[node], record.view_number],
                     )
-                if record.members:  # else only the epoch is left of a record that has rotted
-                    self._learn(View(record.epoch, record.members, record.nonce))
-                self.durable_epoch[node] = record.epoch
-            case ViewLog():
+                if record.members:  # Only the view number survives from a corrupt record.
+                    self._record_view(View(record.view_number, record.members, record.nonce))
+                self.durable_view_numbers[node] = record.view_number
+            case ViewLogRecord():
                 self.view_log.on_record(node, record.record)
-            case ViewKept():
-                self.view_log.on_kept(node, record)
+            case ViewSnapshotRecord():
+                self.view_log.on_view_snapshot(node, record)
             case _:
                 super().on_record(node, record)
 
-    # ---- applying
+    # Applied commands
 
     def on_applied(self, node: NodeId, slot: Slot, commands: Sequence[AnyCommand], results: list[Any]) -> None:
-        """As in the base class. Mode no-partitions promises nothing once there are two primaries: then that is noted,
-        and nothing is checked any more."""
-        if self.split:
+        """Check applied commands. In no-partitions mode, record the first violation and stop checking."""
+        if self.split_brain_error:
             return
         try:
             super().on_applied(node, slot, commands, results)
-        except Violation as violation:
+        except InvariantError as violation:
             if self.is_safe:
                 raise
-            self.split = str(violation)
+            self.split_brain_error = str(violation)
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
-        """As in the base class."""
-        if not self.split:
+        """Check a client reply, unless a split brain has occurred."""
+        if not self.split_brain_error:
             super().on_reply(node, reply)
 
     def on_read(self, node: NodeId, slot: Slot, op: Any, client: int, result: Any) -> None:
-        """As in the base class, where one slot is the same on all nodes."""
+        """Check a read in safe mode, where a slot has the same contents on all nodes."""
         if self.is_safe:
             super().on_read(node, slot, op, client, result)
 
-    def check_first(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
-        """AGR: every member of a view holds it, as the primary of that view gave it."""
-        value = encoded(command)
-        lowest = self.committed_in[-1] if self.committed_in else 0
-        contradiction = f"AGR: node {node} applies slot {slot}; there is no view whose members all hold that"
-        committed: list[Epoch] = []
-        for epoch, view in sorted(self.epochs.items()):
-            if epoch < lowest or self.given.get((slot, epoch)) != value or not self._is_held_by(view, slot):
+    def check_decided(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
+        """Check that all members of some view durably store the command."""
+        value = encode_command(command)
+        lowest = self.commit_views[-1] if self.commit_views else 0
+        error_message = f"agreement: node {node} applies slot {slot}, which is not durable on all members of any view"
+        committed: list[ViewNumber] = []
+        for view_number, view in sorted(self.known_views.items()):
+            if (
+                view_number < lowest
+                or self.assigned.get((slot, view_number)) != value
+                or not self._is_stored_by_all(view, slot)
+            ):
                 continue
-            # A later primary may have given the same command to the same slot, because its client has repeated it or
-            # because it had it from this epoch: then it need not have been committed in this one.
-            later = [begun for begun, stop in self.begun.items() if begun > epoch and stop <= slot]
-            if later:
-                contradiction = f"AGR: slot {slot} is committed in epoch {epoch}, and epoch {later[0]} began without it"
+            # A later primary may have assigned the same command to this slot, through inheritance or a client retry.
+            # The slot was then not necessarily committed in this view.
+            later_views = [
+                number for number, stop in self.inherited_stops.items() if number > view_number and stop <= slot
+            ]
+            if later_views:
+                error_message = (
+                    f"agreement: slot {slot} is committed in view {view_number}, "
+                    f"but view {later_views[0]} started without it"
+                )
             else:
-                committed.append(epoch)
+                committed.append(view_number)
         if self.is_safe and not committed:
-            raise Violation(contradiction)
-        self.committed_in.append(committed[0] if committed else 0)
-        self._or_in.append(committed[1:])
+            raise InvariantError(error_message, slots=[slot])
+        self.commit_views.append(committed[0] if committed else 0)
+        self._alternative_commit_views.append(committed[1:])
 
 
-class PrimaryBackupSubject(Subject[PrimaryBackup, Settings]):
-    """See `Subject`."""
+class PrimaryBackupAdapter(EngineAdapter[PrimaryBackup, Settings]):
+    """The simulator adapter for primary-backup replication."""
 
     name = "primary-backup"
     settings = SETTINGS
@@ -293,58 +333,57 @@ class PrimaryBackupSubject(Subject[PrimaryBackup, Settings]):
         ("Ack",),
         ("NewView",),
         ("Commit",),
-        ("ViewPart",),
-        ("Canvass", "Support"),
-        ("Standing",),
+        ("ViewLogMessage",),
+        ("ViewPreVote", "ViewPreVoteReply"),
+        ("Heartbeat",),
         ("CatchUpReply",),
     )
-    proposals = ("Update",)
+    proposal_kinds = ("Update",)
 
-    def invariants(
-        self, nodes: Sequence[NodeId], model: Model, application: Application, settings: Settings
+    def make_invariants(
+        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: Settings
     ) -> PrimaryBackupInvariants:
-        """Views and who holds what."""
+        """Create the primary-backup invariant checker."""
         return PrimaryBackupInvariants(nodes, model, settings.mode)
 
-    def leader(self, engines: Mapping[NodeId, PrimaryBackup]) -> NodeId | None:
-        """The node that serves in the highest epoch."""
+    def find_leader(self, engines: Mapping[NodeId, PrimaryBackup]) -> NodeId | None:
+        """Return the active primary with the highest view number, or None."""
         serving = [(engine.round, node) for node, engine in engines.items() if engine.role == "primary"]
         return max(serving)[1] if serving else None
 
     def term(self, engine: PrimaryBackup) -> int:
-        """The epoch."""
+        """Return the engine's view number."""
         return engine.round
 
     def describe(self, engine: PrimaryBackup) -> str:
-        """Role, view, how far it is."""
+        """Summarize the replica's role, view and log positions."""
         return (
-            f"{engine.role} follows {engine.leader} view {engine.view.epoch} {engine.view.members} "
-            f"entered {engine.entered.epoch} adu {engine.adu} held to {engine.log.end}"
+            f"{engine.role} follows {engine.leader} view {engine.view.number} {engine.view.members} "
+            f"entered {engine.entered_view.number} adu {engine.adu} log end {engine.log.end}"
         )
 
-    def kept_bytes(self, engine: PrimaryBackup) -> tuple[int, int]:
-        """What is held above and below the last committed slot."""
-        entries, ahead = engine.log.entries, engine.log.entries.above(engine.adu)
-        ahead_bytes = sum(len(entry.body) for entry in ahead)
-        return ahead_bytes, sum(len(entry.body) for entry in entries) - ahead_bytes
+    def retained_bytes(self, engine: PrimaryBackup) -> tuple[int, int]:
+        """Return the sizes of the uncommitted and the committed entries in memory."""
+        entries, uncommitted = engine.log.entries, engine.log.entries.runs_after(engine.adu)
+        uncommitted_bytes = sum(len(entry.body) for entry in uncommitted)
+        return uncommitted_bytes, sum(len(entry.body) for entry in entries) - uncommitted_bytes
 
-    def election_ms(self, settings: Settings) -> int:
-        """A primary that is gone must be missed, then the leader of the view log; then a view is asked for, perhaps by
-        somebody who is late in the queue."""
+    def recovery_bound_ms(self, settings: Settings) -> int:
+        """Return the time needed to replace the view log's leader and then the primary, with staggered takeovers."""
         delay = DELAY_GROWTH_MAX * settings.delay_ms + settings.delay_ms
         return 2 * (delay + 10 * settings.phase1_ms) + 3 * settings.delay_ms
 
-    def draw_settings(self, rand: Callable[[], float]) -> Settings:
-        """Windows."""
+    def generate_settings(self, rand: Callable[[], float]) -> Settings:
+        """Randomize the window and heartbeat interval."""
         alpha = (1, 3, 8, 64, 64, 1024)[int(rand() * 6)]
         return msgspec.structs.replace(SETTINGS, alpha=alpha, heartbeat_ms=50 + int(rand() * 50))
 
-    def window(self, settings: Settings) -> int:
-        """Alpha."""
+    def window_size(self, settings: Settings) -> int:
+        """Return the pipeline window, `alpha`."""
         return settings.alpha
 
 
-def evidence(cluster: "Cluster") -> PrimaryBackupInvariants:
-    """What is known of a cluster that runs primary-backup."""
+def get_invariants(cluster: "SimCluster") -> PrimaryBackupInvariants:
+    """Return the invariant checker of a primary-backup cluster."""
     assert isinstance(cluster.invariants, PrimaryBackupInvariants)
     return cluster.invariants

@@ -1,5 +1,7 @@
-"""The mutants, by engine. Importing this package registers them all. How they are run:
-`paxos_twisted_lab.simulator.mutation`."""
+"""Deliberate protocol bugs that the simulator must catch.
+
+Importing this package registers them, and `paxos_twisted_lab.simulator.mutation` runs them.
+"""
 
 from paxos_twisted_lab.simulator.mutants import (
     epaxos,
@@ -10,6 +12,16 @@ from paxos_twisted_lab.simulator.mutants import (
     primary_backup,
     reads,
 )
-from paxos_twisted_lab.simulator.mutation import MUTANTS, hunt
+from paxos_twisted_lab.simulator.mutation import MUTANTS, find_failing_run
 
-__all__ = ["MUTANTS", "epaxos", "hunt", "join_guard", "members", "multipaxos", "permissions", "primary_backup", "reads"]
+__all__ = [
+    "MUTANTS",
+    "epaxos",
+    "find_failing_run",
+    "join_guard",
+    "members",
+    "multipaxos",
+    "permissions",
+    "primary_backup",
+    "reads",
+]

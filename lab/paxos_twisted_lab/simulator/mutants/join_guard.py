@@ -1,119 +1,127 @@
-"""Ways to let nodes vote that have forgotten something. The rules hold for all engines; these runs use Multi-Paxos."""
+"""Mutants that let a node vote after losing durable state. The rules are engine-independent."""
 
 from typing import Any
 
 import msgspec
 
-from paxos_twisted.consensus.node_metadata import Introduction, PeerSeen, Standing
+from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata, PeerWatermark
 from paxos_twisted.replica import join_guard
-from paxos_twisted.replica.join_guard import Participation, Peer
+from paxos_twisted.replica.join_guard import JoinGuard, PeerJoinState
 from paxos_twisted_lab.simulator.mutation import mutant
 
 
 @mutant(
-    "another-disk-welcome",
-    "A node that comes back with another or an older data directory is refused.",
+    "replaced-disk-admitted",
+    "A node that returns with a different or outdated data directory is rejected.",
     60,
-    "forgetful disks",
-    harm="The node with another disk is never told that it may not take part. It waits for ever.",
+    "state loss",
+    consequence="The node with the replaced disk is never fenced, so it waits forever.",
 )
-def _another_disk_welcome(put: Any) -> None:
-    """A node with an empty or older disk has forgotten its votes. Here the others do not notice that."""
+def _replaced_disk_admitted(patch: Any) -> None:
+    """Let peers accept a node that has lost its votes to an empty or outdated disk."""
 
-    def mutated(self: Participation, peer: Peer, told: Introduction) -> None:
-        if told.takes_part and self.takes_part:
-            self._accept(peer, told)
+    def mutated(self: JoinGuard, peer: PeerJoinState, handshake: JoinHandshake) -> None:
+        if handshake.is_participating and self.is_participating:
+            self._accept(peer, handshake)
         else:
-            peer.accepted = told.life
+            peer.accepted_incarnation = handshake.incarnation_id
 
-    put(Participation, "_judge", mutated)
-
-
-@mutant("majority-begins", "A new cluster begins when all its nodes are there.", scenario="two-lost-disks")
-def _majority_begins(put: Any) -> None:
-    """Here a majority of nodes with empty disks begins a new cluster, without asking the rest."""
-
-    def mutated(self: Participation) -> None:
-        told = [peer.told for peer in self._peers.values() if peer.told is not None]
-        if 2 * len(told) >= len(self._peers):
-            self._join()
-            for one in told:
-                self._judge(self._peers[one.sender], one)
-
-    put(Participation, "_ask", mutated)
+    patch(JoinGuard, "_check_peer", mutated)
 
 
 @mutant(
-    "begins-before-all-have-noted",
-    "A new cluster begins when all its nodes have noted down the same data directories.",
+    "majority-bootstraps",
+    "A new cluster bootstraps only when all initial members are present.",
+    scenario="two-lost-disks",
+)
+def _majority_bootstraps(patch: Any) -> None:
+    """Let a majority of nodes with empty disks bootstrap a new cluster without the rest."""
+
+    def mutated(self: JoinGuard) -> None:
+        handshakes = [peer.last_received for peer in self._peers.values() if peer.last_received is not None]
+        if 2 * len(handshakes) >= len(self._peers):
+            self._join()
+            for handshake in handshakes:
+                self._check_peer(self._peers[handshake.sender], handshake)
+
+    patch(JoinGuard, "_try_join", mutated)
+
+
+@mutant(
+    "bootstrap-before-durable",
+    "A new cluster bootstraps only when all nodes have persisted the same initial members.",
     400,
-    scenario="lost-while-beginning",
+    scenario="disk-loss-during-bootstrap",
 )
-def _begins_before_all_have_noted(put: Any) -> None:
-    """Here a new cluster begins before each node has written down which disks belong to it."""
+def _bootstrap_before_durable(patch: Any) -> None:
+    """Bootstrap before every node has persisted the initial members' storage IDs."""
 
-    def mutated(self: Participation) -> None:
-        told = [peer.told for peer in self._peers.values() if peer.told is not None]
-        if len(told) == len(self._peers):
-            founders = {one.sender: one.identity for one in told} | {self._node: self.identity}
-            self.standing = msgspec.structs.replace(self.standing, founders=tuple(sorted(founders.items())))
+    def mutated(self: JoinGuard) -> None:
+        handshakes = [peer.last_received for peer in self._peers.values() if peer.last_received is not None]
+        if len(handshakes) == len(self._peers):
+            initial_members = {handshake.sender: handshake.storage_id for handshake in handshakes} | {
+                self._node: self.storage_id
+            }
+            self.metadata = msgspec.structs.replace(
+                self.metadata, initial_members=tuple(sorted(initial_members.items()))
+            )
             self._join()
-            for one in told:
-                self._judge(self._peers[one.sender], one)
+            for handshake in handshakes:
+                self._check_peer(self._peers[handshake.sender], handshake)
 
-    put(Participation, "_ask", mutated)
-
-
-@mutant(
-    "copy-takes-part-at-once",
-    "A copied data directory takes part when all others have answered.",
-    scenario="copy-and-who-was-away",
-)
-def _copy_takes_part_at_once(put: Any) -> None:
-    """An older copy of a disk lacks the last votes. Here a node starts from one without asking all others."""
-    init = Participation.__init__
-
-    def mutated(self: Participation, *, standing: Standing, place: str, **others: Any) -> None:
-        init(self, standing=standing, place=standing.place or place, **others)
-
-    put(Participation, "__init__", mutated)
+    patch(JoinGuard, "_try_join", mutated)
 
 
 @mutant(
-    "one-word-for-everybody",
-    "Only who has never taken part needs no more than one member's word.",
-    scenario="copy-and-who-was-away",
+    "disk-copy-unverified",
+    "A copied data directory participates only after all peers have confirmed it.",
+    scenario="stale-copy-without-witness",
 )
-def _one_word_for_everybody(put: Any) -> None:
-    """An older copy of a disk lacks the last votes. Here one other node may let it in, even one that was away."""
-    put(Participation, "_has_promised_nothing", lambda self: True)
+def _disk_copy_unverified(patch: Any) -> None:
+    """Start from a disk copy, which may lack recent votes, without checking with all peers."""
+    init = JoinGuard.__init__
+
+    def mutated(self: JoinGuard, *, metadata: NodeMetadata, file_id: str, **kwargs: Any) -> None:
+        init(self, metadata=metadata, file_id=metadata.file_id or file_id, **kwargs)
+
+    patch(JoinGuard, "__init__", mutated)
 
 
 @mutant(
-    "refusal-not-written-down",
-    "Who is told that it has forgotten something writes that down.",
-    scenario="refused-for-good",
+    "single-confirmation-admits",
+    "One member's confirmation is enough only for a node that has never participated.",
+    scenario="stale-copy-without-witness",
 )
-def _refusal_not_written_down(put: Any) -> None:
-    """A node with an older copy of its disk is shut out. Here it forgets that when it starts again."""
-    save = Participation._save
-
-    def mutated(self: Participation, standing: Standing) -> int:
-        return save(self, msgspec.structs.replace(standing, forgotten=""))
-
-    put(Participation, "_save", mutated)
+def _single_confirmation_admits(patch: Any) -> None:
+    """Let a single peer admit an outdated disk copy, even a peer that was offline."""
+    patch(JoinGuard, "_has_never_participated", lambda self: True)
 
 
 @mutant(
-    "only-records-are-counted",
-    "A peer must remember its starts, and not only have as many records as before.",
-    scenario="young-copy",
-    harm="Nobody refuses the older copy. It takes part, although it has forgotten its last votes.",
+    "fence-not-persisted",
+    "A fenced node persists the fact that it is fenced.",
+    scenario="fencing-survives-restart",
 )
-def _only_records_are_counted(put: Any) -> None:
-    """An older copy of a disk lacks the last votes. Here the others only look whether it has enough records."""
+def _fence_not_persisted(patch: Any) -> None:
+    """Let a node with an outdated disk copy clear its fence by restarting."""
+    save = JoinGuard._save
 
-    def mutated(seen: PeerSeen | None, peer: Introduction) -> str:
-        return "" if seen is None or peer.progress >= seen.progress else "it has fewer records"
+    def mutated(self: JoinGuard, metadata: NodeMetadata) -> int:
+        return save(self, msgspec.structs.replace(metadata, fence_reason=""))
 
-    put(join_guard, "what_is_missing", mutated)
+    patch(JoinGuard, "_save", mutated)
+
+
+@mutant(
+    "incarnations-unchecked",
+    "A returning peer must have its full incarnation history, not just enough records.",
+    scenario="recent-copy",
+    consequence="The outdated copy is admitted and participates, although it has lost its latest votes.",
+)
+def _incarnations_unchecked(patch: Any) -> None:
+    """Check a returning node's record count but not its incarnation history."""
+
+    def mutated(watermark: PeerWatermark | None, peer: JoinHandshake) -> str:
+        return "" if watermark is None or peer.last_record_no >= watermark.last_record_no else "it has fewer records"
+
+    patch(join_guard, "detect_state_loss", mutated)

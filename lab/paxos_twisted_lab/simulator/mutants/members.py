@@ -1,4 +1,4 @@
-"""Ways to change the members, or the version, wrongly."""
+"""Mutants that break membership changes and version upgrades."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -7,457 +7,466 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.epaxos import interference
-from paxos_twisted.consensus.multipaxos.leader import Leading
-from paxos_twisted.consensus.node_metadata import Standing, standing_in
-from paxos_twisted.consensus.primary_backup.view import FIRST_EPOCH, first_view
-from paxos_twisted.consensus.primary_backup.view_service import VotedViews
-from paxos_twisted.protocol.command import Seal, Seat
+from paxos_twisted.consensus.multipaxos.leader import LeaderRole
+from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
+from paxos_twisted.consensus.primary_backup.view import FIRST_VIEW_NUMBER, first_view
+from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
+from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
 from paxos_twisted.replica import join_guard
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.directory import FirstState, first_state
-from paxos_twisted.storage.truncation import Prefix
+from paxos_twisted.storage.directory import InitialState, make_initial_state
+from paxos_twisted.storage.truncation import TruncationIndex
 from paxos_twisted_lab.simulator import epochs, membership
 from paxos_twisted_lab.simulator.disk import SimDisk
-from paxos_twisted_lab.simulator.epochs import SimEpochs
+from paxos_twisted_lab.simulator.epochs import SimEpochManager
 from paxos_twisted_lab.simulator.mutation import mutant
 from paxos_twisted_lab.simulator.node import SimNode
 
 
 @mutant(
-    "epaxos-behind-a-seal",
-    "With EPaxos nothing is executed behind a seal.",
+    "epaxos-apply-after-reconfiguration",
+    "EPaxos executes nothing after a reconfiguration command.",
     scenario="members-change-epaxos",
     engine="epaxos",
 )
 @mutant(
-    "behind-a-seal",
-    "Whatever is decided behind a seal is void.",
+    "apply-after-reconfiguration",
+    "Commands decided after a reconfiguration command are discarded.",
     scenario="lost-disk-replaced-multipaxos",
-    harm="A node applies commands that stand behind the seal. They do not fit its state, and it stops.",
+    consequence="A node applies commands after the reconfiguration. They conflict with its state, and it stops.",
 )
-def _behind_a_seal(put: Any) -> None:
-    """A seal is the command that ends a log when the members change. Here nodes also apply what stands behind it."""
-    on_sealed = SimNode.on_sealed
+def _apply_after_reconfiguration(patch: Any) -> None:
+    """Keep applying commands after the reconfiguration command that ends the log."""
+    on_reconfigured = SimNode.on_reconfigured
 
-    def mutated(self: SimNode, seal: Seal) -> None:
+    def mutated(self: SimNode, reconfiguration: Reconfiguration) -> None:
         driver = self.driver
         assert driver is not None
-        on_sealed(self, seal)
-        self.driver, driver.state.seal = driver, None  # it goes on until the next log is there
+        on_reconfigured(self, reconfiguration)
+        self.driver, driver.state.reconfiguration = driver, None  # Keep running until the next log is ready.
 
-    put(SimNode, "on_sealed", mutated)
+    patch(SimNode, "on_reconfigured", mutated)
 
 
 @mutant(
-    "seal-ends-no-run",
-    "A seal ends the log also in the middle of commands that were decided together.",
+    "mid-run-reconfiguration-ignored",
+    "A reconfiguration command ends the log even in the middle of a decided run.",
     200,
     scenario="members-change-multipaxos",
-    harm="A node applies commands that stand behind the seal. Others stop before them, and have another state.",
+    consequence="One node applies commands after the reconfiguration while others do not, so their states diverge.",
 )
-def _seal_ends_no_run(put: Any) -> None:
-    """A seal is the command that ends a log when the members change. Here a node first applies all that it has."""
+def _mid_run_reconfiguration_ignored(patch: Any) -> None:
+    """Apply the rest of the current run after the reconfiguration command that ends the log."""
     apply = ReplicatedState.apply
 
     def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
-        results, seal = apply(self, slot, commands), self.seal
+        results, reconfiguration = apply(self, slot, commands), self.reconfiguration
         while len(results) < len(commands):
-            self.seal = None
+            self.reconfiguration = None
             results += apply(self, Slot(self.applied + 1), commands[len(results) :])
-        self.seal = seal
+        self.reconfiguration = reconfiguration
         return results
 
-    put(ReplicatedState, "apply", mutated)
+    patch(ReplicatedState, "apply", mutated)
 
 
 @mutant(
-    "epaxos-second-seal",
-    "Of two seals only the first one counts, also for the node that has proposed the second.",
+    "epaxos-second-reconfiguration",
+    "Of two concurrent reconfigurations, only the first takes effect, even on the proposer of the second.",
     scenario="two-operators-epaxos",
     engine="epaxos",
 )
-def _epaxos_second_seal(put: Any) -> None:
-    propose, on_sealed = Driver.seal, SimNode.on_sealed
-    own: dict[Driver | None, tuple[Seat, ...]] = {}
+def _epaxos_second_reconfiguration(patch: Any) -> None:
+    propose, on_reconfigured = Driver.propose_reconfiguration, SimNode.on_reconfigured
+    proposed_members: dict[Driver | None, tuple[MemberInfo, ...]] = {}
 
-    def proposing(self: Driver, seats: tuple[Seat, ...]) -> None:
-        own[self] = seats
-        propose(self, seats)
+    def recording_propose(self: Driver, members: tuple[MemberInfo, ...]) -> None:
+        proposed_members[self] = members
+        propose(self, members)
 
-    def mutated(self: SimNode, seal: Seal) -> None:
-        on_sealed(self, msgspec.structs.replace(seal, members=own.get(self.driver, seal.members)))
+    def mutated(self: SimNode, reconfiguration: Reconfiguration) -> None:
+        on_reconfigured(
+            self,
+            msgspec.structs.replace(
+                reconfiguration, members=proposed_members.get(self.driver, reconfiguration.members)
+            ),
+        )
 
-    put(Driver, "seal", proposing)
-    put(SimNode, "on_sealed", mutated)
+    patch(Driver, "propose_reconfiguration", recording_propose)
+    patch(SimNode, "on_reconfigured", mutated)
 
 
-@mutant("new-set-seals", "A seal needs a majority of the old members.", scenario="leavers-erased-multipaxos")
-def _new_set_seals(put: Any) -> None:
-    """Three members become one, by a command: the seal. Here one vote decides it, as if that were so already."""
-    propose = Driver.seal
+@mutant(
+    "reconfiguration-uses-new-quorum",
+    "A reconfiguration needs a majority of the old members.",
+    scenario="removed-members-erased-multipaxos",
+)
+def _reconfiguration_uses_new_quorum(patch: Any) -> None:
+    """Decide a change from three members to one with the new quorum of a single vote."""
+    propose = Driver.propose_reconfiguration
 
-    def mutated(self: Any, seats: tuple[Seat, ...], format_no: int) -> None:
-        self.engine.learner.quorum_size = len(seats) // 2 + 1
-        propose(self, seats, format_no)
+    def mutated(self: Any, members: tuple[MemberInfo, ...], format_no: int) -> None:
+        self.engine.learner.quorum_size = len(members) // 2 + 1
+        propose(self, members, format_no)
 
-    put(Driver, "seal", mutated)
+    patch(Driver, "propose_reconfiguration", mutated)
 
 
 @mutant(
     "learner-votes",
-    "A learner has no vote before a seal names it.",
+    "A learner cannot vote until a reconfiguration makes it a member.",
     scenario="learner-joins-multipaxos",
-    harm="The learner counts as the member whose disk was lost. It knows nothing of what that one has promised.",
+    consequence="The learner stands in for the member whose disk was lost, without knowing that member's promises.",
 )
-def _learner_votes(put: Any) -> None:
-    """A node with an empty disk fetches the state. Here it takes part as soon as it has that, and the others let it."""
-    learn = SimEpochs._learn
+def _learner_votes(patch: Any) -> None:
+    """Let a node with an empty disk vote as soon as it has fetched the state."""
+    learn = SimEpochManager._advance_learner
 
-    def mutated(self: SimEpochs, driver: Driver) -> bool:
-        has_followed = learn(self, driver)
+    def mutated(self: SimEpochManager, driver: Driver) -> bool:
+        result = learn(self, driver)
         if self.learner is not None and (state := self.learner._state) is not None:
-            founders = max(machine.disk.standing().founders for machine in self._cluster.nodes.values())
-            self._later(0, self._fetched, Standing(founders=founders, is_member=True), first_state(state))
-        return has_followed
+            initial_members = max(
+                sim_node.disk.read_metadata().initial_members for sim_node in self._cluster.nodes.values()
+            )
+            self._call_later(
+                0,
+                self._on_fetched,
+                NodeMetadata(initial_members=initial_members, is_member=True),
+                make_initial_state(state),
+            )
+        return result
 
-    put(SimEpochs, "_learn", mutated)
-    put(join_guard, "what_is_missing", lambda seen, peer: "")
+    patch(SimEpochManager, "_advance_learner", mutated)
+    patch(join_guard, "detect_state_loss", lambda watermark, peer: "")
 
 
 @mutant(
-    "members-not-kept",
-    "Who the members are stands in the data directory.",
+    "members-not-persisted",
+    "The membership is stored in the data directory.",
     scenario="shrink-and-grow",
-    harm="Two of three members run: a majority. But they count five members. Nothing is decided any more.",
+    consequence="Two of three members are running, but they still assume five members, so nothing is decided.",
 )
-def _members_not_kept(put: Any) -> None:
-    """Five members become three. Here a node that starts takes the members from its configuration."""
-    put(epochs, "standing_in", lambda *given: msgspec.structs.replace(standing_in(*given), seats=()))
+def _members_not_persisted(patch: Any) -> None:
+    """Read the membership from the configuration file after the cluster has shrunk from five nodes to three."""
+    patch(epochs, "metadata_for_epoch", lambda *args: msgspec.structs.replace(metadata_for_epoch(*args), members=()))
 
 
 @mutant(
-    "epaxos-old-index-stays",
-    "An epoch begins without what the old engine has put into snapshots.",
+    "epaxos-old-index-retained",
+    "A new epoch discards the previous engine's snapshot state.",
     scenario="lost-disk-replaced-epaxos",
     engine="epaxos",
 )
-def _epaxos_old_index_stays(put: Any) -> None:
-    parts: dict[object, bytes] = {}
-    on_sealed, take_over = SimNode.on_sealed, ReplicatedState.take_over
+def _epaxos_old_index_retained(patch: Any) -> None:
+    engine_states: dict[object, bytes] = {}
+    on_reconfigured, install = SimNode.on_reconfigured, ReplicatedState.install_from
 
-    def noting(self: Any, seal: Seal) -> None:
-        parts[self.node] = self.engine.snapshot_part()
-        on_sealed(self, seal)
+    def recording_on_reconfigured(self: Any, reconfiguration: Reconfiguration) -> None:
+        engine_states[self.node] = self.engine.snapshot_state()
+        on_reconfigured(self, reconfiguration)
 
-    def mutated(self: Any, assembly: Any) -> None:
-        take_over(self, assembly)
-        self.engine_part = self.engine_part or parts.get(getattr(self, "_node", None), b"")
+    def mutated(self: Any, loader: Any) -> None:
+        install(self, loader)
+        self.engine_state = self.engine_state or engine_states.get(getattr(self, "_node", None), b"")
 
-    put(SimNode, "on_sealed", noting)
-    put(ReplicatedState, "take_over", mutated)
+    patch(SimNode, "on_reconfigured", recording_on_reconfigured)
+    patch(ReplicatedState, "install_from", mutated)
 
 
 @mutant(
     "epochs-mixed",
-    "Nodes of different epochs refuse each other.",
+    "Nodes in different epochs reject each other.",
     60,
     scenario="members-change-multipaxos",
-    harm="Nodes that are still in the old epoch take a healthy node for one with an old disk, and shut it out.",
+    consequence="Nodes in the old epoch mistake a healthy node for one with an outdated disk, and fence it.",
 )
 @mutant(
     "epaxos-epochs-mixed",
-    "With EPaxos, too, nodes of different epochs refuse each other.",
+    "EPaxos nodes in different epochs reject each other.",
     60,
     scenario="members-change-epaxos",
     engine="epaxos",
 )
-def _epochs_mixed(put: Any) -> None:
-    """Each change of members begins a new epoch. Here nodes of different epochs speak with each other."""
-    put(SimNode, "welcomes", lambda self, peer: self.driver is not None and peer.node in self.driver.addresses)
+def _epochs_mixed(patch: Any) -> None:
+    """Let nodes from before and after a membership change exchange messages."""
+    patch(SimNode, "accepts_peer", lambda self, peer: self.driver is not None and peer.node in self.driver.addresses)
 
 
 @mutant(
-    "epaxos-seal-out-of-order",
-    "With EPaxos a seal conflicts with every command, so all replicas stop at the same state.",
+    "epaxos-reconfiguration-unordered",
+    "In EPaxos, a reconfiguration interferes with every command, so all replicas stop in the same state.",
     60,
     scenario="members-change-epaxos",
     engine="epaxos",
 )
-def _epaxos_seal_out_of_order(put: Any) -> None:
-    put(interference, "EVERYTHING", interference.NOTHING)
+def _epaxos_reconfiguration_unordered(patch: Any) -> None:
+    patch(interference, "FULL_ACCESS", interference.EMPTY_ACCESS)
 
 
-def _counts_as_before(put: Any, role: Callable[[Any], Any]) -> None:
-    """One role of Multi-Paxos keeps the size of a majority of the epoch before."""
+def _keep_old_quorum_size(patch: Any, get_role: Callable[[Any], Any]) -> None:
+    """Make one Multi-Paxos role use the previous epoch's quorum size."""
     restore = SimNode._restore
 
-    def mutated(self: SimNode, *given: Any) -> Any:
-        state, engine = restore(self, *given)
+    def mutated(self: SimNode, *args: Any) -> Any:
+        state, engine = restore(self, *args)
         if self.epoch:
-            role(engine).quorum_size = self._cluster.membership.epochs[self.epoch - 1].quorum_size
+            get_role(engine).quorum_size = self._cluster.membership.epochs[self.epoch - 1].quorum_size
         return state, engine
 
-    put(SimNode, "_restore", mutated)
+    patch(SimNode, "_restore", mutated)
 
 
 @mutant(
     "learner-counts-old-members",
     "A decision needs a majority of the new members.",
     scenario="shrink-and-grow",
-    harm="Two of three members run: a majority. But the leader waits for three votes, as with five members. Nothing"
-    " is decided any more.",
+    consequence="Two of three members are running, but the leader waits for three votes, so nothing is decided.",
 )
-def _learner_counts_old_members(put: Any) -> None:
-    """Five members become three. Here the leader still counts votes as if there were five."""
-    _counts_as_before(put, lambda engine: engine.learner)
+def _learner_counts_old_members(patch: Any) -> None:
+    """Count votes with a five-node quorum after the cluster has shrunk to three nodes."""
+    _keep_old_quorum_size(patch, lambda engine: engine.learner)
 
 
 @mutant(
     "proposer-counts-old-members",
     "Phase 1 needs a majority of the new members.",
     scenario="shrink-and-grow",
-    harm="Two of three members promise: a majority. But candidates wait for three promises, as with five members. "
-    "Nobody leads any more.",
+    consequence="Two of three members promise, but candidates wait for three promises, so no leader is elected.",
 )
-def _proposer_counts_old_members(put: Any) -> None:
-    """Five members become three. Here nodes still count promises as if there were five."""
-    _counts_as_before(put, lambda engine: engine.proposer)
+def _proposer_counts_old_members(patch: Any) -> None:
+    """Count promises with a five-node quorum after the cluster has shrunk to three nodes."""
+    _keep_old_quorum_size(patch, lambda engine: engine.proposer)
 
 
 @mutant(
     "election-counts-old-members",
     "An election needs a majority of the new members.",
     scenario="shrink-and-grow",
-    harm="Two of three members run: a majority. But each waits for three supporters, as with five members. Nobody "
-    "leads any more.",
+    consequence="Two of three members are running, but each waits for three pre-votes, so no leader is elected.",
 )
-def _election_counts_old_members(put: Any) -> None:
-    """Five members become three. Here nodes still count who would follow them as if there were five."""
-    _counts_as_before(put, lambda engine: engine.leading.sticky)
+def _election_counts_old_members(patch: Any) -> None:
+    """Count pre-votes with a five-node quorum after the cluster has shrunk to three nodes."""
+    _keep_old_quorum_size(patch, lambda engine: engine.leader_role.election)
 
 
-def _without_bridges(put: Any) -> None:
-    put(epochs, "cross", lambda driver, standing: None)
+def _disable_transition_records(patch: Any) -> None:
+    patch(epochs, "switch_epoch", lambda driver, metadata: None)
 
 
 @mutant(
-    "epaxos-old-votes-stay", "An epoch begins without instances.", scenario="lost-disk-replaced-epaxos", engine="epaxos"
+    "epaxos-old-votes-retained",
+    "An epoch begins without instances.",
+    scenario="lost-disk-replaced-epaxos",
+    engine="epaxos",
 )
 @mutant(
-    "old-votes-stay",
+    "old-votes-retained",
     "An epoch begins without votes.",
     scenario="lost-disk-replaced-multipaxos",
-    harm="A node tells of votes of the old epoch as if they were of the new one. Void commands would come back.",
+    consequence="A node reports votes from the old epoch in the new one, which could revive discarded commands.",
 )
-def _old_votes_stay(put: Any) -> None:
-    """Each change of members begins a new epoch, with a new log. Here nodes keep the votes of the old one."""
-    put(Prefix, "clear", lambda self, last: None)
+def _old_votes_retained(patch: Any) -> None:
+    """Keep the old log's votes when a membership change starts a new log."""
+    patch(TruncationIndex, "clear", lambda self, last: None)
 
 
 @mutant(
-    "epoch-not-durable", "The new log is on the disk before a node speaks in its epoch.", scenario="shrink-and-grow"
+    "epoch-not-durable", "A node persists a new epoch before sending any message in it.", scenario="shrink-and-grow"
 )
-def _epoch_not_durable(put: Any) -> None:
-    """Each change of members begins a new epoch, with a new log. Here a loss of power brings the old log back."""
-    _without_bridges(put)
+def _epoch_not_durable(patch: Any) -> None:
+    """Let a power loss restore the log from before a membership change."""
+    _disable_transition_records(patch)
     enter, cut_power = SimDisk.enter_epoch, SimDisk.cut_power
-    before: dict[SimDisk, Any] = {}
+    old_disks: dict[SimDisk, Any] = {}
 
-    def entering(self: SimDisk, standing: Standing, first: FirstState) -> None:
-        before[self] = self.backup(), self.place
-        enter(self, standing, first)
+    def mutated_enter(self: SimDisk, metadata: NodeMetadata, first: InitialState) -> None:
+        old_disks[self] = self.backup(), self.file_id
+        enter(self, metadata, first)
 
-    def cutting(self: SimDisk) -> None:
+    def mutated_power_loss(self: SimDisk) -> None:
         cut_power(self)
-        if self in before:
-            self.image, self.place = before.pop(self)
+        if self in old_disks:
+            self.image, self.file_id = old_disks.pop(self)
 
-    put(SimDisk, "enter_epoch", entering)
-    put(SimDisk, "cut_power", cutting)
+    patch(SimDisk, "enter_epoch", mutated_enter)
+    patch(SimDisk, "cut_power", mutated_power_loss)
 
 
 @mutant(
     "all-skip-phase1",
-    "Only the node that the seal names may lead without phase 1.",
+    "Only the leader designated by the reconfiguration may skip phase 1.",
     60,
     scenario="members-change-multipaxos",
-    harm="Two nodes lead without asking what was voted before. One overwrites what the other has decided.",
+    consequence="Two nodes lead without running phase 1, and one overwrites the other's decisions.",
 )
-def _all_skip_phase1(put: Any) -> None:
-    """The first leader after a change of members need not ask what was voted before. Here no node does."""
-    begin_under = Leading.begin_under
-    put(Leading, "begin_under", lambda self, leader: begin_under(self, self.replica.node))
+def _all_skip_phase1(patch: Any) -> None:
+    """Let every node skip phase 1 after a membership change."""
+    set_initial_leader = LeaderRole.set_initial_leader
+    patch(LeaderRole, "set_initial_leader", lambda self, leader: set_initial_leader(self, self.replica.node))
 
 
 @mutant(
-    "pb-first-view-of-all",
-    "All nodes have the same first view, also those that have missed the seal.",
+    "pb-first-view-mismatch",
+    "All nodes derive the same first view, even those that missed the reconfiguration.",
     200,
-    scenario="first-primary-falls",
+    scenario="initial-primary-crash",
     engine="primary-backup",
 )
-def _first_view_of_all(put: Any) -> None:
-    """The seal names the members of the first view. Here a node takes itself for one of them, although it is none."""
-    make = VotedViews.__init__
+def _first_view_mismatch(patch: Any) -> None:
+    """Let a node outside the first view assume that it is a member of that view."""
+    init = PaxosViewService.__init__
 
-    def mutated(self: VotedViews, node: NodeId, members: Sequence[NodeId], *more: Any) -> None:
-        make(self, node, members, *more)
-        if self.view.epoch == FIRST_EPOCH and node not in self.view.members:
+    def mutated(self: PaxosViewService, node: NodeId, members: Sequence[NodeId], *args: Any) -> None:
+        init(self, node, members, *args)
+        if self.view.number == FIRST_VIEW_NUMBER and node not in self.view.members:
             self.register.view = first_view(members)
 
-    put(VotedViews, "__init__", mutated)
+    patch(PaxosViewService, "__init__", mutated)
 
 
 @mutant(
-    "pb-first-view-again",
-    "The first primary of an epoch needs another view after a restart.",
-    scenario="first-primary-falls",
+    "pb-first-view-reused",
+    "The first primary of an epoch needs a new view after a restart.",
+    scenario="initial-primary-crash",
     engine="primary-backup",
 )
 @mutant(
-    "first-round-again",
+    "first-round-reused",
     "The first leader of an epoch needs phase 1 after a restart.",
     60,
-    scenario="first-leader-falls",
-    harm="The leader has forgotten what it proposed, and uses the same round again.",
+    scenario="initial-leader-crash",
+    consequence="The leader has lost its earlier proposals and reuses the same round.",
 )
-def _first_round_again(put: Any) -> None:
-    """The first leader after a change of members need not ask what was voted before. Here it never does."""
+def _first_round_reused(patch: Any) -> None:
+    """Let the first leader after a membership change skip phase 1 again on every restart."""
     start = SimNode.start
 
-    def mutated(self: SimNode, what: str = "starts", *, goes_on: bool = False) -> bool:
-        has_started = start(self, what, goes_on=goes_on)
-        if self.engine is not None and self.epoch and not goes_on:
-            self.engine.begin_under(self._cluster.membership.seals[self.epoch - 1].leader)
+    def mutated(self: SimNode, description: str = "starts", *, is_epoch_transition: bool = False) -> bool:
+        has_started = start(self, description, is_epoch_transition=is_epoch_transition)
+        if self.engine is not None and self.epoch and not is_epoch_transition:
+            self.engine.set_initial_leader(self._cluster.membership.reconfigurations[self.epoch - 1].leader)
         return has_started
 
-    put(SimNode, "start", mutated)
+    patch(SimNode, "start", mutated)
 
 
-@mutant("sessions-end-with-epoch", "Sessions go on in the next epoch.", scenario="members-change-multipaxos")
-def _sessions_end_with_epoch(put: Any) -> None:
-    """A client without an answer asks again. Here the nodes forget what they have done for it when the members
-    change."""
+@mutant("sessions-end-with-epoch", "Client sessions survive a membership change.", scenario="members-change-multipaxos")
+def _sessions_end_with_epoch(patch: Any) -> None:
+    """Clear the session table on a membership change, so that retried requests look new."""
 
-    def mutated(self: ReplicatedState, seal: Seal) -> None:
-        self.sessions.table.take_over(self.sessions.table.like())
+    def mutated(self: ReplicatedState, reconfiguration: Reconfiguration) -> None:
+        self.sessions.table.replace_contents(self.sessions.table.make_empty())
 
-    put(ReplicatedState, "pass_seal", mutated)
-
-
-@mutant(
-    "leaves-at-once",
-    "A node that has left is erased only when a majority of the new members has the state.",
-    scenario="leavers-erased-multipaxos",
-    harm="The only disks with the last commands are erased. Clients were answered for them. The new member waits for "
-    "ever.",
-)
-def _leaves_at_once(put: Any) -> None:
-    """New members get the state from the old ones. Here those are erased as soon as the change is decided."""
-    put(membership, "has_taken_over", lambda members, arrived: True)
+    patch(ReplicatedState, "finish_epoch", mutated)
 
 
 @mutant(
-    "leaver-keeps-nothing",
-    "A node that leaves keeps the state for the next members.",
-    scenario="leavers-erased-multipaxos",
-    harm="The new members begin without the old state, and decide the first slots a second time.",
+    "removed-node-erased-early",
+    "A removed node is erased only when a majority of the new members has the state.",
+    scenario="removed-members-erased-multipaxos",
+    consequence="The only disks with the latest acknowledged commands are erased, and the new member waits forever.",
 )
-def _leaver_keeps_nothing(put: Any) -> None:
-    """New members get the state from the old ones. Here a node that leaves throws its state away at once."""
-    _without_bridges(put)
+def _removed_node_erased_early(patch: Any) -> None:
+    """Erase the removed nodes as soon as the change is decided, before the new members have the state."""
+    patch(membership, "has_quorum_joined", lambda members, joined: True)
+
+
+@mutant(
+    "removed-node-discards-state",
+    "A removed node retains the state for the new members.",
+    scenario="removed-members-erased-multipaxos",
+    consequence="The new members begin without the old state, and decide the first slots a second time.",
+)
+def _removed_node_discards_state(patch: Any) -> None:
+    """Make a removed node discard its state before the new members have fetched it."""
+    _disable_transition_records(patch)
     enter = SimDisk.enter_epoch
-    put(
+    patch(
         SimDisk,
         "enter_epoch",
-        lambda self, standing, first: enter(self, standing, None if standing.forgotten else first),
+        lambda self, metadata, first: enter(self, metadata, None if metadata.fence_reason else first),
     )
 
 
 @mutant(
-    "id-is-enough",
-    "A seal lets in a data directory, not whoever has its id.",
+    "storage-id-unchecked",
+    "A reconfiguration admits a specific data directory, not just a node ID.",
     scenario="same-id-other-disk",
-    harm="A node has joined the new members with a disk that no seal has let in.",
+    consequence="A node has joined with a data directory that no reconfiguration admitted.",
 )
-def _id_is_enough(put: Any) -> None:
-    """A change of members, a seal, names each member's disk. Here any disk will do, if the node has the right
-    number."""
-    look = SimEpochs.look
+def _storage_id_unchecked(patch: Any) -> None:
+    """Admit any data directory that has the right node ID."""
+    poll = SimEpochManager.poll
 
-    def mutated(self: SimEpochs) -> None:
-        machine, other = self._machine, self._ahead()
-        if machine.driver is not None and other is not None:
-            named = {seat.node: seat.identity for seat in other.seats}
-            machine.driver.participation.identity = named.get(machine.node, "")
-        look(self)
+    def mutated(self: SimEpochManager) -> None:
+        sim_node, newer = self._host, self._find_newer_peer()
+        if sim_node.driver is not None and newer is not None:
+            storage_ids = {member.node: member.storage_id for member in newer.members}
+            sim_node.driver.join_guard.storage_id = storage_ids.get(sim_node.node, "")
+        poll(self)
 
-    put(SimEpochs, "look", mutated)
+    patch(SimEpochManager, "poll", mutated)
 
 
 @mutant(
-    "removed-node-stays",
-    "A node that the seal does not name takes part no more.",
+    "removed-node-participates",
+    "A node that a reconfiguration removes stops participating.",
     scenario="shrink-and-grow",
-    harm="A node that is no member any more goes on as if it were one.",
+    consequence="A removed node continues to act as a member.",
 )
-def _removed_node_stays(put: Any) -> None:
-    """A change of members, a seal, names who stays. Here a node does not look whether it is named."""
+def _removed_node_participates(patch: Any) -> None:
+    """Skip the check that a node is still a member after a reconfiguration."""
 
-    def mutated(*given: Any) -> Standing:
-        return msgspec.structs.replace(standing_in(*given), is_member=True, forgotten="")
+    def mutated(*args: Any) -> NodeMetadata:
+        return msgspec.structs.replace(metadata_for_epoch(*args), is_member=True, fence_reason="")
 
-    put(epochs, "standing_in", mutated)
+    patch(epochs, "metadata_for_epoch", mutated)
 
 
 @mutant(
     "newer-epoch-ignored",
-    "A node that has missed a seal asks those that are ahead.",
+    "A node that missed a reconfiguration learns of it from its peers.",
     scenario="shrink-and-grow",
-    harm="A member that has missed the seal stays in the old epoch for ever.",
+    consequence="A member that missed the reconfiguration stays in the old epoch forever.",
 )
-def _newer_epoch_ignored(put: Any) -> None:
-    """Each change of members, a seal, begins a new epoch. Here a node that was down meanwhile never asks about it."""
-    put(SimEpochs, "look", lambda self: None)
+def _newer_epoch_ignored(patch: Any) -> None:
+    """Never check for membership changes that happened while the node was down."""
+    patch(SimEpochManager, "poll", lambda self: None)
 
 
 @mutant(
-    "new-at-once",
-    "A new version goes on in the old format until a seal says otherwise.",
+    "new-format-used-early",
+    "An upgraded node uses the old format until the upgrade is finalized.",
     scenario="versions-change-multipaxos",
-    harm="The node with the next version applies its log again, and gets other balances than before. So the nodes are "
-    "no longer copies of each other.",
+    consequence="The upgraded node replays its log and computes different balances, so the replicas diverge.",
 )
-def _new_at_once(put: Any) -> None:
-    """The next version of the bank counts money in another way, its format. Here a node uses that without waiting for
-    the others."""
+def _new_format_used_early(patch: Any) -> None:
+    """Use the new bank version's accounting rules before the cluster has finalized the upgrade."""
 
     def mutated(self: SimNode) -> Application:
-        application = self._cluster.workload.application(self.version)
+        application = self._cluster.workload.make_application(self.version)
         application.format = self.version
         return application
 
-    put(SimNode, "_application", mutated)
+    patch(SimNode, "_make_application", mutated)
 
 
 @mutant(
-    "old-version-goes-on",
-    "A version stops at a seal whose format it does not know.",
+    "unknown-format-ignored",
+    "A node stops when the cluster switches to a format that it does not support.",
     scenario="versions-change-multipaxos",
-    harm="The node with the old version applies the same command, and gets another balance. So the nodes are no longer "
-    "copies of each other.",
+    consequence="The node with the old version computes a different balance, so the replicas diverge.",
 )
-def _old_version_goes_on(put: Any) -> None:
-    """The next version of the bank counts money in another way, its format. Here the old version goes on when the
-    cluster has switched to it."""
+def _unknown_format_ignored(patch: Any) -> None:
+    """Keep using the old bank version's accounting rules after the cluster has finalized the upgrade."""
     start = SimNode.start
 
-    def starting(self: SimNode, *given: Any, **named: Any) -> bool:
+    def mutated_start(self: SimNode, *args: Any, **kwargs: Any) -> bool:
         if self.disk.image is not None:
-            self.disk.image.format = min(self.disk.format_no, self.version)
-        return start(self, *given, **named)
+            self.disk.image.format = min(self.disk.format_version, self.version)
+        return start(self, *args, **kwargs)
 
-    put(SimEpochs, "_knows", lambda self, format_no: True)
-    put(SimNode, "start", starting)
+    patch(SimEpochManager, "_ensure_format", lambda self, format_no: True)
+    patch(SimNode, "start", mutated_start)

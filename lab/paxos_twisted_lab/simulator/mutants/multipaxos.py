@@ -1,4 +1,4 @@
-"""The mutants: ways to break Multi-Paxos, one rule each. How they are run: `paxos_twisted_lab.simulator.mutation`."""
+"""Mutants that each break one rule of Multi-Paxos or of the replicated state machine."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -8,141 +8,141 @@ import msgspec
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NO_ROUND, NodeId, Slot
-from paxos_twisted.consensus.engine import Returned
+from paxos_twisted.consensus.engine import ReturnedBatch
 from paxos_twisted.consensus.multipaxos import replica
 from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
-from paxos_twisted.consensus.multipaxos.leader import Leading
+from paxos_twisted.consensus.multipaxos.leader import LeaderRole
 from paxos_twisted.consensus.multipaxos.learner import Learner, Tally
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, Prepare, Promise, Vote
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.multipaxos.restore import restore
 from paxos_twisted.consensus.outbox import Outbox
-from paxos_twisted.consensus.readiness import Readiness
-from paxos_twisted.consensus.records import Promised, Voted
-from paxos_twisted.protocol.client import Answer
-from paxos_twisted.protocol.command import NOOP, Command, Series, array_of, split_run
-from paxos_twisted.replica.catch_up_throttle import Laggards
-from paxos_twisted.replica.cluster_clock import AgreedTime
-from paxos_twisted.replica.request_handler import Reception
+from paxos_twisted.consensus.readiness import ReadinessTracker
+from paxos_twisted.consensus.records import PromiseRecord, VoteRecord
+from paxos_twisted.protocol.client import OpReply
+from paxos_twisted.protocol.command import NOOP, Command, OpBatch, split_run, wrap_in_array
+from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
+from paxos_twisted.replica.cluster_clock import ClusterClock
+from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.statemachine.sessions import Sessions
+from paxos_twisted.statemachine.sessions import SessionManager
 from paxos_twisted_lab.simulator.mutation import mutant
 
-# ---- persist, then promise
+# Durability before acknowledgment
 
 
-def _send_early(put: Any, kind: type) -> None:
+def _send_early(patch: Any, message_type: type) -> None:
     send_after = Outbox.send_after
 
     def mutated(self: Outbox, receivers: tuple[NodeId, ...], message: Any) -> None:
-        if isinstance(message, kind):
+        if isinstance(message, message_type):
             self.send(receivers, message)
         else:
             send_after(self, receivers, message)
 
-    put(Outbox, "send_after", mutated)
+    patch(Outbox, "send_after", mutated)
 
 
-@mutant("learn-before-durable", "A Learn leaves only when the vote it tells of is durable.")
-def _learn_before_durable(put: Any) -> None:
-    """Here a node says that it has voted before the vote is on its disk."""
-    _send_early(put, Learn)
+@mutant("learn-before-durable", "A Learn is sent only after the vote is durable.")
+def _learn_before_durable(patch: Any) -> None:
+    """Send a vote before it is durable."""
+    _send_early(patch, Learn)
 
 
-@mutant("promise-before-durable", "A Promise leaves only when the promised round is durable.")
-def _promise_before_durable(put: Any) -> None:
-    """Here a node sends its promise before that is on its disk."""
-    _send_early(put, Promise)
+@mutant("promise-before-durable", "A Promise is sent only after the promised round is durable.")
+def _promise_before_durable(patch: Any) -> None:
+    """Send a promise before it is durable."""
+    _send_early(patch, Promise)
 
 
-@mutant("prepare-before-durable", "A Prepare leaves only when its round is durable at its owner.")
-def _prepare_before_durable(put: Any) -> None:
-    """Here a node asks for promises before its round is on its disk."""
-    _send_early(put, Prepare)
+@mutant("prepare-before-durable", "A Prepare is sent only after the proposer has persisted its round.")
+def _prepare_before_durable(patch: Any) -> None:
+    """Request promises before the round is durable."""
+    _send_early(patch, Prepare)
 
 
 @mutant("own-vote-before-durable", "A node's own vote counts only when it is durable.")
-def _own_vote_before_durable(put: Any) -> None:
-    """Here a leader counts its own vote before that is on its disk."""
-    put(Outbox, "when_durable", lambda self, action, vote: action(vote))
+def _own_vote_before_durable(patch: Any) -> None:
+    """Count the leader's own vote before it is durable."""
+    patch(Outbox, "when_durable", lambda self, callback, vote: callback(vote))
 
 
-# ---- restart
+# Restart
 
 
 @mutant("round-reused", "After a restart a proposer starts above every round it may have used.", stress="crashes")
-def _round_reused(put: Any) -> None:
-    """Here a node that starts again may take a round that it has used before."""
+def _round_reused(patch: Any) -> None:
+    """Let a restarted node reuse its previous round."""
     increase, prepare = Proposer.increase_crnd, Acceptor.handle_prepare
 
-    def increased(self: Proposer, above: int = NO_ROUND) -> None:
-        is_first = self.crnd == self.node  # of this incarnation
+    def mutated_increase(self: Proposer, above: int = NO_ROUND) -> None:
+        is_first = self.crnd == self.node  # The first round of this incarnation.
         increase(self, above)
         if is_first and above % ROUND_STRIDE == self.node:
             self.crnd = above
 
-    def prepared(self: Acceptor, message: Prepare) -> Promise | None:
+    def mutated_prepare(self: Acceptor, message: Prepare) -> Promise | None:
         if message.crnd == self.rnd:
             self.rnd -= 1
         return prepare(self, message)
 
-    put(Proposer, "increase_crnd", increased)
-    put(Acceptor, "handle_prepare", prepared)
+    patch(Proposer, "increase_crnd", mutated_increase)
+    patch(Acceptor, "handle_prepare", mutated_prepare)
 
 
-@mutant("restart-forgets-promise", "A restart reads the promised round back.", stress="crashes")
-def _restart_forgets_promise(put: Any) -> None:
-    """Here a node that starts again has forgotten what it has promised."""
-
-    def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
-        return restore(node, [entry for entry in entries if not isinstance(entry, Promised)], *rest)
-
-    put(replica, "restore", mutated)
-
-
-@mutant("restart-forgets-votes", "A restart reads the votes back.", stress="crashes")
-def _restart_forgets_votes(put: Any) -> None:
-    """Here a node that starts again has forgotten its votes."""
+@mutant("restart-loses-promise", "A restart restores the promised round.", stress="crashes")
+def _restart_loses_promise(patch: Any) -> None:
+    """Discard a node's promises when it restarts."""
 
     def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
-        kept = [Promised(entry.rnd) if isinstance(entry, Voted) else entry for entry in entries]
-        return restore(node, kept, *rest)
+        return restore(node, [entry for entry in entries if not isinstance(entry, PromiseRecord)], *rest)
 
-    put(replica, "restore", mutated)
+    patch(replica, "restore", mutated)
 
 
-@mutant("rotten-vote-is-no-vote", "A vote that cannot be read back is neither none nor a guess: silence.", 200, "rot")
-def _rotten_vote_is_no_vote(put: Any) -> None:
-    """Here a node skips a damaged record on its disk, as if it had never written it."""
+@mutant("restart-loses-votes", "A restart restores the acceptor's votes.", stress="crashes")
+def _restart_loses_votes(patch: Any) -> None:
+    """Discard a node's votes when it restarts."""
+
+    def mutated(node: NodeId, entries: Sequence[Any], *rest: Any) -> Any:
+        without_votes = [PromiseRecord(entry.rnd) if isinstance(entry, VoteRecord) else entry for entry in entries]
+        return restore(node, without_votes, *rest)
+
+    patch(replica, "restore", mutated)
+
+
+@mutant("corrupt-vote-ignored", "An acceptor abstains on slots whose votes are corrupt.", 200, "corruption")
+def _corrupt_vote_ignored(patch: Any) -> None:
+    """Skip corrupt log records as if they had never been written."""
 
     def mutated(node: NodeId, entries: Any, lost: Any, *rest: Any) -> Any:
         return restore(node, entries, [], *rest)
 
-    put(replica, "restore", mutated)
+    patch(replica, "restore", mutated)
 
 
-# ---- acceptor
+# Acceptor
 
 
 @mutant("accept-does-not-raise-round", "An Accept raises the promised round as a Prepare does.")
-def _accept_does_not_raise_round(put: Any) -> None:
-    """A vote in a round is a promise of that round, too. Here a node does not keep that in mind."""
+def _accept_does_not_raise_round(patch: Any) -> None:
+    """Vote in a round without also promising that round."""
     handle = Acceptor.handle_accept
 
     def mutated(self: Acceptor, accept: Accept) -> Learn | None:
-        before = self.rnd
+        previous_rnd = self.rnd
         learn = handle(self, accept)
-        self.rnd = before
+        self.rnd = previous_rnd
         return learn
 
-    put(Acceptor, "handle_accept", mutated)
+    patch(Acceptor, "handle_accept", mutated)
 
 
-@mutant("accept-below-promise", "An acceptor votes for nothing below the round it has promised.")
-def _accept_below_promise(put: Any) -> None:
-    """Here a node votes in a low round, although it has promised a higher one."""
+@mutant("accept-below-promise", "An acceptor never votes below the round that it has promised.")
+def _accept_below_promise(patch: Any) -> None:
+    """Vote in a round lower than the promised one."""
     on_accept = MultiPaxos._on_accept
 
     def mutated(self: MultiPaxos, accept: Accept) -> None:
@@ -150,45 +150,44 @@ def _accept_below_promise(put: Any) -> None:
             self.acceptor.rnd = accept.rnd
         on_accept(self, accept)
 
-    put(MultiPaxos, "_on_accept", mutated)
+    patch(MultiPaxos, "_on_accept", mutated)
 
 
 @mutant("promise-below-promise", "An acceptor promises only rounds higher than the one it has promised.")
-def _promise_below_promise(put: Any) -> None:
-    """Here a node promises a low round, although it has promised a higher one."""
-    on_prepare = Leading.on_prepare
+def _promise_below_promise(patch: Any) -> None:
+    """Promise a round lower than the one already promised."""
+    on_prepare = LeaderRole.on_prepare
 
-    def mutated(self: Leading, prepare: Prepare) -> None:
+    def mutated(self: LeaderRole, prepare: Prepare) -> None:
         acceptor = self.replica.acceptor
         if prepare.crnd <= acceptor.rnd and self.role == "follower":
             acceptor.rnd = prepare.crnd - 1
         on_prepare(self, prepare)
 
-    put(Leading, "on_prepare", mutated)
+    patch(LeaderRole, "on_prepare", mutated)
 
 
-@mutant("promise-omits-decided", "A promise lists the votes in decided slots, too.")
-def _promise_omits_decided(put: Any) -> None:
-    """Here a promise leaves out the votes in slots that the node knows to be decided."""
-    on_prepare = Leading.on_prepare
+@mutant("promise-omits-decided", "A promise includes the votes for decided slots.")
+def _promise_omits_decided(patch: Any) -> None:
+    """Omit the votes for decided slots from promises."""
+    on_prepare = LeaderRole.on_prepare
 
-    def mutated(self: Leading, prepare: Prepare) -> None:
+    def mutated(self: LeaderRole, prepare: Prepare) -> None:
         on_prepare(self, msgspec.structs.replace(prepare, slot=max(prepare.slot, self.replica.adu + 1)))
 
-    put(Leading, "on_prepare", mutated)
+    patch(LeaderRole, "on_prepare", mutated)
 
 
 @mutant(
     "truncated-looks-empty",
-    "A promise tells from which slot on the acceptor remembers.",
+    "A promise reports the acceptor's first uncompacted slot.",
     200,
     "snapshots",
     nodes=5,
-    harm="A node has deleted an old vote, and its promise does not say so. The candidate takes that slot for empty,"
-    " and may put another command there.",
+    consequence="The candidate mistakes a compacted slot for an empty one and may propose a different command for it.",
 )
-def _truncated_looks_empty(put: Any) -> None:
-    """Nodes delete old votes to save room. Here a promise does not say that some are gone."""
+def _truncated_looks_empty(patch: Any) -> None:
+    """Send promises that do not mention compacted votes."""
     send_after = Outbox.send_after
 
     def mutated(self: Outbox, receivers: tuple[NodeId, ...], message: Any) -> None:
@@ -196,169 +195,178 @@ def _truncated_looks_empty(put: Any) -> None:
             message = msgspec.structs.replace(message, first=0)
         send_after(self, receivers, message)
 
-    put(Outbox, "send_after", mutated)
-    put(Leading, "_is_far_behind", lambda self, slot: False)
+    patch(Outbox, "send_after", mutated)
+    patch(LeaderRole, "_is_far_behind", lambda self, slot: False)
 
 
-# ---- proposer
+# Proposer
 
 
-def _note_with(put: Any, better: Callable[[int, int], bool]) -> None:
-    """Patch which of two votes for one slot counts: `better(new, old)`."""
+def _patch_vote_selection(patch: Any, is_preferred: Callable[[int, int], bool]) -> None:
+    """Make phase 1 replace a slot's vote whenever `is_preferred(new_round, old_round)` is true."""
 
-    def mutated(self: Proposer, newest: Any, vote: Vote) -> None:
+    def mutated(self: Proposer, highest_votes: Any, vote: Vote) -> None:
         for slot, value in enumerate(split_run(vote.vval, vote.count), vote.slot):
-            known = newest.at(slot)
-            if slot > self.adu and (known is None or better(vote.vrnd, known.vrnd)):
-                newest.put(Vote(slot, vote.vrnd, value))
+            existing = highest_votes.find(slot)
+            if slot > self.adu and (existing is None or is_preferred(vote.vrnd, existing.vrnd)):
+                highest_votes.put(Vote(slot, vote.vrnd, value))
 
-    put(Proposer, "_note", mutated)
-
-
-@mutant("any-vrnd", "Phase 1 takes the vote of the highest round, not just any.", 80, "limp")
-def _any_vrnd(put: Any) -> None:
-    """A new leader may hear of different votes for one slot. Here it takes the one that it hears last."""
-    _note_with(put, lambda new, old: True)
+    patch(Proposer, "_merge_vote", mutated)
 
 
-@mutant("lowest-vrnd", "Phase 1 takes the vote of the highest round, not of the lowest.", 80, "limp")
-def _lowest_vrnd(put: Any) -> None:
-    """A new leader may hear of different votes for one slot. Here it takes the one of the lowest round."""
-    _note_with(put, lambda new, old: new < old)
+@mutant("any-vrnd", "Phase 1 adopts the vote with the highest round, not an arbitrary one.", 80, "partial broadcast")
+def _any_vrnd(patch: Any) -> None:
+    """Make a new leader adopt the last vote that it receives for each slot."""
+    _patch_vote_selection(patch, lambda new, old: True)
 
 
-@mutant("promise-of-any-round", "Only promises of exactly the current round count.", 120, "late promises")
-def _promise_of_any_round(put: Any) -> None:
-    """Here a node that wants to lead also counts late promises for its earlier rounds."""
+@mutant("lowest-vrnd", "Phase 1 adopts the vote with the highest round, not the lowest.", 80, "partial broadcast")
+def _lowest_vrnd(patch: Any) -> None:
+    """Make a new leader adopt the vote with the lowest round for each slot."""
+    _patch_vote_selection(patch, lambda new, old: new < old)
+
+
+@mutant("promise-of-any-round", "Only promises for the current round count.", 120, "late promises")
+def _promise_of_any_round(patch: Any) -> None:
+    """Count delayed promises for earlier rounds."""
     handle = Proposer.handle_promise
 
     def mutated(self: Proposer, promise: Promise) -> list[Accept] | None:
         return handle(self, msgspec.structs.replace(promise, rnd=self.crnd))
 
-    put(Proposer, "handle_promise", mutated)
+    patch(Proposer, "handle_promise", mutated)
 
 
-@mutant("phase1-minority", "Phase 1 needs a majority.", 60, "limp")
-def _phase1_minority(put: Any) -> None:
-    """Here a node leads with one promise less than a majority. Of three nodes, its own is enough."""
+@mutant("phase1-minority", "Phase 1 needs a majority.", 60, "partial broadcast")
+def _phase1_minority(patch: Any) -> None:
+    """Complete phase 1 with one promise less than a quorum."""
     init = Proposer.__init__
 
-    def mutated(self: Proposer, *args: Any, **options: Any) -> None:
-        init(self, *args, **options)
+    def mutated(self: Proposer, *args: Any, **kwargs: Any) -> None:
+        init(self, *args, **kwargs)
         self.quorum_size -= 1
 
-    put(Proposer, "__init__", mutated)
+    patch(Proposer, "__init__", mutated)
 
 
-@mutant("phase1-binds-nothing", "What phase 1 finds voted for is proposed again.")
-def _phase1_binds_nothing(put: Any) -> None:
-    """Here a new leader ignores the votes that were cast before it, its own too."""
-    put(Proposer, "_bind", lambda self: [])
+@mutant("phase1-binds-nothing", "A new leader re-proposes the values that phase 1 finds.")
+def _phase1_binds_nothing(patch: Any) -> None:
+    """Make a new leader ignore all earlier votes, including its own."""
+    patch(Proposer, "_bind_values", lambda self: [])
 
 
 @mutant(
     "no-noops",
-    "Holes below the highest bound slot are filled with no-ops.",
+    "Gaps below the highest bound slot are filled with no-ops.",
     5,
-    scenario="pipelined-hole",
-    harm="Nobody proposes anything for the hole. No slot behind it can be applied, and clients wait for ever.",
+    scenario="pipelined-gap",
+    consequence="The gap is never filled, so no later slot can be applied and clients wait forever.",
 )
-def _no_noops(put: Any) -> None:
-    """A new leader may find votes in a slot, and none in the slot before. Here it leaves that hole open."""
-    bind = Proposer._bind
-    put(Proposer, "_bind", lambda self: [a for a in bind(self) if a.values != NOOP * a.count])
+def _no_noops(patch: Any) -> None:
+    """Make a new leader skip empty slots instead of filling them with no-ops."""
+    bind = Proposer._bind_values
+    patch(
+        Proposer, "_bind_values", lambda self: [accept for accept in bind(self) if accept.values != NOOP * accept.count]
+    )
 
 
-@mutant("new-commands-too-low", "New commands begin above every slot that phase 1 has bound.")
-def _new_commands_too_low(put: Any) -> None:
-    """Here a new leader puts new commands into slots in which it has found votes."""
+@mutant("new-commands-too-low", "New commands use slots after those bound by phase 1.")
+def _new_commands_too_low(patch: Any) -> None:
+    """Make a new leader assign new commands to slots that already have votes."""
     handle = Proposer.handle_promise
 
     def mutated(self: Proposer, promise: Promise) -> list[Accept] | None:
         accepts = handle(self, promise)
         if accepts is not None:
-            self._next = self.adu + 1
+            self._next_slot = self.adu + 1
         return accepts
 
-    put(Proposer, "handle_promise", mutated)
+    patch(Proposer, "handle_promise", mutated)
 
 
 @mutant(
-    "bound-bytes-forgotten",
-    "What phase 1 has bound fills the window, so that all open votes fit one promise.",
+    "bound-bytes-uncounted",
+    "Slots bound by phase 1 count toward the window, so that all undecided votes fit in one promise.",
     stress="frames",
-    harm="More is open than fits into one message. The cluster never gets past these slots.",
+    consequence="The undecided votes no longer fit in one message, so the cluster cannot make progress.",
 )
-def _bound_bytes_forgotten(put: Any) -> None:
-    """A promise lists all open votes, so there must not be too many. Here each new leader adds more."""
-    take = Proposer._take_commands
+def _bound_bytes_uncounted(patch: Any) -> None:
+    """Let each new leader add a full window to the undecided votes that a promise must list."""
+    take_commands = Proposer._take_commands
 
     def mutated(self: Proposer, accepts: list[Accept]) -> None:
         commands: list[Accept] = []
-        take(self, commands)
+        take_commands(self, commands)
         accepts += commands
 
-    put(Proposer, "_take_commands", mutated)
+    patch(Proposer, "_take_commands", mutated)
 
 
-# ---- learner
+# Learner
 
 
 @mutant("learner-minority", "A decision needs the votes of a majority.")
-def _learner_minority(put: Any) -> None:
-    """Here a slot counts as decided with one vote less than a majority."""
+def _learner_minority(patch: Any) -> None:
+    """Decide a slot with one vote less than a quorum."""
     init = Learner.__init__
 
     def mutated(self: Learner, node: NodeId, nodes: int) -> None:
         init(self, node, nodes)
         self.quorum_size -= 1
 
-    put(Learner, "__init__", mutated)
+    patch(Learner, "__init__", mutated)
 
 
-@mutant("learner-mixes-rounds", "Votes of different rounds never add up.", 5, scenario="mixed-round-learns")
-def _learner_mixes_rounds(put: Any) -> None:
-    """Here a leader adds up votes of different rounds."""
+@mutant(
+    "learner-mixes-rounds",
+    "Votes from different rounds never form a quorum together.",
+    5,
+    scenario="mixed-round-learns",
+)
+def _learner_mixes_rounds(patch: Any) -> None:
+    """Count votes from different rounds together."""
 
     def mutated(self: Learner, slot: int, count: int, rnd: int, values: bytes | None, sender: NodeId | None) -> Any:
-        tally = self.tallies.at(slot)
+        tally = self.tallies.find(slot)
         return merge(self, slot, count, rnd if tally is None or tally.values is None else tally.rnd, None, sender)
 
     merge = Learner._merge
     handle_accept = Learner.handle_accept
 
-    def merged(self: Learner, slot: int, count: int, rnd: int, values: bytes | None, sender: NodeId | None) -> Any:
+    def mutated_merge(
+        self: Learner, slot: int, count: int, rnd: int, values: bytes | None, sender: NodeId | None
+    ) -> Any:
         if sender is None:
             return merge(self, slot, count, rnd, values, sender)
         return mutated(self, slot, count, rnd, values, sender)
 
-    put(Learner, "_merge", merged)
-    put(Learner, "handle_accept", handle_accept)
+    patch(Learner, "_merge", mutated_merge)
+    patch(Learner, "handle_accept", handle_accept)
 
 
-@mutant("learner-counts-twice", "A node's vote counts once, however often it is heard.", 60)
-def _learner_counts_twice(put: Any) -> None:
-    """Here a leader counts a vote again when it hears of it again, its own too."""
+@mutant("learner-counts-twice", "Duplicate votes from one node count only once.", 60)
+def _learner_counts_twice(patch: Any) -> None:
+    """Count every duplicate of a vote, including the leader's own."""
 
-    class Bag(list[NodeId]):
+    class Multiset(list[NodeId]):
         def add(self, node: NodeId) -> None:
             self.append(node)
 
     init = Tally.__init__
 
     def mutated(self: Tally, slot: int, count: int, rnd: int, values: bytes | None, voters: Any) -> None:
-        init(self, slot, count, rnd, values, Bag(voters))  # type: ignore[arg-type]
+        init(self, slot, count, rnd, values, Multiset(voters))  # type: ignore[arg-type]
 
-    put(Tally, "__init__", mutated)
+    patch(Tally, "__init__", mutated)
 
 
-@mutant("catch-up-tells-votes", "Catch-up tells decided values only, never votes.", 60)
-def _catch_up_tells_votes(put: Any) -> None:
-    """A node that is behind asks another one what is decided. Here it is told mere votes, too."""
+@mutant("catch-up-sends-votes", "Catch-up sends only decided values, never undecided votes.", 60)
+def _catch_up_sends_votes(patch: Any) -> None:
+    """Send undecided votes to a lagging node as if they were decided."""
     on_request = MultiPaxos.on_catch_up_request
 
     def mutated(self: MultiPaxos, request: Any) -> None:
-        if request.slot < self.log_first or self.acceptor.votes.get(request.slot) is None:
+        if request.slot < self.first_log_slot or self.acceptor.votes.get(request.slot) is None:
             on_request(self, request)
             return
         bodies, count = [], 0
@@ -368,237 +376,234 @@ def _catch_up_tells_votes(put: Any) -> None:
         reply = CatchUpReply(self.node, request.slot, count, b"".join(bodies), self.adu)
         self.outbox.send((request.sender,), reply)
 
-    put(MultiPaxos, "on_catch_up_request", mutated)
+    patch(MultiPaxos, "on_catch_up_request", mutated)
 
 
 @mutant(
-    "apply-over-holes",
-    "Slots are applied in order, without holes.",
+    "apply-over-gaps",
+    "Slots are applied in order, without gaps.",
 )
-def _apply_over_holes(put: Any) -> None:
-    """Here a node applies a decided slot although one before it is still open."""
+def _apply_over_gaps(patch: Any) -> None:
+    """Apply a decided slot while an earlier one is still undecided."""
 
     def mutated(self: MultiPaxos, decisions: Any) -> None:
         for decision in decisions:
-            self._apply(decision)
+            self._deliver(decision)
         self.proposer.advance(self.adu)
 
-    put(MultiPaxos, "_decided", mutated)
+    patch(MultiPaxos, "_handle_decisions", mutated)
 
 
-# ---- sessions, snapshots, answers
+# Sessions, snapshots and replies
 
 
-@mutant("no-session-table", "A repeated request is answered from the session table and not executed again.")
-def _no_session_table(put: Any) -> None:
-    """A client without an answer asks again. Here the nodes do not remember what they have done for it."""
-    find = Sessions.find
+@mutant("no-session-table", "A retried request gets its reply from the session table and is not executed again.")
+def _no_session_table(patch: Any) -> None:
+    """Execute retried requests again instead of deduplicating them."""
+    find = SessionManager.find
 
-    def mutated(self: Sessions, command: Any) -> None:
-        find(self, command)  # which unpacks the session
+    def mutated(self: SessionManager, command: Any) -> None:
+        find(self, command)  # Still needed, because it unpacks the session.
 
-    put(Sessions, "find", mutated)
+    patch(SessionManager, "find", mutated)
 
 
 @mutant(
-    "expired-session-forgotten",
-    "A late request of an expired session is refused, not executed as a new one.",
+    "expired-session-accepted",
+    "A delayed request from an expired session is rejected instead of being executed again.",
     200,
     "sessions",
 )
-def _expired_session_forgotten(put: Any) -> None:
-    """Nodes forget a client after some time. Here they take its repeated request for a new one."""
-    find = Sessions.find
+def _expired_session_accepted(patch: Any) -> None:
+    """Treat a retried request from an expired session as a new request."""
+    find = SessionManager.find
 
-    def mutated(self: Sessions, command: Any) -> Any:
-        return find(self, msgspec.structs.replace(command, birth=2**62))
+    def mutated(self: SessionManager, command: Any) -> Any:
+        return find(self, msgspec.structs.replace(command, session_start=2**62))
 
-    put(Sessions, "find", mutated)
+    patch(SessionManager, "find", mutated)
 
 
 @mutant("snapshot-without-sessions", "The session table is in the snapshot.", 60, "snapshots")
-def _snapshot_without_sessions(put: Any) -> None:
-    """A snapshot is a copy of a node's state. Here it lacks what clients were answered, so a repeated request looks
-    new."""
-    put(ReplicatedState, "tables", lambda self: dict(enumerate(self.application.tables())))
+def _snapshot_without_sessions(patch: Any) -> None:
+    """Omit the session table from snapshots, so that retried requests look new."""
+    patch(ReplicatedState, "tables", lambda self: dict(enumerate(self.application.tables())))
 
 
-@mutant("series-forgotten", "What a series was told is kept, as of every request.", 80, "series")
-def _series_forgotten(put: Any) -> None:
-    """A series is one request with several operations. Here the nodes do not remember that they have done it."""
-    find = Sessions.find
+@mutant("batch-not-deduplicated", "Operation batches are deduplicated like other requests.", 80, "batches")
+def _batch_not_deduplicated(patch: Any) -> None:
+    """Execute retried operation batches again instead of deduplicating them."""
+    find = SessionManager.find
 
-    def mutated(self: Sessions, one: Any) -> Any:
-        outcome = find(self, one)
-        return None if isinstance(one, Series) else outcome
+    def mutated(self: SessionManager, request: Any) -> Any:
+        outcome = find(self, request)
+        return None if isinstance(request, OpBatch) else outcome
 
-    put(Sessions, "find", mutated)
+    patch(SessionManager, "find", mutated)
 
 
 @mutant(
-    "series-in-halves",
-    "A series is applied as a whole.",
+    "batch-partially-applied",
+    "All operations in a batch are applied.",
     40,
-    "series",
-    harm="A node applies only half of a series. The other operations are lost.",
+    "batches",
+    consequence="A node applies only half of a batch, and the other operations are lost.",
 )
-def _series_in_halves(put: Any) -> None:
-    """A series is one request with several operations. Here a node stops in the middle of it."""
-    apply_series = ReplicatedState._apply_series
+def _batch_partially_applied(patch: Any) -> None:
+    """Apply only the first half of each operation batch."""
+    apply_batch = ReplicatedState._apply_batch
 
-    def mutated(self: ReplicatedState, slot: Slot, series: Series[Any]) -> Any:
-        half = type(series.ops).of(list(series.ops)[: -(-len(series.ops) // 2)])
-        return apply_series(self, slot, msgspec.structs.replace(series, ops=half))
+    def mutated(self: ReplicatedState, slot: Slot, batch: OpBatch[Any]) -> Any:
+        half = type(batch.ops).from_ops(list(batch.ops)[: -(-len(batch.ops) // 2)])
+        return apply_batch(self, slot, msgspec.structs.replace(batch, ops=half))
 
-    put(ReplicatedState, "_apply_series", mutated)
+    patch(ReplicatedState, "_apply_batch", mutated)
 
 
 @mutant("install-lowers-round", "Installing a snapshot keeps the promised round.", 60, "snapshots")
-def _install_lowers_round(put: Any) -> None:
-    """A node that is far behind gets a snapshot, a copy of another node's state. Here it forgets its promise then."""
+def _install_lowers_round(patch: Any) -> None:
+    """Reset the promised round when installing a peer's snapshot."""
     on_installed = MultiPaxos.on_installed
 
     def mutated(self: MultiPaxos, slot: int) -> None:
         self.acceptor.rnd = NO_ROUND
         on_installed(self, slot)
 
-    put(MultiPaxos, "on_installed", mutated)
+    patch(MultiPaxos, "on_installed", mutated)
 
 
 @mutant(
-    "deposed-answers-from-queue",
-    "Clients are answered from applied slots only, never from a queue.",
-    harm="A client is told that its command is done, although it was never decided.",
+    "reply-without-decision",
+    "Clients receive results only from applied slots.",
+    consequence="A client receives a result for a command that was never decided.",
 )
-def _deposed_answers_from_queue(put: Any) -> None:
-    """Here a node that cannot get a command decided answers the client all the same."""
+def _reply_without_decision(patch: Any) -> None:
+    """Report success for commands that the engine has abandoned."""
 
-    def mutated(self: Reception, returned: Returned) -> None:
-        commands = self._driver.state.decoder.decode(array_of(returned.batch.body, returned.batch.count))
+    def mutated(self: RequestHandler, returned: ReturnedBatch) -> None:
+        commands = self._driver.state.decoder.decode(wrap_in_array(returned.batch.body, returned.batch.count))
         for command in commands:
             if isinstance(command, Command):
                 result = BankResult(command.op.account, 0)
-                self._driver.clients.reply(command.client, Answer(command.client, command.seq, result))
+                self._driver.clients.reply(command.client, OpReply(command.client, command.seq, result))
 
-    put(Reception, "hand_back", mutated)
+    patch(RequestHandler, "on_returned", mutated)
 
 
 @mutant(
-    "proposed-called-refused",
-    "Commands that stood in an Accept are handed back as unknown, not as refused.",
-    stress="haste",
+    "unknown-reported-as-rejected",
+    "An abandoned command that was already proposed is reported as unknown, not rejected.",
+    stress="client crashes",
 )
-def _proposed_called_refused(put: Any) -> None:
-    """Here a leader that is replaced tells clients that their commands have failed, although they may still be
-    decided."""
-    hand_back = Reception.hand_back
+def _unknown_reported_as_rejected(patch: Any) -> None:
+    """Make a deposed leader report commands as failed, although they may still be decided."""
+    handle_returned = RequestHandler.on_returned
 
-    def mutated(self: Reception, returned: Returned) -> None:
-        hand_back(self, msgspec.structs.replace(returned, proposed=False))
+    def mutated(self: RequestHandler, returned: ReturnedBatch) -> None:
+        handle_returned(self, msgspec.structs.replace(returned, proposed=False))
 
-    put(Reception, "hand_back", mutated)
+    patch(RequestHandler, "on_returned", mutated)
 
 
 @mutant(
-    "own-date",
-    "A date goes into the log only as most nodes believe it.",
+    "local-clock-trusted",
+    "Timestamps in the log reflect the clocks of a majority.",
     20,
     scenario="wrong-year",
-    harm="The leader stamps a command with the wrong year. An auction would close at once, or never.",
+    consequence="The leader stamps a command with the wrong year. An auction would close immediately, or never.",
 )
-def _own_date(put: Any) -> None:
-    """The leader writes the date into commands. Here it believes its own clock, and does not ask the others."""
-    put(AgreedTime, "hear", lambda self, node, own_ms: None)
+def _local_clock_trusted(patch: Any) -> None:
+    """Make the leader timestamp commands with its own clock, ignoring its peers' clocks."""
+    patch(ClusterClock, "on_peer_time", lambda self, node, wall_ms: None)
 
 
 @mutant(
-    "date-that-jumps",
-    "A clock on the wall that was set is not believed at once.",
+    "clock-jump-trusted",
+    "A jump in the wall clock is not trusted immediately.",
     20,
     scenario="wrong-year",
-    harm="The leader stamps a command with the wrong year. An auction would close at once, or never.",
+    consequence="The leader stamps a command with the wrong year. An auction would close immediately, or never.",
 )
-def _date_that_jumps(put: Any) -> None:
-    """The leader writes the date into commands. Here nodes believe a clock at once that somebody has set."""
-    put(AgreedTime, "own_ms", property(lambda self: self._wall_ms()))
+def _clock_jump_trusted(patch: Any) -> None:
+    """Trust the wall clock immediately after it jumps."""
+    patch(ClusterClock, "local_time_ms", property(lambda self: self._wall_ms()))
 
 
 @mutant(
-    "half-an-operation",
-    "What an operation that failed has written is undone.",
+    "rollback-skipped",
+    "The writes of a failed operation are rolled back.",
     20,
     application="kv",
-    harm="An operation has failed, but what it wrote until then is still there.",
+    consequence="An operation has failed, but its partial writes remain.",
 )
-def _half_an_operation(put: Any) -> None:
-    """An operation may fail after it has changed something. Here that change is not undone."""
-    put(replicated_state, "undo", list.clear)
+def _rollback_skipped(patch: Any) -> None:
+    """Skip the rollback of an operation that fails partway through."""
+    patch(replicated_state, "roll_back", list.clear)
 
 
 @mutant(
-    "quota-at-any-time",
-    "Whether the state is full is decided at the same places of the log.",
+    "quota-nondeterministic",
+    "All replicas recompute quota usage at the same log positions.",
     40,
     "quota",
-    harm="One node refuses a command because the state is full, and another one does not.",
+    consequence="One node rejects a command for exceeding the state quota, while another applies it.",
 )
-def _quota_at_any_time(put: Any) -> None:
-    """The state has a size limit, and a full one refuses commands. Here each node measures it at other moments."""
+def _quota_nondeterministic(patch: Any) -> None:
+    """Let each node measure the size of its state at different log positions."""
     apply = ReplicatedState.apply
 
     def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
-        self._weigh()  # each replica applies portions of its own
+        self._update_quota_status()  # Each replica applies commands in different-sized groups.
         return apply(self, slot, commands)
 
-    put(ReplicatedState, "apply", mutated)
+    patch(ReplicatedState, "apply", mutated)
 
 
-# ---- a node that comes back
+# Rejoining nodes
 
 
 @mutant(
-    "newer-snapshot-while-fetched",
-    "While somebody fetches a snapshot or the log behind it, both stay as they are.",
+    "snapshot-replaced-during-transfer",
+    "A snapshot and the log after it are retained while a peer is fetching them.",
     3,
-    scenario="multipaxos-arrives",
-    harm="Each snapshot is replaced before the slow node has all of it. That node never catches up.",
+    scenario="multipaxos-catch-up",
+    consequence="Each snapshot is replaced before the slow node has downloaded it, so that node never catches up.",
 )
-def _newer_snapshot_while_fetched(put: Any) -> None:
-    """A node that is far behind fetches a snapshot, a copy of another node's state. Here that one does not keep it long
-    enough."""
-    put(Laggards, "need_log", lambda self, log_bytes: False)
+def _snapshot_replaced_during_transfer(patch: Any) -> None:
+    """Replace a snapshot while a lagging peer is still fetching it."""
+    patch(CatchUpThrottle, "should_retain_log", lambda self, log_bytes: False)
 
 
 @mutant(
     "ready-without-majority",
-    "A node is ready only when a majority has said how far it is.",
+    "A node is ready only after a quorum has reported its progress.",
     10,
-    scenario="multipaxos-arrives",
-    harm="A node calls itself ready, although it lacks much that was decided long ago.",
+    scenario="multipaxos-catch-up",
+    consequence="A node reports that it is ready, although it is far behind.",
 )
-def _ready_without_majority(put: Any) -> None:
-    """A node calls itself ready when it has caught up. Here it does not ask how far the others are."""
-    look = Readiness.look
+def _ready_without_majority(patch: Any) -> None:
+    """Report readiness without waiting for progress reports from peers."""
+    update = ReadinessTracker.update
 
-    def mutated(self: Readiness, own: Any, told: Any, needed: int, now_ms: int) -> None:
-        look(self, own, told, 0, now_ms)
+    def mutated(self: ReadinessTracker, local: Any, peer_progress: Any, min_peers: int, now_ms: int) -> None:
+        update(self, local, peer_progress, 0, now_ms)
 
-    put(Readiness, "look", mutated)
+    patch(ReadinessTracker, "update", mutated)
 
 
 @mutant(
-    "laggard-keeps-all",
-    "A node that lags votes for nothing new once it keeps much that it cannot apply.",
+    "unapplied-votes-unbounded",
+    "A lagging node stops voting once its unapplied votes reach a limit.",
     10,
-    scenario="multipaxos-arrives",
-    harm="The node that lags keeps more and more votes that it cannot apply. Its memory has no bound.",
+    scenario="multipaxos-catch-up",
+    consequence="The lagging node accumulates votes that it cannot apply, so its memory use is unbounded.",
 )
-def _laggard_keeps_all(put: Any) -> None:
-    """A node that is far behind cannot apply new commands yet. Here it keeps all of them in memory."""
+def _unapplied_votes_unbounded(patch: Any) -> None:
+    """Let a lagging node keep an unlimited number of unapplied commands in memory."""
     on_accept = MultiPaxos._on_accept
 
     def mutated(self: MultiPaxos, accept: Accept) -> None:
-        self._ahead_bytes = -(2**40)
+        self._unapplied_bytes_bound = -(2**40)
         on_accept(self, accept)
 
-    put(MultiPaxos, "_on_accept", mutated)
+    patch(MultiPaxos, "_on_accept", mutated)

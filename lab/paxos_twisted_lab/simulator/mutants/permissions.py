@@ -1,94 +1,97 @@
-"""Ways to get the rights of users wrong."""
+"""Mutants that break the enforcement of user permissions."""
 
 from collections.abc import Iterable
 from typing import Any
 
 from paxos_twisted.consensus.epaxos import interference
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.statemachine.replicated_state import USERS_PART, ReplicatedState
-from paxos_twisted.statemachine.sessions import FORBIDDEN, Sessions
-from paxos_twisted.statemachine.users import User, Users
+from paxos_twisted.statemachine.replicated_state import USERS_TABLE_ID, ReplicatedState
+from paxos_twisted.statemachine.sessions import FORBIDDEN, SessionManager
+from paxos_twisted.statemachine.users import User, UserTable
 from paxos_twisted_lab.simulator.mutation import mutant
 
-ORDERED = "rights-change-multipaxos"
+MULTIPAXOS_SCENARIO = "permissions-change-multipaxos"
 
 
 @mutant(
-    "rights-at-the-leader",
-    "Every replica checks rights, not only the leader.",
-    scenario=ORDERED,
-    harm="One node refuses a command for lack of rights, and another one applies it.",
+    "permissions-leader-only",
+    "Every replica checks permissions, not only the leader.",
+    scenario=MULTIPAXOS_SCENARIO,
+    consequence="One node denies a command for lack of permission, while another applies it.",
 )
-def _rights_at_the_leader(put: Any) -> None:
-    """Each user has rights, and a command without them is refused. Here only the leader checks that."""
-    may = Users.may
+def _permissions_leader_only(patch: Any) -> None:
+    """Check permissions only on the leader."""
+    has_permission = UserTable.has_permission
 
-    def mutated(self: Users, number: int, needed: Iterable[str]) -> bool:
+    def mutated(self: UserTable, user_id: int, required: Iterable[str]) -> bool:
         port = getattr(self.on_change, "__self__", None)
-        return port is None or port.requests.leader != port.local.node or may(self, number, needed)
+        return (
+            port is None or port.request_sink.leader != port.local_node.node or has_permission(self, user_id, required)
+        )
 
-    put(Users, "may", mutated)
+    patch(UserTable, "has_permission", mutated)
 
 
 @mutant(
-    "rights-number-again",
-    "The number of a user who was removed is never used again.",
-    scenario=ORDERED,
-    harm="A new user gets the name and the number of a removed one. The cluster takes one for the other.",
+    "user-id-reused",
+    "The ID of a deleted user is never reused.",
+    scenario=MULTIPAXOS_SCENARIO,
+    consequence="A new user gets the name and ID of a deleted one, so the cluster cannot distinguish them.",
 )
-def _rights_number_again(put: Any) -> None:
-    """Commands name their user by a number. Here a new user gets the number of a removed one with the same name."""
-    apply = Users._apply
+def _user_id_reused(patch: Any) -> None:
+    """Give a new user the ID of a deleted user with the same name."""
+    apply = UserTable._apply
 
-    def mutated(self: Users, change: UserChange) -> Any:
-        number = self._numbers.get(change.name)
-        if number is None or change.kind != "set":
+    def mutated(self: UserTable, change: UserChange) -> Any:
+        user_id = self._ids_by_name.get(change.name)
+        if user_id is None or change.kind != "set":
             return apply(self, change)
-        self.table.writable(number)[number] = User(change.name, change.rights, self.table[number].since_ms)
+        self.table.writable(user_id)[user_id] = User(
+            change.name, change.permissions, self.table[user_id].revoked_until_ms
+        )
         return "done"
 
-    put(Users, "_apply", mutated)
+    patch(UserTable, "_apply", mutated)
 
 
 @mutant(
-    "rights-not-in-snapshots",
-    "Snapshots hold the users, too.",
-    scenario=ORDERED,
-    harm="A node that starts from a snapshot knows other rights. So one node refuses a command that another one "
-    "applies.",
+    "snapshot-without-users",
+    "Snapshots include the user table.",
+    scenario=MULTIPAXOS_SCENARIO,
+    consequence="A node restored from a snapshot has different permissions, so it denies a command that others apply.",
 )
-def _rights_not_in_snapshots(put: Any) -> None:
-    """A node starts from a snapshot, a copy of its state. Here that lacks the users and their rights."""
+def _snapshot_without_users(patch: Any) -> None:
+    """Omit users and their permissions from snapshots."""
     tables = ReplicatedState.tables
 
     def mutated(self: ReplicatedState) -> Any:
-        return {number: table for number, table in tables(self).items() if number != USERS_PART}
+        return {table_id: table for table_id, table in tables(self).items() if table_id != USERS_TABLE_ID}
 
-    put(ReplicatedState, "tables", mutated)
+    patch(ReplicatedState, "tables", mutated)
 
 
 @mutant(
-    "rights-refusal-forgotten",
-    "What was forbidden stays so, if a copy is decided later.",
-    scenario=ORDERED,
-    harm="A request was forbidden. A copy of it is decided later, and takes effect.",
+    "denial-not-cached",
+    "A denied request stays denied if a duplicate is decided later.",
+    scenario=MULTIPAXOS_SCENARIO,
+    consequence="A request was denied, but a duplicate is decided later and takes effect.",
 )
-def _rights_refusal_forgotten(put: Any) -> None:
-    """A client without an answer asks again. Here the nodes forget that they have refused it for lack of rights."""
-    find = Sessions.find
+def _denial_not_cached(patch: Any) -> None:
+    """Execute a retried request again if it was previously denied."""
+    find = SessionManager.find
 
-    def mutated(self: Sessions, command: Any) -> Any:
+    def mutated(self: SessionManager, command: Any) -> Any:
         result = find(self, command)
         return None if result is FORBIDDEN else result
 
-    put(Sessions, "find", mutated)
+    patch(SessionManager, "find", mutated)
 
 
 @mutant(
-    "epaxos-rights-out-of-order",
-    "A change of rights has its place among all commands, not only among those of its keys.",
-    scenario="rights-change-epaxos",
+    "epaxos-permissions-unordered",
+    "A permission change interferes with every command.",
+    scenario="permissions-change-epaxos",
     engine="epaxos",
 )
-def _epaxos_rights_out_of_order(put: Any) -> None:
-    put(interference, "EVERYTHING", interference.NOTHING)
+def _epaxos_permissions_unordered(patch: Any) -> None:
+    patch(interference, "FULL_ACCESS", interference.EMPTY_ACCESS)

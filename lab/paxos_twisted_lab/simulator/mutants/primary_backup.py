@@ -1,4 +1,4 @@
-"""Ways to break primary-backup, one rule each. [rules 80-83]"""
+"""Primary-backup mutants that each break one rule [rules 80-83]."""
 
 from functools import partial
 from typing import Any
@@ -6,176 +6,176 @@ from typing import Any
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
-from paxos_twisted.consensus.primary_backup.backup import Backup
-from paxos_twisted.consensus.primary_backup.log import HeldLog
+from paxos_twisted.consensus.primary_backup.backup import BackupRole
+from paxos_twisted.consensus.primary_backup.log import ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import Ack, Update
-from paxos_twisted.consensus.primary_backup.primary_role import Serving
-from paxos_twisted.consensus.primary_backup.progress import Primary
+from paxos_twisted.consensus.primary_backup.primary_role import PrimaryRole
+from paxos_twisted.consensus.primary_backup.progress import PrimaryState
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange
-from paxos_twisted.consensus.primary_backup.view_change import Asking
-from paxos_twisted.consensus.primary_backup.view_service import VotedViews
-from paxos_twisted.consensus.records import Held
+from paxos_twisted.consensus.primary_backup.view_change import ViewChanger
+from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
+from paxos_twisted.consensus.records import AppendRecord
 from paxos_twisted_lab.simulator.mutation import mutant
 
 primary_backup = partial(mutant, engine="primary-backup")
 
 
-@primary_backup("pb-ack-before-durable", "A backup acknowledges what is durable.")
-def _ack_before_durable(put: Any) -> None:
-    def mutated(self: Backup, primary: NodeId) -> None:
-        epoch = self.replica.entered.epoch
-        self.outbox.send((primary,), Ack(self.replica.node, epoch, self.log.good(epoch)))
+@primary_backup("pb-ack-before-durable", "A backup acknowledges only durable entries.")
+def _ack_before_durable(patch: Any) -> None:
+    def mutated(self: BackupRole, primary: NodeId) -> None:
+        view_number = self.replica.entered_view.number
+        self.outbox.send((primary,), Ack(self.replica.node, view_number, self.log.last_matching_slot(view_number)))
 
-    put(Backup, "_acknowledge", mutated)
-
-
-@primary_backup("pb-own-before-durable", "The primary counts itself only when it has the update durably.")
-def _own_before_durable(put: Any) -> None:
-    put(Primary, "committed", lambda self: _least(self, [self.end]))
+    patch(BackupRole, "_acknowledge", mutated)
 
 
-def _least(primary: Primary, own: list[Slot]) -> Slot:
-    return min([*own, primary.end, *(primary.followers[node].acked for node in primary.required)])
+@primary_backup("pb-own-copy-before-durable", "The primary counts its own copy only when it is durable.")
+def _own_copy_before_durable(patch: Any) -> None:
+    patch(PrimaryState, "commit_point", lambda self: _min_acked(self, [self.end]))
 
 
-@primary_backup("pb-one-backup-enough", "The primary answers when all backups of its view have the update.")
-def _one_backup_enough(put: Any) -> None:
-    def mutated(self: Primary) -> Slot:
+def _min_acked(primary: PrimaryState, local_slots: list[Slot]) -> Slot:
+    return min([*local_slots, primary.end, *(primary.followers[node].acked for node in primary.required)])
+
+
+@primary_backup("pb-one-backup-enough", "The primary commits only when all backups in the view have the update.")
+def _one_backup_enough(patch: Any) -> None:
+    def mutated(self: PrimaryState) -> Slot:
         acked = [self.followers[node].acked for node in self.required]
         return min(self.acked, self.end, max(acked, default=self.end))
 
-    put(Primary, "committed", mutated)
+    patch(PrimaryState, "commit_point", mutated)
 
 
 @primary_backup(
     "pb-joins-too-early",
-    "A view gets a new member only when that one has everything that is committed.",
+    "A node joins the view only when it has every committed slot.",
     scenario="primary-dies-joining",
 )
-def _joins_too_early(put: Any) -> None:
-    def mutated(self: Asking, primary: Primary) -> tuple[NodeId, ...]:
+def _joins_too_early(patch: Any) -> None:
+    def mutated(self: ViewChanger, primary: PrimaryState) -> tuple[NodeId, ...]:
         replica = self.replica
-        others = [node for node in replica.others if replica.peers.is_there(node)]
-        primary.joining |= set(others) - set(primary.view.members)
-        return (replica.node, *others)
+        available = [node for node in replica.peers if replica.peer_tracker.is_available(node)]
+        primary.joining |= set(available) - set(primary.view.members)
+        return (replica.node, *available)
 
-    put(Asking, "wanted_members", mutated)
+    patch(ViewChanger, "desired_members", mutated)
 
 
 @primary_backup(
-    "pb-primary-alone",
+    "pb-minority-view",
     "A view is never smaller than a majority.",
     scenario="primary-loses-disk",
-    harm="The primary has answered commands that only its own disk had. They are lost, and no node can take over.",
+    consequence="The primary acknowledged commands that were only on its own disk. They are lost with that disk.",
 )
-def _primary_alone(put: Any) -> None:
-    put(Asking, "_at_least_a_majority", lambda self, members: members)
+def _minority_view(patch: Any) -> None:
+    patch(ViewChanger, "_ensure_majority", lambda self, members: members)
 
 
-@primary_backup("pb-old-epoch-taken", "A backup refuses the updates of older epochs.", seeds_max=150)
-def _old_epoch_taken(put: Any) -> None:
-    on_update = Backup.on_update
+@primary_backup("pb-stale-update-accepted", "A backup rejects updates from older views.", seeds_max=150)
+def _stale_update_accepted(patch: Any) -> None:
+    on_update = BackupRole.on_update
 
-    def mutated(self: Backup, update: Update) -> None:
+    def mutated(self: BackupRole, update: Update) -> None:
         replica = self.replica
-        if update.epoch < replica.entered.epoch and update.sender != replica.node:
-            entered, view = replica.entered, replica.view
-            replica.entered = replica.view = View(update.epoch, (update.sender, replica.node))
+        if update.view_number < replica.entered_view.number and update.sender != replica.node:
+            entered, view = replica.entered_view, replica.view
+            replica.entered_view = replica.view = View(update.view_number, (update.sender, replica.node))
             on_update(self, update)
-            replica.entered, replica.view = entered, view
+            replica.entered_view, replica.view = entered, view
         else:
             on_update(self, update)
 
-    put(Backup, "on_update", mutated)
+    patch(BackupRole, "on_update", mutated)
 
 
-@primary_backup("pb-views-assumed", "Who is primary a majority decides.", stress="limp")
-def _views_assumed(put: Any) -> None:
-    want = VotedViews.want
+@primary_backup("pb-view-without-vote", "A majority decides which node is the primary.", stress="partial broadcast")
+def _view_without_vote(patch: Any) -> None:
+    request_change = PaxosViewService.request_change
 
-    def mutated(self: VotedViews, change: ViewChange) -> None:
-        want(self, change)
-        if change.epoch == self.register.view.epoch:
-            self.register.view = View(change.epoch + 1, change.members, change.nonce)
-            self._told.append(self.register.view)
+    def mutated(self: PaxosViewService, change: ViewChange) -> None:
+        request_change(self, change)
+        if change.view_number == self.register.view.number:
+            self.register.view = View(change.view_number + 1, change.members, change.nonce)
+            self._installed_views.append(self.register.view)
 
-    put(VotedViews, "want", mutated)
+    patch(PaxosViewService, "request_change", mutated)
 
 
-@primary_backup("pb-serves-after-restart", "A primary that comes back does not go on in its old epoch.", 80, "crashes")
-def _serves_after_restart(put: Any) -> None:
+@primary_backup("pb-serves-after-restart", "A restarted primary does not resume its old view.", 80, "crashes")
+def _serves_after_restart(patch: Any) -> None:
     init = PrimaryBackup.__init__
 
-    def mutated(self: PrimaryBackup, *arguments: Any, **more: Any) -> None:
-        init(self, *arguments, **more)
+    def mutated(self: PrimaryBackup, *args: Any, **kwargs: Any) -> None:
+        init(self, *args, **kwargs)
         self.nonce = int(self.node)
         if self.view.primary == self.node and self.view.nonce == self.nonce:
-            self.serving.open(self.view)
+            self.primary_role.start_view(self.view)
 
-    put(PrimaryBackup, "__init__", mutated)
+    patch(PrimaryBackup, "__init__", mutated)
 
 
-@primary_backup("pb-successor-starts-afresh", "A new primary goes on with all that it holds: it may be committed.")
-def _successor_starts_afresh(put: Any) -> None:
-    opened = Serving.open
+@primary_backup("pb-successor-drops-entries", "A new primary keeps all of its entries, since they may be committed.")
+def _successor_drops_entries(patch: Any) -> None:
+    start_view = PrimaryRole.start_view
 
-    def mutated(self: Serving, view: View) -> None:
-        self.log.void_from(self.log.adu + 1)
-        opened(self, view)
+    def mutated(self: PrimaryRole, view: View) -> None:
+        self.log.discard_from(self.log.adu + 1)
+        start_view(self, view)
 
-    put(Serving, "open", mutated)
+    patch(PrimaryRole, "start_view", mutated)
 
 
 @primary_backup(
-    "pb-leftovers-kept", "What a backup holds from older epochs, and the new primary has not, is void.", 120
+    "pb-stale-entries-counted", "A backup ignores entries from older views that the new primary lacks.", 120
 )
-def _leftovers_kept(put: Any) -> None:
-    put(HeldLog, "good", lambda self, epoch: self.end)
+def _stale_entries_counted(patch: Any) -> None:
+    patch(ReplicaLog, "last_matching_slot", lambda self, view_number: self.end)
 
 
-@primary_backup("pb-fetch-tells-all", "What a node tells as committed is committed.")
-def _fetch_tells_all(put: Any) -> None:
+@primary_backup("pb-catch-up-sends-uncommitted", "Catch-up sends only committed entries.")
+def _catch_up_sends_uncommitted(patch: Any) -> None:
     on_fetch = PrimaryBackup.on_catch_up_request
 
-    def mutated(self: PrimaryBackup, fetch: Any) -> None:
-        if fetch.slot < self.log.first or self.log.end <= self.log.adu:
-            on_fetch(self, fetch)
+    def mutated(self: PrimaryBackup, request: Any) -> None:
+        if request.slot < self.log.first or self.log.end <= self.log.adu:
+            on_fetch(self, request)
             return
-        entries = list(self.log.between(fetch.slot, self.log.end + 1, 10**6))
+        entries = list(self.log.iter_entries(request.slot, self.log.end + 1, 10**6))
         body, count = b"".join(entry.body for entry in entries), sum(entry.count for entry in entries)
-        self.outbox.send((fetch.sender,), CatchUpReply(self.node, fetch.slot, count, body, self.log.adu))
+        self.outbox.send((request.sender,), CatchUpReply(self.node, request.slot, count, body, self.log.adu))
 
-    put(PrimaryBackup, "on_catch_up_request", mutated)
+    patch(PrimaryBackup, "on_catch_up_request", mutated)
 
 
-@primary_backup("pb-restart-forgets-log", "A restart reads back what was acknowledged.", stress="crashes")
-def _restart_forgets_log(put: Any) -> None:
+@primary_backup("pb-restart-loses-log", "A restart restores all acknowledged entries.", stress="crashes")
+def _restart_loses_log(patch: Any) -> None:
     restore = replica.restore  # type: ignore[attr-defined]
 
     def mutated(entries: Any, *rest: Any) -> Any:
-        return restore([entry for entry in entries if not isinstance(entry, Held)], *rest)
+        return restore([entry for entry in entries if not isinstance(entry, AppendRecord)], *rest)
 
-    put(replica, "restore", mutated)
+    patch(replica, "restore", mutated)
 
 
-@primary_backup("pb-answers-before-commit", "Clients are answered when their command is committed.")
-def _answers_before_commit(put: Any) -> None:
-    put(Primary, "committed", lambda self: self.end)
+@primary_backup("pb-reply-before-commit", "Clients receive results only for committed commands.")
+def _reply_before_commit(patch: Any) -> None:
+    patch(PrimaryState, "commit_point", lambda self: self.end)
 
 
 @primary_backup(
-    "pb-epochs-not-told",
-    "Who speaks for an old epoch is told so, and stops.",
+    "pb-later-view-ignored",
+    "A primary steps down when it learns of a later view.",
     5,
     scenario="pb-false-suspicion",
-    harm="The old primary knows of a newer epoch, and still serves in its own.",
+    consequence="The old primary knows of a later view but keeps serving in its own.",
 )
-def _epochs_not_told(put: Any) -> None:
+def _later_view_ignored(patch: Any) -> None:
     on_view = PrimaryBackup.on_view
 
     def mutated(self: PrimaryBackup, view: View) -> None:
         if self.primary is None or view.primary == self.node:
             on_view(self, view)
 
-    put(PrimaryBackup, "on_view", mutated)
+    patch(PrimaryBackup, "on_view", mutated)

@@ -1,109 +1,111 @@
-"""Ways to answer reads too early. The rules hold for all engines with a leader."""
+"""Mutants that serve stale reads. The rules apply to all leader-based engines."""
 
 from typing import Any
 
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
-from paxos_twisted.consensus.read_index import Confirm, Confirmed, Lead, ReadingMessage
-from paxos_twisted.replica.reads import Asked, Reads
+from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, LeaderClaim, ReadIndexMessage
+from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
 from paxos_twisted_lab.simulator.mutation import mutant
 
 
-def _alone(self: Any) -> Lead | None:
-    lead = _LEAD[type(self)](self)
-    return None if lead is None else lead._replace(voters=(), needed=0)
+def _claim_without_quorum(self: Any) -> LeaderClaim | None:
+    claim = _ORIGINAL_CLAIM_GETTERS[type(self)](self)
+    return None if claim is None else claim._replace(voters=(), required_acks=0)
 
 
-_LEAD: dict[type, Any] = {kind: kind.__dict__["lead"].fget for kind in (MultiPaxos, PrimaryBackup)}
+_ORIGINAL_CLAIM_GETTERS: dict[type, Any] = {
+    engine_type: engine_type.__dict__["leader_claim"].fget for engine_type in (MultiPaxos, PrimaryBackup)
+}
 
 
 @mutant(
     "read-unconfirmed",
-    "A leader answers no read before a majority has said that it still leads.",
+    "A leader serves a read only after a quorum has confirmed its leadership.",
     scenario="old-leader-read",
 )
-def _read_unconfirmed(put: Any) -> None:
-    """A leader may have been replaced without knowing it. Here it answers a read without asking the others."""
-    put(MultiPaxos, "lead", property(_alone))
+def _read_unconfirmed(patch: Any) -> None:
+    """Serve reads without checking whether the leader has been deposed."""
+    patch(MultiPaxos, "leader_claim", property(_claim_without_quorum))
 
 
 @mutant(
     "read-unconfirmed-primary",
-    "A primary answers no read before those have confirmed it that confirm writes.",
+    "A primary serves a read only after all of its backups have confirmed its view.",
     scenario="old-primary-read",
     engine="primary-backup",
 )
-def _read_unconfirmed_primary(put: Any) -> None:
-    put(PrimaryBackup, "lead", property(_alone))
+def _read_unconfirmed_primary(patch: Any) -> None:
+    patch(PrimaryBackup, "leader_claim", property(_claim_without_quorum))
 
 
 @mutant(
-    "read-confirmed-by-deposers",
-    "Who follows a later leader does not confirm an earlier one.",
+    "read-confirms-stale-leader",
+    "A node that follows a later leader does not confirm an earlier one.",
     scenario="old-leader-read",
 )
-def _read_confirmed_by_deposers(put: Any) -> None:
-    """Before a read, a leader asks whether it still leads. Here the others always say yes."""
-    on_message = Reads.on_message
+def _read_confirms_stale_leader(patch: Any) -> None:
+    """Confirm every leadership check, even from a deposed leader."""
+    on_message = ReadCoordinator.on_message
 
-    def mutated(self: Reads, message: ReadingMessage) -> None:
-        if isinstance(message, Confirm):
-            self._network.send((message.sender,), Confirmed(self._node, message.number))
+    def mutated(self: ReadCoordinator, message: ReadIndexMessage) -> None:
+        if isinstance(message, ConfirmLeader):
+            self._network.send((message.sender,), ConfirmLeaderReply(self._node, message.request_id))
         else:
             on_message(self, message)
 
-    put(Reads, "on_message", mutated)
+    patch(ReadCoordinator, "on_message", mutated)
 
 
-@mutant("read-before-applied", "A read waits until this replica has applied what the leader has named.", stress="reads")
-def _read_before_applied(put: Any) -> None:
-    """Here a node answers a read at once, although it has not applied all that is decided."""
-    locate = Reads._locate
-    put(Reads, "_locate", lambda self, slot: locate(self, Slot(-1)))
+@mutant("read-before-applied", "A read waits until the replica has applied the read index.", stress="reads")
+def _read_before_applied(patch: Any) -> None:
+    """Serve reads before the replica has applied the read index."""
+    set_read_index = ReadCoordinator._complete_request
+    patch(ReadCoordinator, "_complete_request", lambda self, slot: set_read_index(self, Slot(-1)))
 
 
 @mutant(
-    "read-shares-old-question",
-    "A question serves only reads that came before it was asked.",
+    "read-joins-earlier-request",
+    "A ReadIndex request covers only the reads that arrived before it was sent.",
     scenario="old-leader-read",
 )
-def _read_shares_old_question(put: Any) -> None:
-    """Before a read, a leader asks whether it still leads. Here it uses the answers to an earlier question."""
-    take = Reads.take
+def _read_joins_earlier_request(patch: Any) -> None:
+    """Attach new reads to a ReadIndex request that is already in flight."""
+    submit = ReadCoordinator.submit
 
-    def mutated(self: Reads, asked: Asked) -> None:
-        if self._open is not None and not asked.age_ms:
-            self.price += asked.price
-            self._open.reads.append(asked)
+    def mutated(self: ReadCoordinator, batch: ReadBatch) -> None:
+        if self._in_flight is not None and not batch.max_staleness_ms:
+            self.pending_cost += batch.cost
+            self._in_flight.reads.append(batch)
         else:
-            take(self, asked)
+            submit(self, batch)
 
-    put(Reads, "take", mutated)
+    patch(ReadCoordinator, "submit", mutated)
 
 
 @mutant(
     "read-below-phase-1",
-    "A new leader reads behind all that phase 1 has bound: the one before may have answered it.",
+    "A new leader's read index includes the slots bound by phase 1, which may have been acknowledged.",
     scenario="new-leader-read",
 )
-def _read_below_phase_1(put: Any) -> None:
-    """Here a new leader answers reads before it has finished the slots of the leader before."""
+def _read_below_phase_1(patch: Any) -> None:
+    """Let a new leader serve reads before it has decided the previous leader's slots."""
 
-    def mutated(self: Any) -> Lead | None:
-        lead = _LEAD[MultiPaxos](self)
-        return None if lead is None else lead._replace(slot=self.adu)
+    def mutated(self: Any) -> LeaderClaim | None:
+        claim = _ORIGINAL_CLAIM_GETTERS[MultiPaxos](self)
+        return None if claim is None else claim._replace(slot=self.adu)
 
-    put(MultiPaxos, "lead", property(mutated))
+    patch(MultiPaxos, "leader_claim", property(mutated))
 
 
 @mutant(
-    "read-as-old-as-it-is",
-    "A read that may be old has what was answered before that time.",
+    "read-staleness-unchecked",
+    "A bounded-staleness read sees every write acknowledged before the bound.",
     300,
     "reads",
-    harm="A client allows an answer to be a little old, and gets one that is older than that.",
+    consequence="A client receives a result that is older than its staleness bound.",
 )
-def _read_as_old_as_it_is(put: Any) -> None:
-    """A client may allow an answer to be a little old. Here a node does not look how old its state is."""
-    put(Reads, "_is_fresh", lambda self, age_ms: True)
+def _read_staleness_unchecked(patch: Any) -> None:
+    """Serve bounded-staleness reads without checking the age of the state."""
+    patch(ReadCoordinator, "_is_fresh", lambda self, max_staleness_ms: True)

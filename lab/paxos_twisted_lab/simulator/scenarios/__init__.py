@@ -1,7 +1,7 @@
-"""The named scenarios, by what breaks. Importing this package registers them all.
+"""The named scenarios, grouped by fault type. Importing this package registers them all.
 
-Not here: 39 and 40 (leases and quorum reads), which no engine has. 37 (nodes with different alpha) is refused by the
-handshake and is tested there, in tests/server.
+Numbers 39 and 40 (leases and quorum reads) are unused because no engine has those features. Number 37 (nodes with
+different values of alpha) is rejected by the handshake and is covered in tests/server.
 """
 
 from paxos_twisted_lab.simulator.scenario import SCENARIOS

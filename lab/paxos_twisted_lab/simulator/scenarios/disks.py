@@ -1,231 +1,235 @@
-"""Disks that forget, rot, fill up, slow down or get lost: scenarios 42 to 51."""
+"""Scenarios with power loss and with corrupt, full, slow or lost disks (42 to 51)."""
 
 import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.records import Voted
-from paxos_twisted_lab.simulator.cluster import Cluster
-from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
+from paxos_twisted.consensus.records import VoteRecord
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
 
-@scenario(42, "power-cut-all", "DUR, AGR")
-def power_cut_all(stage: Stage) -> None:
-    """All nodes lose power at a random disk operation."""
-    cluster = stage.make(5)
+@scenario(42, "power-cut-all", "durability, agreement")
+def power_cut_all(harness: Harness) -> None:
+    """Cut power to all nodes after a random disk commit."""
+    cluster = harness.start_cluster(5)
     cluster.add_clients(4, PIPELINED)
     for _ in range(4):
-        stage.progress(cluster, 20)
-        commits = cluster.disk(cluster.ids[0]).commits + stage.rng.randrange(1, 6)
+        harness.wait_for_replies(cluster, 20)
+        commits = cluster.disk(cluster.ids[0]).commits + harness.rng.randrange(1, 6)
         cluster.run_until(
             lambda commits=commits: cluster.disk(cluster.ids[0]).commits >= commits,  # type: ignore[misc]
             3000,
-            "the disk works",
+            "the disk commits",
         )
         for node in cluster.ids:
             cluster.cut_power(node)
-        cluster.run(stage.rng.randrange(5, 100))
+        cluster.run(harness.rng.randrange(5, 100))
         for node in cluster.ids:
             cluster.restart(node)
-            cluster.run(stage.rng.randrange(30))
+            cluster.run(harness.rng.randrange(30))
     cluster.finish()
 
 
-@scenario(43, "lost-suffix", "PRO, DUR")
-def lost_suffix(stage: Stage) -> None:
-    """Each crash drops everything that was not synced, in any subset of rows."""
-    cluster = stage.make(3)
+@scenario(43, "lost-suffix", "promise-integrity, durability")
+def lost_suffix(harness: Harness) -> None:
+    """Cut power to random nodes repeatedly, losing arbitrary subsets of their unsynced rows."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, PIPELINED)
     for _ in range(12):
-        stage.progress(cluster, 8)
-        node = cluster.ids[stage.rng.randrange(3)]
-        cluster.run(stage.rng.randrange(20))
+        harness.wait_for_replies(cluster, 8)
+        node = cluster.ids[harness.rng.randrange(3)]
+        cluster.run(harness.rng.randrange(20))
         cluster.cut_power(node)
-        cluster.run(stage.rng.randrange(10, 200))
+        cluster.run(harness.rng.randrange(10, 200))
         cluster.restart(node)
     cluster.finish()
 
 
-@scenario(44, "torn-last", "starts, and cuts the torn record")
-def torn_last(stage: Stage) -> None:
-    """The last record, of which nobody was told, is half written."""
-    cluster = stage.make(3)
+@scenario(44, "torn-last", "recovery truncates the torn record")
+def torn_last(harness: Harness) -> None:
+    """Cut power during writes until an unacknowledged final record is torn."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, PIPELINED)
     node = cluster.followers()[0]
     disk = cluster.disk(node)
     for _ in range(20):
-        stage.progress(cluster, 5)
-        cluster.run_until(lambda: disk.is_busy, 3000, "a write is under way")
+        harness.wait_for_replies(cluster, 5)
+        cluster.run_until(lambda: disk.is_busy, 3000, "a write is in flight")
         cluster.cut_power(node)
         cluster.run(20)
         cluster.restart(node)
-        if any("being written" in finding for finding in cluster.nodes[node].findings):
+        if any("torn write" in finding for finding in cluster.nodes[node].findings):
             break
-    stage.check(
-        any("being written" in finding for finding in cluster.nodes[node].findings), "a torn write was found and cut"
+    harness.check(
+        any("torn write" in finding for finding in cluster.nodes[node].findings), "recovery truncates a torn write"
     )
     cluster.finish()
 
 
-def _votes(cluster: Cluster, node: NodeId) -> list[tuple[int, Slot]]:
-    """(row, slot) of the votes on a disk, oldest first."""
-    return [(seq, record.slot) for seq, record in cluster.disk(node).log() if isinstance(record, Voted)]
+def _read_votes(cluster: SimCluster, node: NodeId) -> list[tuple[int, Slot]]:
+    """Return (sequence number, slot) for each vote on the node's disk, oldest first."""
+    return [(seq, record.slot) for seq, record in cluster.disk(node).read_log() if isinstance(record, VoteRecord)]
 
 
-@scenario(45, "rot", "no vote forgotten or invented; healed from peers")
-def rot(stage: Stage) -> None:
-    """One bit flips: in an older record, in the last acknowledged one, at two nodes in different slots."""
-    cluster = stage.make(3)
+@scenario(45, "corruption", "no vote is lost or fabricated; peers repair the log")
+def corruption(harness: Harness) -> None:
+    """Corrupt older votes in different slots on two nodes, and then the last acknowledged vote."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster, 40)
-    first, second = stage.rng.sample(cluster.ids, 2)
-    for node, place in ((first, 0.3), (second, 0.7), (first, 1.0)):
+    harness.wait_for_replies(cluster, 40)
+    first, second = harness.rng.sample(cluster.ids, 2)
+    for node, position in ((first, 0.3), (second, 0.7), (first, 1.0)):
         cluster.kill(node)
-        votes = _votes(cluster, node)
-        seq, slot = votes[min(int(place * len(votes)), len(votes) - 1)]
-        cluster.disk(node).rot(stage.rng, seq)
+        votes = _read_votes(cluster, node)
+        seq, slot = votes[min(int(position * len(votes)), len(votes) - 1)]
+        cluster.disk(node).corrupt(harness.rng, seq)
         cluster.restart(node)
-        stage.check(
-            any(f"record {seq} " in finding for finding in cluster.nodes[node].findings), "the finding names the record"
+        harness.check(
+            any(f"record {seq} " in finding for finding in cluster.nodes[node].findings),
+            "recovery reports the corrupt record",
         )
         cluster.run_until(
             lambda node=node, slot=slot: cluster.adu(node) > slot,  # type: ignore[misc]
-            cluster.liveness_ms(),
-            "the node is healed by its peers",
+            cluster.liveness_timeout_ms(),
+            "peers repair the node's log",
         )
-        stage.progress(cluster, 10)
+        harness.wait_for_replies(cluster, 10)
     cluster.finish()
 
 
-@scenario(46, "rot-all", "stops or is silent; no wrong value")
-def rot_all(stage: Stage) -> None:
-    """The votes for one slot rot at all nodes: its value is gone, and must not be invented."""
-    cluster = stage.make(3)
+@scenario(46, "corruption-all", "the cluster stalls instead of deciding a wrong value")
+def corruption_all(harness: Harness) -> None:
+    """Corrupt every node's vote for one slot. The lost value must not be replaced by another."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster, 20)
+    harness.wait_for_replies(cluster, 20)
     for node in cluster.ids:
         cluster.kill(node)
-    slots = [{slot for _, slot in _votes(cluster, node)} for node in cluster.ids]
+    slots = [{slot for _, slot in _read_votes(cluster, node)} for node in cluster.ids]
     common = sorted(slots[0] & slots[1] & slots[2])
-    slot = common[stage.rng.randrange(len(common) // 2, len(common))]
+    slot = common[harness.rng.randrange(len(common) // 2, len(common))]
     for node in cluster.ids:
-        for seq, voted in _votes(cluster, node):
-            if voted == slot:
-                cluster.disk(node).rot(stage.rng, seq)
+        for seq, voted_slot in _read_votes(cluster, node):
+            if voted_slot == slot:
+                cluster.disk(node).corrupt(harness.rng, seq)
     for node in cluster.ids:
         cluster.restart(node)
     cluster.run(4000)
     applied = max(cluster.adu(node) for node in cluster.ids)
-    stage.check(applied < slot, f"slot {slot} is not decided again, by nobody")
+    harness.check(applied < slot, f"no node decides slot {slot} again")
     for node in cluster.ids:
         findings = cluster.nodes[node].findings
-        stage.check(any("silent" in finding for finding in findings), f"node {node} says that it keeps silent")
+        harness.check(any("abstain" in finding for finding in findings), f"node {node} reports that it abstains")
 
 
-@scenario(47, "fsync-error-once", "the node ends; PRO")
-def fsync_error_once(stage: Stage) -> None:
-    """One sync fails, the next would succeed: a page cache may lie, so the process must end."""
-    cluster = stage.make(3)
+@scenario(47, "fsync-error-once", "the node stops; promise-integrity")
+def fsync_error_once(harness: Harness) -> None:
+    """Fail a single fsync. The node must stop, because the page cache can no longer be trusted."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, PIPELINED)
     for _ in range(3):
-        stage.progress(cluster, 15)
-        node = cluster.need_leader() if stage.rng.random() < 0.5 else cluster.followers()[0]
+        harness.wait_for_replies(cluster, 15)
+        node = cluster.wait_for_leader() if harness.rng.random() < 0.5 else cluster.followers()[0]
         stops = len(cluster.stops)
         cluster.disk(node).fails_next = True
         cluster.run_until(
             lambda stops=stops: len(cluster.stops) > stops,  # type: ignore[misc]
             3000,
-            "the node ends",
+            "the node stops",
         )
-        stage.check(cluster.stops[-1][0] == node, "it is that node")
-        cluster.run(stage.rng.randrange(300))
+        harness.check(cluster.stops[-1][0] == node, "the node with the failed disk stops")
+        cluster.run(harness.rng.randrange(300))
         cluster.restart(node)
     cluster.finish()
 
 
-@scenario(48, "disk-full", "no false answer, LIV after space")
-@scenario(48, "pb-disk-full", "the same", engine="primary-backup")
-def disk_full(stage: Stage) -> None:
-    """The disk of the leader fills up, then that of a follower, then all."""
-    cluster = stage.make(3)
+@scenario(48, "disk-full", "no false acknowledgment; liveness once space is freed")
+@scenario(48, "pb-disk-full", "no false acknowledgment; liveness once space is freed", engine="primary-backup")
+def disk_full(harness: Harness) -> None:
+    """Fill the leader's disk, then a follower's, then all disks."""
+    cluster = harness.start_cluster(3)
     writers = cluster.add_clients(3, LOAD)
-    stage.progress(cluster, 10)
-    leader = cluster.need_leader()
+    harness.wait_for_replies(cluster, 10)
+    leader = cluster.wait_for_leader()
     cluster.disk(leader).is_full = True
-    stage.progress(cluster, 20)
-    stage.check(cluster.leader() != leader, "leadership has moved")
+    harness.wait_for_replies(cluster, 20)
+    harness.check(cluster.leader() != leader, "leadership has moved")
     cluster.disk(leader).is_full = False
-    stage.progress(cluster, 10)
+    harness.wait_for_replies(cluster, 10)
     follower = cluster.followers()[0]
     cluster.disk(follower).is_full = True
-    stage.progress(cluster, 20)
-    for node in (*cluster.followers(), cluster.need_leader()):  # else it may hand over to one that fills up, too
+    harness.wait_for_replies(cluster, 20)
+    # Fill the leader's disk last, so that it does not transfer leadership to a node that is about to fill up.
+    for node in (*cluster.followers(), cluster.wait_for_leader()):
         cluster.disk(node).is_full = True
         cluster.run(200)
     cluster.run(2000)
     slot = max(map(cluster.adu, cluster.ids))
     readers = cluster.add_clients(2, msgspec.structs.replace(LOAD, reads=True))
-    cluster.run_until(lambda: min(one.answered_count for one in readers) > 20, 10_000, "reads are answered")
-    stage.check(max(map(cluster.adu, cluster.ids)) == slot, "nothing is decided while all disks are full")
+    cluster.run_until(lambda: min(client.reply_count for client in readers) > 20, 10_000, "reads are served")
+    harness.check(max(map(cluster.adu, cluster.ids)) == slot, "nothing is decided while all disks are full")
     for node in cluster.ids:
         cluster.disk(node).is_full = False
-    stage.progress(cluster, 20)
-    stage.check(all(one.answered_count for one in writers), "everybody is served again")
+    harness.wait_for_replies(cluster, 20)
+    harness.check(all(client.reply_count for client in writers), "all writers are served")
     cluster.finish()
 
 
-@scenario(49, "slow-disk-leader", "leadership moves, LIV")
-def slow_disk_leader(stage: Stage) -> None:
-    """The leader's disk becomes several hundred times slower."""
-    cluster = stage.make(3)
+@scenario(49, "slow-disk-leader", "leadership moves, liveness")
+def slow_disk_leader(harness: Harness) -> None:
+    """Make the leader's disk 400 times slower."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, PIPELINED)
-    stage.progress(cluster, 10)
-    leader = cluster.need_leader()
-    cluster.disk(leader).factor = 400
-    cluster.run_until(lambda: cluster.leader() not in (None, leader), cluster.liveness_ms(), "another node leads")
-    stage.progress(cluster, 20)
+    harness.wait_for_replies(cluster, 10)
+    leader = cluster.wait_for_leader()
+    cluster.disk(leader).latency_factor = 400
+    cluster.run_until(
+        lambda: cluster.leader() not in (None, leader), cluster.liveness_timeout_ms(), "a new leader is elected"
+    )
+    harness.wait_for_replies(cluster, 20)
     changes = cluster.leader_changes()
     cluster.run(3000)
-    stage.check(cluster.leader() != leader, "leadership does not come back")
-    stage.check(cluster.leader_changes() - changes <= 1, "it does not wander about")
+    harness.check(cluster.leader() != leader, "the slow node does not regain leadership")
+    harness.check(cluster.leader_changes() - changes <= 1, "leadership is stable")
     cluster.finish()
 
 
-@scenario(50, "lost-disk", "refused, AGR")
-def lost_disk(stage: Stage) -> None:
-    """A node comes back with an empty disk and its old id."""
-    cluster = stage.make(3)
+@scenario(50, "lost-disk", "the node is rejected, agreement")
+def lost_disk(harness: Harness) -> None:
+    """Restart a node with its old ID and an empty disk."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster, 20)
+    harness.wait_for_replies(cluster, 20)
     node = cluster.followers()[0]
     cluster.cut_power(node)
-    cluster.disk(node).lose()
+    cluster.disk(node).erase()
     cluster.allowed_stops.add(node)
-    stage.check(not cluster.restart(node), "it does not start on an empty disk by itself")
+    harness.check(not cluster.restart(node), "the node does not start on an uninitialized disk")
     cluster.lose_disk(node)
     cluster.restart(node)
     cluster.run(2000)
-    stage.progress(cluster, 20)
-    stage.check(cluster.nodes[node].rejections > 0, "after a forced first start its peers refuse it")
-    stage.check(cluster.adu(node) == -1, "it takes part in nothing")
+    harness.wait_for_replies(cluster, 20)
+    harness.check(cluster.nodes[node].rejections > 0, "peers reject the reinitialized node")
+    harness.check(cluster.adu(node) == -1, "the node applies nothing")
     cluster.finish()
 
 
-@scenario(51, "old-disk", "refused, AGR")
-def old_disk(stage: Stage) -> None:
-    """A node comes back with yesterday's disk."""
-    cluster = stage.make(3)
+@scenario(51, "old-disk", "the node is rejected, agreement")
+def old_disk(harness: Harness) -> None:
+    """Restart a node from an old copy of its disk."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster, 10)
+    harness.wait_for_replies(cluster, 10)
     node = cluster.followers()[0]
     backup = cluster.disk(node).backup()
     cluster.run(2500)
-    stage.progress(cluster, 60)
+    harness.wait_for_replies(cluster, 60)
     cluster.run(1500)
     cluster.cut_power(node)
     cluster.disk(node).restore(backup)
     cluster.ban(node)
     cluster.restart(node)
     cluster.run(2000)
-    stage.check(cluster.nodes[node].rejections > 0, "its peers refuse it")
-    stage.progress(cluster, 20)
+    harness.check(cluster.nodes[node].rejections > 0, "peers reject the restored node")
+    harness.wait_for_replies(cluster, 20)
     cluster.finish()

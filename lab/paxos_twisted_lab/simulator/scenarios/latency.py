@@ -1,7 +1,7 @@
-"""EPaxos: what a crash costs the clients of the other replicas. Scenario 59, measured.
+"""Measurements of how an EPaxos replica's crash affects the other replicas' clients (scenario 59).
 
-Messages take a fixed time here, and the time-outs are the shipped ones. So latencies are exact but for a few
-milliseconds of disks and client links, and bounds can be given in round trips.
+Message latency is constant and timeouts have their production values. Request latency therefore varies only by a few
+milliseconds of disk and client link delay, and bounds can be stated in round trips.
 """
 
 from typing import NamedTuple
@@ -10,25 +10,25 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.settings import Settings
-from paxos_twisted_lab.simulator.adapters.epaxos import evidence
-from paxos_twisted_lab.simulator.applications import Habits
-from paxos_twisted_lab.simulator.cluster import Cluster
-from paxos_twisted_lab.simulator.scenario import Stage, scenario
+from paxos_twisted_lab.simulator.adapters.epaxos import get_invariants
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.scenario import Harness, scenario
 
-TRIP_MS = 80
+ROUND_TRIP_MS = 80
 SLACK_MS = 25
-"""Three syncs, the way from the client and back, and the end of a tick."""
+"""Allowance for three fsyncs, the client round trip and tick granularity."""
 
 WARM_UP_MS = 1000
-AFTERMATH_MS = 2000
+OBSERVATION_MS = 2000
 
-OWN_KEYS = Habits(requests=10**6, think_ms=10, own_share=1.0, timeout_ms=3000)
-ONE_KEY = Habits(requests=10**6, think_ms=10, accounts=1, transfer_share=0.0, timeout_ms=3000)
-"""Clients that stay with their replica, whatever happens."""
+DISJOINT_KEYS = WorkloadProfile(requests=10**6, think_ms=10, private_key_share=1.0, timeout_ms=3000)
+ONE_KEY = WorkloadProfile(requests=10**6, think_ms=10, accounts=1, transfer_share=0.0, timeout_ms=3000)
+"""A contended workload whose long timeout keeps each client on its replica."""
 
 
-class Request(NamedTuple):
-    """A request to a replica that went on. Milliseconds."""
+class RequestTiming(NamedTuple):
+    """The timing of a request to a surviving replica, in milliseconds."""
 
     client: int
     call: int
@@ -36,103 +36,135 @@ class Request(NamedTuple):
 
     @property
     def latency(self) -> int:
-        """From the client's first sending to the answer."""
+        """The time from the first attempt to the reply."""
         return self.end - self.call
 
 
-class Crash(NamedTuple):
-    """What was measured."""
+class CrashMeasurement(NamedTuple):
+    """Latency measurements around one crash."""
 
-    at: int
-    recovered: int
-    """When the last instance of the lost replica was decided."""
-    usual: int
-    """The longest latency before."""
-    after: list[Request]
-    """What was answered after the crash."""
+    crashed_ms: int
+    recovered_ms: int
+    """The time at which the failed replica's last instance was decided."""
+    baseline_ms: int
+    """The maximum latency before the crash."""
+    requests_after: list[RequestTiming]
+    """The requests that completed after the crash."""
 
 
-def _crash(stage: Stage, habits: Habits, *, is_noticed: bool) -> Crash:
-    """Lose one replica in the middle of the load: its process is killed, and its machine says so; or the machine
-    loses power, and says nothing."""
-    settings = msgspec.structs.asdict(Settings(thrifty=stage.rng.random() < 0.7))
-    cluster = stage.make(stage.rng.choice((3, 5, 7)), changes=settings, latency_ms=(TRIP_MS // 2, TRIP_MS // 2))
-    cluster.run_until(lambda: all(not cluster.engine(node).lack for node in cluster.ids), 2000, "all replicas serve")
-    clients = cluster.add_clients(len(cluster.ids), habits)
+def _measure_crash(harness: Harness, profile: WorkloadProfile, *, resets_connections: bool) -> CrashMeasurement:
+    """Fail one replica under load, by killing its process if `resets_connections` or else by cutting its power."""
+    settings = msgspec.structs.asdict(Settings(thrifty=harness.rng.random() < 0.7))
+    cluster = harness.start_cluster(
+        harness.rng.choice((3, 5, 7)), overrides=settings, latency_ms=(ROUND_TRIP_MS // 2, ROUND_TRIP_MS // 2)
+    )
+    cluster.run_until(
+        lambda: all(not cluster.engine(node).not_ready_reason for node in cluster.ids), 2000, "all replicas serve"
+    )
+    clients = cluster.add_clients(len(cluster.ids), profile)
     for client, node in zip(clients, cluster.ids, strict=True):
-        client.aim(node)
-    cluster.run(WARM_UP_MS + stage.rng.randrange(TRIP_MS))
-    crash = cluster.scheduler.now_ms
-    lost = cluster.ids[stage.rng.randrange(len(cluster.ids))]
-    # Its own client would go on elsewhere, with commands that depend on its open one.
-    left = clients[cluster.ids.index(lost)]
-    cluster.unreachable.update((left.number, node) for node in cluster.ids)
-    if is_noticed:
-        cluster.kill(lost)
+        client.prefer_node(node)
+    cluster.run(WARM_UP_MS + harness.rng.randrange(ROUND_TRIP_MS))
+    crashed_ms = cluster.scheduler.now_ms
+    failed_node = cluster.ids[harness.rng.randrange(len(cluster.ids))]
+    # Disconnect the replica's own client, whose retries elsewhere would depend on its pending command.
+    stranded_client = clients[cluster.ids.index(failed_node)]
+    cluster.unreachable.update((stranded_client.index, node) for node in cluster.ids)
+    if resets_connections:
+        cluster.kill(failed_node)
     else:
-        cluster.cut_power(lost)
-    recovered = _watch_recovery(cluster, lost)
+        cluster.cut_power(failed_node)
+    recovered_ms = _watch_recovery(cluster, failed_node)
     requests = [
-        Request(client.number, operation.call // 10**6, operation.end // 10**6)
+        RequestTiming(client.index, operation.call // 10**6, operation.end // 10**6)
         for client, node in zip(clients, cluster.ids, strict=True)
-        if node != lost
+        if node != failed_node
         for operation in cluster.history.operations
         if operation.client == client.client and operation.end is not None
     ]
-    after = [request for request in requests if request.end > crash]
-    before = [request for request in requests if request.end <= crash]
-    stage.check(len(after) > len(before) > 0, "the others go on as fast as before")
+    requests_after = [request for request in requests if request.end > crashed_ms]
+    requests_before = [request for request in requests if request.end <= crashed_ms]
+    harness.check(len(requests_after) > len(requests_before) > 0, "the other replicas keep serving")
     cluster.finish()
-    return Crash(crash, recovered, max(request.latency for request in before), after)
-
-
-def _watch_recovery(cluster: Cluster, lost: NodeId) -> int:
-    """Let time pass. Returns when the last instance of `lost` was decided."""
-    replica, decided = cluster.ids.index(lost), evidence(cluster).decided
-    known, last = 0, cluster.scheduler.now_ms
-    for _ in range(AFTERMATH_MS):
-        cluster.run(1)
-        count = sum(where[0] == replica for where in decided)
-        if count > known:
-            known, last = count, cluster.scheduler.now_ms
-    return last
-
-
-@scenario(59, "crash-elsewhere", "a round trip at most", engine="epaxos")
-def crash_elsewhere(stage: Stage) -> None:
-    """A replica is killed. The clients of the others use keys of their own: requests that had asked the dead one take
-    one round trip more, and all later ones none."""
-    crash = _crash(stage, OWN_KEYS, is_noticed=True)
-    longest = max(request.latency for request in crash.after)
-    later = max(request.latency for request in crash.after if request.call > crash.at + TRIP_MS // 2 + SLACK_MS)
-    stage.tell(f"round trip {TRIP_MS} ms; latency before {crash.usual}, across the crash {longest}, later {later}")
-    stage.check(longest <= crash.usual + TRIP_MS + SLACK_MS, f"one round trip more: {longest} ms")
-    stage.check(later <= crash.usual + SLACK_MS, f"later requests are as fast as before: {later} ms")
-
-
-@scenario(59, "crash-elsewhere-hot", "a round trip after the recovery", engine="epaxos")
-def crash_elsewhere_hot(stage: Stage) -> None:
-    """The same with clients that all write one key: they wait until what the dead replica had begun is recovered, and a
-    round trip at most beyond that."""
-    crash = _crash(stage, ONE_KEY, is_noticed=True)
-    took = crash.recovered - crash.at
-    longest = max(request.latency for request in crash.after)
-    beyond = max(request.end - max(request.call + crash.usual, crash.recovered) for request in crash.after)
-    stage.tell(
-        f"round trip {TRIP_MS} ms; latency before {crash.usual}, recovery {took}, across the crash {longest}, "
-        f"at most {max(beyond, 0)} beyond the recovery"
+    return CrashMeasurement(
+        crashed_ms, recovered_ms, max(request.latency for request in requests_before), requests_after
     )
-    stage.check(took <= 5 * TRIP_MS + SLACK_MS, f"recovery takes five round trips at most: {took} ms")
-    stage.check(beyond <= TRIP_MS + SLACK_MS, f"a round trip beyond the recovery: {beyond} ms")
 
 
-@scenario(59, "power-cut-elsewhere", "one time-out, once", engine="epaxos")
-def power_cut_elsewhere(stage: Stage) -> None:
-    """A machine loses power: no connection is closed. What had asked it waits for one time-out; nothing later does."""
-    crash = _crash(stage, OWN_KEYS, is_noticed=False)
-    time_out = Settings().answer_ms
-    longest = max(request.latency for request in crash.after)
-    later = max(request.latency for request in crash.after if request.call > crash.at + time_out + TRIP_MS + SLACK_MS)
-    stage.tell(f"time-out {time_out} ms; latency before {crash.usual}, across the power cut {longest}, later {later}")
-    stage.check(longest <= crash.usual + time_out + SLACK_MS, f"one time-out more: {longest} ms")
-    stage.check(later <= crash.usual + SLACK_MS, f"later requests are as fast as before: {later} ms")
+def _watch_recovery(cluster: SimCluster, failed_node: NodeId) -> int:
+    """Run for `OBSERVATION_MS`, and return the time at which the failed replica's last instance was decided."""
+    replica, decided = cluster.ids.index(failed_node), get_invariants(cluster).decided
+    decided_count, last_decision_ms = 0, cluster.scheduler.now_ms
+    for _ in range(OBSERVATION_MS):
+        cluster.run(1)
+        count = sum(instance[0] == replica for instance in decided)
+        if count > decided_count:
+            decided_count, last_decision_ms = count, cluster.scheduler.now_ms
+    return last_decision_ms
+
+
+@scenario(59, "crash-elsewhere", "at most one extra round trip", engine="epaxos")
+def crash_elsewhere(harness: Harness) -> None:
+    """Kill a replica under a conflict-free load. Only requests in flight to it take an extra round trip."""
+    crash = _measure_crash(harness, DISJOINT_KEYS, resets_connections=True)
+    peak_ms = max(request.latency for request in crash.requests_after)
+    steady_ms = max(
+        request.latency
+        for request in crash.requests_after
+        if request.call > crash.crashed_ms + ROUND_TRIP_MS // 2 + SLACK_MS
+    )
+    harness.add_note(
+        f"round trip {ROUND_TRIP_MS} ms; latency before {crash.baseline_ms}, across the crash {peak_ms}, "
+        f"later {steady_ms}"
+    )
+    harness.check(
+        peak_ms <= crash.baseline_ms + ROUND_TRIP_MS + SLACK_MS,
+        f"the crash costs at most one round trip (measured {peak_ms} ms)",
+    )
+    harness.check(steady_ms <= crash.baseline_ms + SLACK_MS, f"later requests are as fast as before: {steady_ms} ms")
+
+
+@scenario(59, "crash-elsewhere-hot", "at most one round trip after recovery", engine="epaxos")
+def crash_elsewhere_hot(harness: Harness) -> None:
+    """Kill a replica under a contended load. Requests wait for its recovery plus at most one round trip."""
+    crash = _measure_crash(harness, ONE_KEY, resets_connections=True)
+    recovery_ms = crash.recovered_ms - crash.crashed_ms
+    peak_ms = max(request.latency for request in crash.requests_after)
+    excess_ms = max(
+        request.end - max(request.call + crash.baseline_ms, crash.recovered_ms) for request in crash.requests_after
+    )
+    harness.add_note(
+        f"round trip {ROUND_TRIP_MS} ms; latency before {crash.baseline_ms}, recovery {recovery_ms}, "
+        f"across the crash {peak_ms}, "
+        f"at most {max(excess_ms, 0)} beyond the recovery"
+    )
+    harness.check(
+        recovery_ms <= 5 * ROUND_TRIP_MS + SLACK_MS,
+        f"recovery takes at most five round trips (measured {recovery_ms} ms)",
+    )
+    harness.check(
+        excess_ms <= ROUND_TRIP_MS + SLACK_MS,
+        f"requests complete within one round trip of recovery (measured {excess_ms} ms)",
+    )
+
+
+@scenario(59, "power-cut-elsewhere", "at most one timeout", engine="epaxos")
+def power_cut_elsewhere(harness: Harness) -> None:
+    """Power off a replica without closing its connections. Only the first requests wait for a timeout."""
+    crash = _measure_crash(harness, DISJOINT_KEYS, resets_connections=False)
+    timeout_ms = Settings().retransmit_timeout_ms
+    peak_ms = max(request.latency for request in crash.requests_after)
+    steady_ms = max(
+        request.latency
+        for request in crash.requests_after
+        if request.call > crash.crashed_ms + timeout_ms + ROUND_TRIP_MS + SLACK_MS
+    )
+    harness.add_note(
+        f"timeout {timeout_ms} ms; latency before {crash.baseline_ms}, across the power cut {peak_ms}, "
+        f"later {steady_ms}"
+    )
+    harness.check(
+        peak_ms <= crash.baseline_ms + timeout_ms + SLACK_MS,
+        f"the power loss costs at most one timeout (measured {peak_ms} ms)",
+    )
+    harness.check(steady_ms <= crash.baseline_ms + SLACK_MS, f"later requests are as fast as before: {steady_ms} ms")

@@ -1,4 +1,4 @@
-"""Links that break, in one direction or another: scenarios 7 to 16."""
+"""Scenarios with full, partial and asymmetric network partitions (7 to 16), and reads during them (38)."""
 
 from typing import Any
 
@@ -7,264 +7,272 @@ import msgspec
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest
-from paxos_twisted.consensus.read_index import Confirm, Confirmed
-from paxos_twisted_lab.simulator.adapters.multipaxos import rounds_burnt
-from paxos_twisted_lab.simulator.clients import User
-from paxos_twisted_lab.simulator.cluster import Cluster
+from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply
+from paxos_twisted_lab.simulator.adapters.multipaxos import highest_round_counter
+from paxos_twisted_lab.simulator.clients import SimClient
+from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.linearizability import search_order
-from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
+from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
 
-@scenario(7, "duel", "AGR, LIV by back-off")
-def duel(stage: Stage) -> None:
-    """Two detectors name two leaders for long (the lab's detector: with the default one there is no duel)."""
-    cluster = stage.make(3, changes={"policy": "lab"})
+@scenario(7, "duel", "agreement, liveness through backoff")
+def duel(harness: Harness) -> None:
+    """Provoke dueling proposers under monarchical election. The default sticky election avoids such duels."""
+    cluster = harness.start_cluster(3, overrides={"policy": "monarchical"})
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster)
+    harness.wait_for_replies(cluster)
 
-    def no_heartbeats(src: NodeId, dst: NodeId, message: Any) -> int | None:
-        between = {src, dst} == {cluster.ids[1], cluster.ids[2]}
-        return None if between and isinstance(message, HeartbeatRequest | HeartbeatReply) else 0
+    def drop_heartbeats(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        is_affected_link = {src, dst} == {cluster.ids[1], cluster.ids[2]}
+        return None if is_affected_link and isinstance(message, HeartbeatRequest | HeartbeatReply) else 0
 
-    cluster.network.filter = no_heartbeats
+    cluster.network.filter = drop_heartbeats
     cluster.run(4000)
     cluster.finish()
 
 
-def _put_on_side(cluster: Cluster, clients: list[User], side: list[NodeId]) -> None:
-    """These clients reach these nodes only."""
+def _restrict_clients(cluster: SimCluster, clients: list[SimClient], side: list[NodeId]) -> None:
+    """Make only the nodes in `side` reachable for these clients."""
     for client in clients:
-        cluster.unreachable.update((client.number, node) for node in cluster.ids if node not in side)
-        client.aim(side[0])
+        cluster.unreachable.update((client.index, node) for node in cluster.ids if node not in side)
+        client.prefer_node(side[0])
 
 
-@scenario(8, "isolated-leader", "no decision on the leader's side; LIN")
-def isolated_leader(stage: Stage) -> None:
-    """The leader is cut off together with some clients."""
-    cluster = stage.make(5)
-    inside = cluster.add_clients(2, LOAD)
+@scenario(8, "isolated-leader", "no decision on the leader's side; linearizability")
+def isolated_leader(harness: Harness) -> None:
+    """Isolate the leader together with some of the clients."""
+    cluster = harness.start_cluster(5)
+    isolated_clients = cluster.add_clients(2, LOAD)
     cluster.add_clients(2, LOAD)
-    stage.progress(cluster, 10)
-    leader = cluster.need_leader()
+    harness.wait_for_replies(cluster, 10)
+    leader = cluster.wait_for_leader()
     cluster.isolate(leader)
-    _put_on_side(cluster, inside, [leader])
-    cluster.run(60)  # what was decided before may still be applied and answered
-    slot, answered = cluster.adu(leader), sum(client.answered_count for client in inside)
+    _restrict_clients(cluster, isolated_clients, [leader])
+    cluster.run(60)  # Let earlier decisions be applied and acknowledged.
+    slot, reply_count = cluster.adu(leader), sum(client.reply_count for client in isolated_clients)
     cluster.run(2000)
-    stage.check(cluster.adu(leader) == slot, "the cut-off leader decides nothing")
-    stage.check(sum(client.answered_count for client in inside) == answered, "nobody is answered by it")
-    stage.progress(cluster, 10)
+    harness.check(cluster.adu(leader) == slot, "the isolated leader decides nothing")
+    harness.check(
+        sum(client.reply_count for client in isolated_clients) == reply_count, "the isolated leader serves no client"
+    )
+    harness.wait_for_replies(cluster, 10)
     cluster.finish()
     search_order(cluster.history, BankModel())
 
 
-@scenario(38, "old-leader-read", "LIN")
-@scenario(38, "old-primary-read", "LIN", engine="primary-backup")
-def old_leader_read(stage: Stage) -> None:
-    """Clients ask for balances at a leader that was just replaced, and does not know it: its clock hardly moves, and of
-    all messages only its questions whether it still leads get through, with late answers."""
-    cluster = stage.make(5)
-    # They wait for late answers, and some of them ask while others wait.
-    patient = msgspec.structs.replace(LOAD, reads=True, accounts=2, timeout_ms=3000, think_ms=800, outstanding=2)
-    readers = cluster.add_clients(3, patient)
+@scenario(38, "old-leader-read", "linearizability")
+@scenario(38, "old-primary-read", "linearizability", engine="primary-backup")
+def old_leader_read(harness: Harness) -> None:
+    """Send reads to a deposed leader that has not noticed its replacement.
+
+    Its clock is almost stopped, and only its leadership confirmations get through, with some replies delayed.
+    """
+    cluster = harness.start_cluster(5)
+    # The readers outwait delayed replies, and some reads arrive while a confirmation is pending.
+    reader_profile = msgspec.structs.replace(LOAD, reads=True, accounts=2, timeout_ms=3000, think_ms=800, outstanding=2)
+    readers = cluster.add_clients(3, reader_profile)
     writers = cluster.add_clients(3, msgspec.structs.replace(LOAD, accounts=2))
-    stage.progress(cluster, 10)
+    harness.wait_for_replies(cluster, 10)
     for _ in range(3):
-        old = cluster.need_leader()
-        _put_on_side(cluster, readers, [old])
-        _put_on_side(cluster, writers, cluster.followers())
+        old_leader = cluster.wait_for_leader()
+        _restrict_clients(cluster, readers, [old_leader])
+        _restrict_clients(cluster, writers, cluster.followers())
 
-        def only_questions(src: NodeId, dst: NodeId, message: Any, old: NodeId = old) -> int | None:
-            if old not in (src, dst) or isinstance(message, Confirm):
+        def allow_only_confirmations(
+            src: NodeId, dst: NodeId, message: Any, old_leader: NodeId = old_leader
+        ) -> int | None:
+            if old_leader not in (src, dst) or isinstance(message, ConfirmLeader):
                 return 0
-            return stage.rng.choice((0, 1500)) if isinstance(message, Confirmed) else None
+            return harness.rng.choice((0, 1500)) if isinstance(message, ConfirmLeaderReply) else None
 
-        cluster.set_clock_rate(old, 0.02)
-        cluster.network.filter = only_questions
-        cluster.tell(old, "is cut off: it can only ask whether it still leads, and the answers may come late")
+        cluster.set_clock_rate(old_leader, 0.02)
+        cluster.network.filter = allow_only_confirmations
+        cluster.trace_change(
+            old_leader, "is partitioned, except for leadership confirmations, whose replies may be delayed"
+        )
         cluster.run_until(
-            lambda old=old: cluster.leader() not in (None, old),  # type: ignore[misc]
-            cluster.liveness_ms(),
-            "another node leads",
+            lambda old_leader=old_leader: cluster.leader() not in (None, old_leader),  # type: ignore[misc]
+            cluster.liveness_timeout_ms(),
+            "a new leader is elected",
         )
         cluster.run(2000)
         cluster.network.filter = None
-        cluster.run(stage.rng.randrange(400))
-        cluster.set_clock_rate(old, 1.0)
+        cluster.run(harness.rng.randrange(400))
+        cluster.set_clock_rate(old_leader, 1.0)
         cluster.unreachable.clear()
-        stage.progress(cluster, 10)
+        harness.wait_for_replies(cluster, 10)
     cluster.finish()
     search_order(cluster.history, BankModel())
 
 
-@scenario(38, "new-leader-read", "LIN")
-def new_leader_read(stage: Stage) -> None:
-    """Clients ask for balances while a new leader has yet to decide again what the one before has answered."""
-    cluster = stage.make(5)
+@scenario(38, "new-leader-read", "linearizability")
+def new_leader_read(harness: Harness) -> None:
+    """Send reads while a new leader is still recovering slots that its predecessor acknowledged."""
+    cluster = harness.start_cluster(5)
     cluster.add_clients(3, msgspec.structs.replace(LOAD, accounts=2, think_ms=5))
     cluster.add_clients(4, msgspec.structs.replace(LOAD, accounts=2, think_ms=20, reads=True))
     for _ in range(3):
-        stage.progress(cluster, 20)
-        old = cluster.need_leader()
-        cluster.kill(old)
+        harness.wait_for_replies(cluster, 20)
+        old_leader = cluster.wait_for_leader()
+        cluster.kill(old_leader)
         cluster.network.filter = lambda src, dst, message: 300 if isinstance(message, Accept) else 0
-        cluster.need_leader()
+        cluster.wait_for_leader()
         cluster.run(400)
         cluster.network.filter = None
-        cluster.restart(old)
+        cluster.restart(old_leader)
     cluster.finish()
 
 
-@scenario(38, "far-reads", "LIV, LIN")
-@scenario(38, "pb-far-reads", "the same", engine="primary-backup")
-def far_reads(stage: Stage) -> None:
-    """A message between two nodes takes longer than they wait before they ask again where to read."""
-    cluster = stage.make(5, latency_ms=(30, 35))
+@scenario(38, "far-reads", "liveness, linearizability")
+@scenario(38, "pb-far-reads", "liveness, linearizability", engine="primary-backup")
+def high_latency_reads(harness: Harness) -> None:
+    """Send reads over links whose latency exceeds the ReadIndex retry interval."""
+    cluster = harness.start_cluster(5, latency_ms=(30, 35))
     cluster.add_clients(2, LOAD)
-    stage.progress(cluster, 10)
+    harness.wait_for_replies(cluster, 10)
     readers = cluster.add_clients(5, msgspec.structs.replace(LOAD, reads=True, timeout_ms=2000))
     for client, node in zip(readers, cluster.ids, strict=True):
-        client.aim(node)
-    cluster.run_until(lambda: min(one.answered_count for one in readers) > 5, 10_000, "all nodes answer reads")
+        client.prefer_node(node)
+    cluster.run_until(lambda: min(reader.reply_count for reader in readers) > 5, 10_000, "all nodes serve reads")
     cluster.finish()
 
 
-@scenario(9, "returning-loner", "STB, rounds bounded")
-def returning_loner(stage: Stage) -> None:
-    """One node is alone for two hundred time-outs and comes back."""
-    cluster = stage.make(5)
+@scenario(9, "isolated-node-rejoins", "leader-stability, rounds bounded")
+def isolated_node_rejoins(harness: Harness) -> None:
+    """Isolate a follower for 200 failure timeouts, then reconnect it."""
+    cluster = harness.start_cluster(5)
     cluster.run(300)
-    loner = cluster.followers()[stage.rng.randrange(4)]
-    changes, rounds = cluster.leader_changes(), rounds_burnt(cluster)
-    cluster.isolate(loner)
+    isolated = cluster.followers()[harness.rng.randrange(4)]
+    changes, rounds = cluster.leader_changes(), highest_round_counter(cluster)
+    cluster.isolate(isolated)
     cluster.run(200 * cluster.settings.delay_ms)
-    cluster.rejoin(loner)
+    cluster.rejoin(isolated)
     cluster.add_clients(2, LOAD)
-    stage.progress(cluster, 20)
+    harness.wait_for_replies(cluster, 20)
     cluster.run(1000)
-    stage.check(cluster.leader_changes() == changes, "it deposes nobody")
-    stage.check(rounds_burnt(cluster) == rounds, "it has burnt no round")
+    harness.check(cluster.leader_changes() == changes, "the rejoining node does not depose the leader")
+    harness.check(highest_round_counter(cluster) == rounds, "the isolated node starts no new round")
     cluster.finish()
 
 
-@scenario(10, "deaf-node", "STB, LIV")
-def deaf_node(stage: Stage) -> None:
-    """The highest id sends but hears nothing: it looks alive for ever."""
-    cluster = stage.make(3)
+@scenario(10, "inbound-partition", "leader-stability, liveness")
+def inbound_partition(harness: Harness) -> None:
+    """Drop all inbound traffic of the node with the highest ID, whose own messages still get through."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster)
+    harness.wait_for_replies(cluster)
     changes = cluster.leader_changes()
-    deaf = cluster.ids[-1]
+    partitioned = cluster.ids[-1]
     for node in cluster.ids[:-1]:
-        cluster.cut(node, deaf)
-    stage.progress(cluster, 20)
+        cluster.cut(node, partitioned)
+    harness.wait_for_replies(cluster, 20)
     cluster.run(5000)
-    stage.check(cluster.leader_changes() - changes <= 1, "at most one leader change")
-    stage.progress(cluster, 20)
+    harness.check(cluster.leader_changes() - changes <= 1, "the leader changes at most once")
+    harness.wait_for_replies(cluster, 20)
     cluster.finish()
 
 
-@scenario(11, "mute-leader", "LIV")
-def mute_leader(stage: Stage) -> None:
-    """The leader hears but cannot send."""
-    cluster = stage.make(3)
+@scenario(11, "leader-outbound-partition", "liveness")
+def leader_outbound_partition(harness: Harness) -> None:
+    """Drop all of the leader's outbound traffic."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster)
+    harness.wait_for_replies(cluster)
     changes = cluster.leader_changes()
-    leader = cluster.need_leader()
+    leader = cluster.wait_for_leader()
     for node in cluster.followers():
         cluster.cut(leader, node)
     cluster.run(100)
-    stage.progress(cluster, 20)
+    harness.wait_for_replies(cluster, 20)
     cluster.run(4000)
-    stage.check(cluster.leader_changes() - changes <= 2, "at most two leader changes")
+    harness.check(cluster.leader_changes() - changes <= 2, "the leader changes at most twice")
     cluster.finish()
 
 
-def _star(cluster: Cluster, hub: NodeId) -> None:
+def _form_star(cluster: SimCluster, hub: NodeId) -> None:
     cluster.keep_links([(hub, node) for node in cluster.ids if node != hub])
 
 
-@scenario(12, "star", "LIV, the hub leads")
-def star(stage: Stage) -> None:
-    """All links are cut but those of one follower."""
-    cluster = stage.make(5)
+@scenario(12, "star", "liveness, the hub leads")
+def star(harness: Harness) -> None:
+    """Cut all links except those of one follower."""
+    cluster = harness.start_cluster(5)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster)
-    hub = cluster.followers()[stage.rng.randrange(4)]
-    _star(cluster, hub)
-    cluster.run_until(lambda: cluster.leader() == hub, cluster.liveness_ms(), "the hub leads")
-    stage.progress(cluster, 20)
+    harness.wait_for_replies(cluster)
+    hub = cluster.followers()[harness.rng.randrange(4)]
+    _form_star(cluster, hub)
+    cluster.run_until(lambda: cluster.leader() == hub, cluster.liveness_timeout_ms(), "the hub leads")
+    harness.wait_for_replies(cluster, 20)
     changes = cluster.leader_changes()
     cluster.run(4000)
-    stage.check(cluster.leader_changes() == changes, "then it stays so")
+    harness.check(cluster.leader_changes() == changes, "leadership then remains stable")
     cluster.finish()
 
 
-@scenario(13, "constrained", "LIV, the hub catches up")
-def constrained(stage: Stage) -> None:
-    """As the star, but the hub is far behind: electable is who is connected, not who has the longest log."""
-    cluster = stage.make(5)
+@scenario(13, "constrained", "liveness, the hub catches up")
+def constrained(harness: Harness) -> None:
+    """Form a star around a lagging follower. Election must depend on connectivity, not on log length."""
+    cluster = harness.start_cluster(5)
     cluster.add_clients(3, PIPELINED)
-    stage.progress(cluster)
-    hub = cluster.followers()[stage.rng.randrange(4)]
+    harness.wait_for_replies(cluster)
+    hub = cluster.followers()[harness.rng.randrange(4)]
     cluster.isolate(hub)
-    stage.progress(cluster, 100)
+    harness.wait_for_replies(cluster, 100)
     cluster.rejoin(hub)
-    _star(cluster, hub)
-    cluster.run_until(lambda: cluster.leader() == hub, cluster.liveness_ms(), "the hub leads")
-    stage.progress(cluster, 20)
+    _form_star(cluster, hub)
+    cluster.run_until(lambda: cluster.leader() == hub, cluster.liveness_timeout_ms(), "the hub leads")
+    harness.wait_for_replies(cluster, 20)
     cluster.finish()
 
 
-@scenario(14, "chain", "STB bounded")
-def chain(stage: Stage) -> None:
-    """Of three links one is cut."""
-    cluster = stage.make(3)
+@scenario(14, "chain", "leader-stability bounded")
+def chain(harness: Harness) -> None:
+    """Cut one link of a three-node cluster."""
+    cluster = harness.start_cluster(3)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster)
+    harness.wait_for_replies(cluster)
     changes = cluster.leader_changes()
-    a, c = stage.rng.sample(cluster.ids, 2)
+    a, c = harness.rng.sample(cluster.ids, 2)
     cluster.cut_both(a, c)
-    stage.progress(cluster, 20)
+    harness.wait_for_replies(cluster, 20)
     cluster.run(5000)
-    stage.check(cluster.leader_changes() - changes <= 1, "at most one leader change")
-    stage.progress(cluster, 20)
+    harness.check(cluster.leader_changes() - changes <= 1, "the leader changes at most once")
+    harness.wait_for_replies(cluster, 20)
     cluster.finish()
 
 
-@scenario(15, "half-switch", "STB, LIV")
-def half_switch(stage: Stage) -> None:
-    """1, 2, 3 see each other, 4 sees only 2, 5 only 3."""
-    cluster = stage.make(5)
+@scenario(15, "half-switch", "leader-stability, liveness")
+def half_switch(harness: Harness) -> None:
+    """Keep nodes 1, 2 and 3 fully connected, and connect node 4 only to 2 and node 5 only to 3."""
+    cluster = harness.start_cluster(5)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster)
+    harness.wait_for_replies(cluster)
     changes = cluster.leader_changes()
     cluster.keep_links([(1, 2), (2, 3), (1, 3), (4, 2), (5, 3)])
-    cluster.run(cluster.liveness_ms())
-    stage.progress(cluster, 20)
+    cluster.run(cluster.liveness_timeout_ms())
+    harness.wait_for_replies(cluster, 20)
     settled = cluster.leader_changes()
     cluster.run(5000)
-    stage.check(settled - changes <= 2, "at most two leader changes")
-    stage.check(cluster.leader_changes() == settled, "then it stays so")
+    harness.check(settled - changes <= 2, "the leader changes at most twice")
+    harness.check(cluster.leader_changes() == settled, "leadership then remains stable")
     cluster.finish()
 
 
-@scenario(16, "flapping-link", "throughput > 0, STB bounded")
-def flapping_link(stage: Stage) -> None:
-    """A link of the leader toggles every half time-out."""
-    cluster = stage.make(5)
+@scenario(16, "flapping-link", "throughput > 0, leader-stability bounded")
+def flapping_link(harness: Harness) -> None:
+    """Toggle one of the leader's links every half failure timeout."""
+    cluster = harness.start_cluster(5)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster)
+    harness.wait_for_replies(cluster)
     changes = cluster.leader_changes()
-    leader = cluster.need_leader()
+    leader = cluster.wait_for_leader()
     other = cluster.followers()[0]
     for _ in range(10):
-        before = cluster.answered()
+        before = cluster.count_replies()
         cluster.cut_both(leader, other)
         cluster.run(cluster.settings.delay_ms // 2)
-        cluster.mend_both(leader, other)
+        cluster.heal_both(leader, other)
         cluster.run(cluster.settings.delay_ms // 2)
-        stage.check(cluster.answered() > before, "requests are answered all the time")
-    stage.check(cluster.leader_changes() == changes, "the leader stays")
+        harness.check(cluster.count_replies() > before, "requests succeed in every interval")
+    harness.check(cluster.leader_changes() == changes, "the leader does not change")
     cluster.finish()

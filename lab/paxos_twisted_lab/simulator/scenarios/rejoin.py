@@ -1,4 +1,4 @@
-"""A node comes back from far behind while clients go on writing: scenario 79, for every engine."""
+"""Scenarios in which a node rejoins from far behind under write load (79), for every engine."""
 
 from collections import deque
 from functools import partial
@@ -7,95 +7,107 @@ from typing import Any
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.readiness import READY_LAG_MS
 from paxos_twisted.consensus.state_transfer import SnapshotData
-from paxos_twisted_lab.simulator.adapters import SUBJECTS
-from paxos_twisted_lab.simulator.applications import Habits
-from paxos_twisted_lab.simulator.cluster import Cluster
-from paxos_twisted_lab.simulator.reduced_limits import small
-from paxos_twisted_lab.simulator.scenario import Stage, scenario
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.scenario import Harness, scenario
 
-KEPT = 3000
+RETAINED_LOG_BYTES = 3000
 
-SCARCE = small(
-    slots_kept=0,
-    piece_bytes=20,
+TIGHT_LIMITS = make_reduced_limits(
+    log_retention_slots=0,
+    chunk_bytes=20,
     truncate_rows=4,
     run_bytes=200,
     window_bytes=600,
     catch_up_bytes=300,
-    ahead_bytes=1000,
-    log_kept_bytes=KEPT,
+    unapplied_bytes=1000,
+    log_retention_bytes=RETAINED_LOG_BYTES,
 )
-"""As if a few hundred commands filled all room that a log may take."""
+"""Limits at which a few hundred commands fill the retained log."""
 
-WRITERS = Habits(requests=100_000, think_ms=5, accounts=40, outstanding=8)
+WRITERS = WorkloadProfile(requests=100_000, think_ms=5, accounts=40, outstanding=8)
 
-PIECE_MS = 200
-"""Pieces of snapshots are so late: the line to the laggard is slow."""
-
-
-LOOKS = (READY_LAG_MS + 300) // 10
-"""What was decided so many looks ago, 10 ms apart, a ready node has: it may learn a little late how far others are."""
+CHUNK_DELAY_MS = 200
+"""The delay of each snapshot chunk, which simulates a slow link to the lagging node."""
 
 
-def _go_away(stage: Stage) -> tuple[Cluster, NodeId]:
-    """A node is away until what it lacks is truncated, and the line to it is slow."""
-    cluster = stage.make(3, snapshot_every=30)
+LAG_SAMPLES = (READY_LAG_MS + 300) // 10
+"""The number of 10 ms samples by which a ready node may lag, allowing for delayed progress reports."""
+
+
+def _create_lagging_node(harness: Harness) -> tuple[SimCluster, NodeId]:
+    """Keep a node down until the slots that it missed are compacted, and slow down snapshot transfers."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=30)
     cluster.add_clients(4, WRITERS)
-    stage.progress(cluster, 50)
-    away = cluster.followers()[0]
-    cluster.kill(away)
-    stage.progress(cluster, 400, 30_000)
+    harness.wait_for_replies(cluster, 50)
+    lagging = cluster.followers()[0]
+    cluster.kill(lagging)
+    harness.wait_for_replies(cluster, 400, 30_000)
 
-    def is_late(src: NodeId, dst: NodeId, message: Any) -> int | None:
-        return PIECE_MS if isinstance(message, SnapshotData) else 0
+    def delay_chunks(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        return CHUNK_DELAY_MS if isinstance(message, SnapshotData) else 0
 
-    cluster.network.filter = is_late
-    _watch(stage, cluster, deque([0] * LOOKS, LOOKS))
-    return cluster, away
+    cluster.network.filter = delay_chunks
+    _monitor(harness, cluster, deque([0] * LAG_SAMPLES, LAG_SAMPLES))
+    return cluster, lagging
 
 
-def _arrives(stage: Stage) -> None:
-    """A node comes back. It must arrive, however slow its line, however much clients write, and nobody may keep more
-    than a bounded part of the log in memory meanwhile."""
-    cluster, away = _go_away(stage)
-    cluster.isolate(away)
-    cluster.restart(away)
+def _catch_up_under_load(harness: Harness) -> None:
+    """Restart a lagging node. It must catch up despite the slow link and the load, while memory stays bounded."""
+    cluster, lagging = _create_lagging_node(harness)
+    cluster.isolate(lagging)
+    cluster.restart(lagging)
     cluster.run(2000)
-    cluster.rejoin(away)
-    goal = len(cluster.model.results)
-    before = cluster.answered()
-    took = cluster.run_until(
-        lambda: not cluster.engine(away).lack and cluster.adu(away) >= goal, 10_000, f"node {away} arrives"
+    cluster.rejoin(lagging)
+    target_slot = len(cluster.model.results)
+    before = cluster.count_replies()
+    elapsed_ms = cluster.run_until(
+        lambda: not cluster.engine(lagging).not_ready_reason and cluster.adu(lagging) >= target_slot,
+        10_000,
+        f"node {lagging} catches up",
     )
-    stage.check(cluster.invariants.view(away).installs > 0, "it got a snapshot")
-    stage.tell(f"node {away} is there after {took} ms; meanwhile {cluster.answered() - before} requests were answered")
+    harness.check(cluster.invariants.view(lagging).installs > 0, "the node installs a snapshot")
+    harness.add_note(
+        f"node {lagging} caught up in {elapsed_ms} ms, during which {cluster.count_replies() - before} "
+        "requests succeeded"
+    )
     cluster.finish()
 
 
-def _watch(stage: Stage, cluster: Cluster, decided: deque[int]) -> None:
-    """Look at what the engines keep and say, every 10 ms. `decided`: how much was, the last times."""
+def _monitor(harness: Harness, cluster: SimCluster, decided: deque[int]) -> None:
+    """Check every engine's memory use and readiness each 10 ms. `decided` contains the recent log lengths."""
     decided.append(len(cluster.model.results))
     for node in cluster.ids:
         engine = cluster.nodes[node].engine
         if engine is not None:
-            ahead, kept = cluster.subject.kept_bytes(engine)
-            stage.check(ahead <= 2 * KEPT, f"node {node} keeps {ahead} bytes above what it can apply")
-            stage.check(kept <= 6 * KEPT, f"node {node} keeps {kept} bytes of its log")
-            is_there = cluster.adu(node) + 1 >= decided[0]
-            stage.check(is_there or bool(engine.lack), f"node {node} is not ready while it lacks so much")
-    cluster.scheduler.after(10, partial(_watch, stage, cluster, decided))
+            buffered_bytes, retained_bytes = cluster.adapter.retained_bytes(engine)
+            harness.check(
+                buffered_bytes <= 2 * RETAINED_LOG_BYTES,
+                f"node {node} bounds its out-of-order buffer (found {buffered_bytes} bytes)",
+            )
+            harness.check(
+                retained_bytes <= 6 * RETAINED_LOG_BYTES,
+                f"node {node} bounds its retained log (found {retained_bytes} bytes)",
+            )
+            is_caught_up = cluster.adu(node) + 1 >= decided[0]
+            harness.check(is_caught_up or bool(engine.not_ready_reason), f"node {node} is not ready while it lags")
+    cluster.scheduler.after(10, partial(_monitor, harness, cluster, decided))
 
 
-def _is_needed(stage: Stage) -> None:
-    """A node comes back, and another one dies before it is there: the others cannot go on without it."""
-    cluster, away = _go_away(stage)
-    cluster.restart(away)
-    cluster.run(stage.rng.randrange(20, 600))
-    cluster.kill(stage.rng.choice([node for node in cluster.followers() if node != away]))
-    stage.progress(cluster, 200, 30_000)
+def _catch_up_for_quorum(harness: Harness) -> None:
+    """Kill another node while a lagging node catches up, so that the quorum depends on the lagging node."""
+    cluster, lagging = _create_lagging_node(harness)
+    cluster.restart(lagging)
+    cluster.run(harness.rng.randrange(20, 600))
+    cluster.kill(harness.rng.choice([node for node in cluster.followers() if node != lagging]))
+    harness.wait_for_replies(cluster, 200, 30_000)
     cluster.finish()
 
 
-for name in SUBJECTS:
-    scenario(79, f"{name}-arrives", "LIV, MEM", SCARCE, engine=name)(_arrives)
-    scenario(79, f"{name}-is-needed", "LIV, MEM", SCARCE, engine=name)(_is_needed)
+for name in ADAPTERS:
+    scenario(79, f"{name}-catch-up", "liveness, bounded-memory", TIGHT_LIMITS, engine=name)(_catch_up_under_load)
+    scenario(79, f"{name}-catch-up-for-quorum", "liveness, bounded-memory", TIGHT_LIMITS, engine=name)(
+        _catch_up_for_quorum
+    )

@@ -1,234 +1,242 @@
-"""Nodes that fall behind, truncated logs, state transfer, sessions: scenarios 25 to 31."""
+"""Scenarios with lagging nodes, log compaction, state transfer and sessions (25 to 31)."""
 
 from typing import Any
 
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.multipaxos.messages import AskFollow, CatchUpReply
+from paxos_twisted.consensus.multipaxos.messages import CatchUpReply, PreVote
 from paxos_twisted.consensus.state_transfer import RETRIES_MAX, RETRY_MS, SnapshotData, SnapshotOffer, SnapshotRequest
-from paxos_twisted_lab.simulator.applications import Habits
-from paxos_twisted_lab.simulator.cluster import Cluster
-from paxos_twisted_lab.simulator.reduced_limits import small
-from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Stage, scenario
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
-TRUNCATING = small(slots_kept=0, piece_bytes=20, truncate_rows=4)
-"""Nothing is kept behind a snapshot, and a snapshot has several pieces."""
-
-
-def _fall_behind(stage: Stage, cluster: Cluster, requests: int) -> NodeId:
-    """Cut a follower off while the others answer so many requests; return it, still cut off."""
-    laggard = cluster.followers()[0]
-    cluster.isolate(laggard)
-    stage.progress(cluster, requests, 20_000)
-    return laggard
+COMPACTING_LIMITS = make_reduced_limits(log_retention_slots=0, chunk_bytes=20, truncate_rows=4)
+"""Limits that compact the whole log before a snapshot, and split snapshots into many chunks."""
 
 
-def _catches_up(cluster: Cluster, node: NodeId) -> None:
-    goal = len(cluster.model.results) - 1
-    cluster.run_until(lambda: cluster.adu(node) >= goal, cluster.liveness_ms(), f"node {node} has caught up")
+def _fall_behind(harness: Harness, cluster: SimCluster, requests: int) -> NodeId:
+    """Isolate a follower while `requests` requests succeed, and return it, still isolated."""
+    lagging = cluster.followers()[0]
+    cluster.isolate(lagging)
+    harness.wait_for_replies(cluster, requests, 20_000)
+    return lagging
 
 
-def _installed(cluster: Cluster, node: NodeId) -> int:
+def _wait_for_catch_up(cluster: SimCluster, node: NodeId) -> None:
+    target_slot = len(cluster.model.results) - 1
+    cluster.run_until(
+        lambda: cluster.adu(node) >= target_slot, cluster.liveness_timeout_ms(), f"node {node} has caught up"
+    )
+
+
+def _count_installs(cluster: SimCluster, node: NodeId) -> int:
     return cluster.invariants.view(node).installs
 
 
-@scenario(25, "session-in-snapshot", "XO", TRUNCATING)
-def session_in_snapshot(stage: Stage) -> None:
-    """A retry reaches a node that got its state by snapshot."""
-    cluster = stage.make(3, snapshot_every=10)
+@scenario(25, "session-in-snapshot", "exactly-once", COMPACTING_LIMITS)
+def session_in_snapshot(harness: Harness) -> None:
+    """Retry a request on a node that received its session table in a snapshot."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=10)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster, 5)
-    laggard = _fall_behind(stage, cluster, 10)
-    client = cluster.add_clients(1, Habits(requests=1, reads=False, timeout_ms=2000, give_up_share=0.0))[0]
-    client.aim(cluster.need_leader())
+    harness.wait_for_replies(cluster, 5)
+    lagging = _fall_behind(harness, cluster, 10)
+    client = cluster.add_clients(1, WorkloadProfile(requests=1, reads=False, timeout_ms=2000, restart_share=0.0))[0]
+    client.prefer_node(cluster.wait_for_leader())
     cluster.run_until(
-        lambda: any(key[0] == client.client for key in cluster.model.first), 1000, "the request is executed"
+        lambda: any(key[0] == client.client for key in cluster.model.first_executions), 1000, "the request is executed"
     )
     if client.is_done:
-        return  # the answer was on its way already: this seed has nothing to tell
-    cluster.unreachable.update((client.number, node) for node in cluster.ids if node != laggard)
-    stage.progress(cluster, 30)
-    cluster.rejoin(laggard)
-    _catches_up(cluster, laggard)
-    stage.check(_installed(cluster, laggard) > 0, "it got a snapshot")
-    leader = cluster.need_leader()
-    cluster.isolate(leader)  # of the two others, the one with the snapshot may lead now
-    stage.progress(cluster, 10)
+        return  # The reply has already arrived, so this seed does not exercise the retry.
+    cluster.unreachable.update((client.index, node) for node in cluster.ids if node != lagging)
+    harness.wait_for_replies(cluster, 30)
+    cluster.rejoin(lagging)
+    _wait_for_catch_up(cluster, lagging)
+    harness.check(_count_installs(cluster, lagging) > 0, "the lagging node installs a snapshot")
+    leader = cluster.wait_for_leader()
+    cluster.isolate(leader)  # The node that installed the snapshot may now become leader.
+    harness.wait_for_replies(cluster, 10)
     cluster.finish()
-    stage.check(client.is_done and client.answered_count == 1, "the client got its answer")
+    harness.check(client.is_done and client.reply_count == 1, "the client's request succeeds")
 
 
-@scenario(26, "expired-session", "refused everywhere", small(shards=2))
-def expired_session(stage: Stage) -> None:
-    """A retry comes very late, after its session has expired."""
-    cluster = stage.make(3, session_expiry=30)
+@scenario(26, "expired-session", "all replicas reject the retry", make_reduced_limits(shards=2))
+def expired_session(harness: Harness) -> None:
+    """Retry a request after its session has expired."""
+    cluster = harness.start_cluster(3, session_ttl_slots=30)
     cluster.add_clients(3, LOAD)
-    stage.progress(cluster, 5)
-    client = cluster.add_clients(1, Habits(requests=1, reads=False, timeout_ms=400, give_up_share=0.0))[0]
-    client.aim(cluster.need_leader())
+    harness.wait_for_replies(cluster, 5)
+    client = cluster.add_clients(1, WorkloadProfile(requests=1, reads=False, timeout_ms=400, restart_share=0.0))[0]
+    client.prefer_node(cluster.wait_for_leader())
     cluster.run_until(
-        lambda: client.is_done or any(key[0] == client.client for key in cluster.model.first),
+        lambda: client.is_done or any(key[0] == client.client for key in cluster.model.first_executions),
         1000,
         "the request is executed",
     )
-    cluster.unreachable.update((client.number, node) for node in cluster.ids)
+    cluster.unreachable.update((client.index, node) for node in cluster.ids)
     if client.is_done:
         return
     session = client.client
-    stage.progress(cluster, 120, 20_000)
+    harness.wait_for_replies(cluster, 120, 20_000)
     cluster.unreachable.clear()
-    cluster.run_until(lambda: client.is_done, cluster.liveness_ms(), "the client has its outcome")
-    stage.check(client.answered_count == 0, "it is refused, as its session has expired")
-    stage.check(sum(key[0] == session for key in cluster.model.first) == 1, "the request was executed once")
-    stage.check(cluster.model.refused_reasons.get((session, 1)) == "expired", "and refused by the session table")
+    cluster.run_until(lambda: client.is_done, cluster.liveness_timeout_ms(), "the request completes")
+    harness.check(client.reply_count == 0, "the retry does not succeed")
+    harness.check(
+        sum(key[0] == session for key in cluster.model.first_executions) == 1, "the request was executed once"
+    )
+    harness.check(
+        cluster.model.rejection_reasons.get((session, 1)) == "expired", "the session table rejects the retry as expired"
+    )
     cluster.finish()
 
 
-@scenario(27, "laggard-log", "LIV")
-def laggard_log(stage: Stage) -> None:
-    """A follower is away for 500 slots, and the others still have their log."""
-    cluster = stage.make(5)
+@scenario(27, "laggard-log", "liveness")
+def catch_up_from_log(harness: Harness) -> None:
+    """Isolate a follower for 500 requests while its peers retain their logs."""
+    cluster = harness.start_cluster(5)
     cluster.add_clients(4, PIPELINED)
-    laggard = _fall_behind(stage, cluster, 500)
-    cluster.rejoin(laggard)
-    _catches_up(cluster, laggard)
-    stage.check(_installed(cluster, laggard) == 0, "it needed no snapshot")
+    lagging = _fall_behind(harness, cluster, 500)
+    cluster.rejoin(lagging)
+    _wait_for_catch_up(cluster, lagging)
+    harness.check(_count_installs(cluster, lagging) == 0, "the node catches up without a snapshot")
     cluster.finish()
 
 
-@scenario(28, "laggard-snapshot", "EQ, LIV", TRUNCATING)
-def laggard_snapshot(stage: Stage) -> None:
-    """A follower is away until what it lacks is truncated."""
-    cluster = stage.make(5, snapshot_every=40)
+@scenario(28, "laggard-snapshot", "state-equality, liveness", COMPACTING_LIMITS)
+def catch_up_from_snapshot(harness: Harness) -> None:
+    """Isolate a follower until the slots that it missed are compacted."""
+    cluster = harness.start_cluster(5, snapshot_interval_slots=40)
     cluster.add_clients(4, PIPELINED)
-    laggard = _fall_behind(stage, cluster, 200)
-    cluster.rejoin(laggard)
-    _catches_up(cluster, laggard)
-    stage.check(_installed(cluster, laggard) > 0, "it got a snapshot")
+    lagging = _fall_behind(harness, cluster, 200)
+    cluster.rejoin(lagging)
+    _wait_for_catch_up(cluster, lagging)
+    harness.check(_count_installs(cluster, lagging) > 0, "the lagging node installs a snapshot")
     cluster.finish()
 
 
-@scenario(29, "truncated-promise", "AGR, the candidate catches up first", TRUNCATING)
-def truncated_promise(stage: Stage) -> None:
-    """The only node that may stand for election is behind, and the others have truncated what it lacks."""
-    cluster = stage.make(3, snapshot_every=20)
+@scenario(29, "truncated-promise", "agreement, the candidate catches up first", COMPACTING_LIMITS)
+def truncated_promise(harness: Harness) -> None:
+    """Allow only a lagging node to campaign, after its peers have compacted the slots that it missed."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=20)
     cluster.add_clients(3, LOAD)
-    laggard = _fall_behind(stage, cluster, 80)
-    leader = cluster.need_leader()
+    lagging = _fall_behind(harness, cluster, 80)
+    leader = cluster.wait_for_leader()
 
-    def only_laggard_stands(src: NodeId, dst: NodeId, message: Any) -> int | None:
-        return None if isinstance(message, AskFollow) and src != laggard else 0
+    def drop_other_pre_votes(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        return None if isinstance(message, PreVote) and src != lagging else 0
 
-    cluster.network.filter = only_laggard_stands
-    cluster.rejoin(laggard)
+    cluster.network.filter = drop_other_pre_votes
+    cluster.rejoin(lagging)
     cluster.kill(leader)
-    cluster.run_until(lambda: cluster.leader() == laggard, cluster.liveness_ms(), "the node that was behind leads")
-    stage.progress(cluster, 10)
-    stage.check(_installed(cluster, laggard) > 0, "it got a snapshot before")
+    cluster.run_until(lambda: cluster.leader() == lagging, cluster.liveness_timeout_ms(), "the lagging node is elected")
+    harness.wait_for_replies(cluster, 10)
+    harness.check(_count_installs(cluster, lagging) > 0, "the new leader has installed a snapshot")
     cluster.finish()
 
 
-@scenario(29, "truncated-promise-starved", "AGR, it does not lead", TRUNCATING)
-def truncated_promise_starved(stage: Stage) -> None:
-    """The same, and nothing of what it lacks reaches it: promises alone must not make it leader."""
-    cluster = stage.make(3, snapshot_every=20)
+@scenario(29, "truncated-promise-starved", "agreement, a lagging candidate is not elected", COMPACTING_LIMITS)
+def truncated_promise_starved(harness: Harness) -> None:
+    """Block catch-up for the only candidate. Promises from compacted logs alone must not elect it."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=20)
     cluster.add_clients(3, LOAD)
-    laggard = _fall_behind(stage, cluster, 80)
-    leader = cluster.need_leader()
+    lagging = _fall_behind(harness, cluster, 80)
+    leader = cluster.wait_for_leader()
 
-    def starve(src: NodeId, dst: NodeId, message: Any) -> int | None:
-        if isinstance(message, AskFollow) and src != laggard:
+    def block_catch_up(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        if isinstance(message, PreVote) and src != lagging:
             return None
-        return None if dst == laggard and isinstance(message, SnapshotOffer | SnapshotData | CatchUpReply) else 0
+        return None if dst == lagging and isinstance(message, SnapshotOffer | SnapshotData | CatchUpReply) else 0
 
-    cluster.network.filter = starve
-    cluster.rejoin(laggard)
+    cluster.network.filter = block_catch_up
+    cluster.rejoin(lagging)
     cluster.kill(leader)
     cluster.run(4000)
-    stage.check(cluster.leader() != laggard, "it does not lead")
+    harness.check(cluster.leader() != lagging, "the lagging node is not elected")
     cluster.network.filter = None
     cluster.finish()
 
 
-@scenario(30, "snapshot-cut", "EQ, never half installed", TRUNCATING)
-def snapshot_cut(stage: Stage) -> None:
-    """Pieces get lost, and one of them is not what its sender has."""
-    cluster = stage.make(3, snapshot_every=30)
+@scenario(30, "snapshot-cut", "state-equality, installation is atomic", COMPACTING_LIMITS)
+def snapshot_cut(harness: Harness) -> None:
+    """Drop some snapshot chunks, corrupt one, and interrupt the transfer."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=30)
     cluster.add_clients(3, LOAD)
-    laggard = _fall_behind(stage, cluster, 80)
-    pieces = 0
+    lagging = _fall_behind(harness, cluster, 80)
+    chunk_count = 0
 
-    def damage(src: NodeId, dst: NodeId, message: Any) -> Any:
-        nonlocal pieces
+    def corrupt_third_chunk(src: NodeId, dst: NodeId, message: Any) -> Any:
+        nonlocal chunk_count
         if isinstance(message, SnapshotData):
-            pieces += 1
-            if pieces == 3:
+            chunk_count += 1
+            if chunk_count == 3:
                 return msgspec.structs.replace(message, data=message.data[:-1] + b"\x00")
         return message
 
-    def lose(src: NodeId, dst: NodeId, message: Any) -> int | None:
-        return None if isinstance(message, SnapshotData) and stage.rng.random() < 0.2 else 0
+    def drop_chunks(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        return None if isinstance(message, SnapshotData) and harness.rng.random() < 0.2 else 0
 
-    cluster.network.tamper = damage
-    cluster.network.filter = lose
-    cluster.rejoin(laggard)
+    cluster.network.tamper = corrupt_third_chunk
+    cluster.network.filter = drop_chunks
+    cluster.rejoin(lagging)
     cluster.run(1500)
-    sender = cluster.need_leader()
-    cluster.cut_both(sender, laggard)
+    sender = cluster.wait_for_leader()
+    cluster.cut_both(sender, lagging)
     cluster.run(300)
-    cluster.mend_both(sender, laggard)
-    cluster.run_until(lambda: _installed(cluster, laggard) > 0, 30_000, "a snapshot is installed at last")
-    stage.check(pieces > 3, "pieces were sent")
+    cluster.heal_both(sender, lagging)
+    cluster.run_until(lambda: _count_installs(cluster, lagging) > 0, 30_000, "a snapshot is installed")
+    harness.check(chunk_count > 3, "the transfer continues after the corrupt chunk")
     cluster.finish()
 
 
-@scenario(30, "snapshot-giver-dies", "LIV", TRUNCATING)
-def snapshot_giver_dies(stage: Stage) -> None:
-    """A node dies while another one fetches its snapshot. A third one has all that, too, and is asked at once."""
-    cluster = stage.make(3, snapshot_every=30)
+@scenario(30, "snapshot-source-crash", "liveness", COMPACTING_LIMITS)
+def snapshot_source_crash(harness: Harness) -> None:
+    """Kill the source of a snapshot transfer. The receiver must switch promptly to another peer."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=30)
     cluster.add_clients(3, LOAD)
-    laggard = _fall_behind(stage, cluster, 80)
-    asked: list[NodeId] = []
+    lagging = _fall_behind(harness, cluster, 80)
+    sources: list[NodeId] = []
 
-    def lose(src: NodeId, dst: NodeId, message: Any) -> int | None:
+    def drop_chunks(src: NodeId, dst: NodeId, message: Any) -> int | None:
         if isinstance(message, SnapshotRequest):
-            asked.append(dst)
-        return None if isinstance(message, SnapshotData) and src == asked[0] else 0
+            sources.append(dst)
+        return None if isinstance(message, SnapshotData) and src == sources[0] else 0
 
-    cluster.network.filter = lose
-    cluster.rejoin(laggard)
-    cluster.run_until(lambda: bool(asked), 3000, "the laggard asks for pieces")
-    cluster.kill(asked[0])
-    cluster.run_until(lambda: _installed(cluster, laggard) > 0, RETRY_MS * RETRIES_MAX // 2, "the third one gives them")
+    cluster.network.filter = drop_chunks
+    cluster.rejoin(lagging)
+    cluster.run_until(lambda: bool(sources), 3000, "the lagging node requests chunks")
+    cluster.kill(sources[0])
+    cluster.run_until(
+        lambda: _count_installs(cluster, lagging) > 0, RETRY_MS * RETRIES_MAX // 2, "another peer supplies the snapshot"
+    )
     cluster.finish()
 
 
-@scenario(31, "crash-in-install", "PRO, ADU", TRUNCATING)
-def crash_in_install(stage: Stage) -> None:
-    """Power fails at each write of the installation of a snapshot."""
-    cluster = stage.make(3, snapshot_every=20)
+@scenario(31, "crash-in-install", "promise-integrity, apply-order", COMPACTING_LIMITS)
+def crash_in_install(harness: Harness) -> None:
+    """Cut power at random points during a snapshot installation."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=20)
     cluster.add_clients(3, LOAD)
-    laggard = _fall_behind(stage, cluster, 80)
+    lagging = _fall_behind(harness, cluster, 80)
     cuts = 0
-    wanted = 0
+    max_cuts = 0
 
-    def cut_soon(src: NodeId, dst: NodeId, message: Any) -> int | None:
+    def schedule_power_loss(src: NodeId, dst: NodeId, message: Any) -> int | None:
         nonlocal cuts
-        if isinstance(message, SnapshotData) and dst == laggard and cuts < wanted and stage.rng.random() < 0.8:
+        if isinstance(message, SnapshotData) and dst == lagging and cuts < max_cuts and harness.rng.random() < 0.8:
             cuts += 1
-            after = stage.rng.randrange(2, 12)
-            cluster.scheduler.after(after, lambda: cluster.cut_power(laggard))
-            cluster.scheduler.after(after + 20, lambda: cluster.restart(laggard))
+            delay_ms = harness.rng.randrange(2, 12)
+            cluster.scheduler.after(delay_ms, lambda: cluster.cut_power(lagging))
+            cluster.scheduler.after(delay_ms + 20, lambda: cluster.restart(lagging))
         return 0
 
-    cluster.network.filter = cut_soon
+    cluster.network.filter = schedule_power_loss
     for _ in range(4):
-        wanted += 3
-        cluster.rejoin(laggard)
+        max_cuts += 3
+        cluster.rejoin(lagging)
         cluster.run(50)
-        _catches_up(cluster, laggard)
-        cluster.isolate(laggard)
-        stage.progress(cluster, 60, 20_000)
-    stage.check(cuts >= 3, f"power was cut {cuts} times while a snapshot came in")
+        _wait_for_catch_up(cluster, lagging)
+        cluster.isolate(lagging)
+        harness.wait_for_replies(cluster, 60, 20_000)
+    harness.check(cuts >= 3, f"power is cut at least 3 times during the transfer (found {cuts})")
     cluster.finish()

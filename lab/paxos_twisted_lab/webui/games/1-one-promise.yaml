@@ -1,12 +1,17 @@
-title: One promise is enough
+title: Phase 1 without a quorum
 text:
-  - "A rule is switched off: whoever wants to lead needs the promises of a majority. Now its own promise is enough."
-  - You are the network. Messages wait until you deliver them or lose them.
-cluster: {network: true, asks_again: false}
-orders: [ask, kill, freeze]
+  - >-
+    Disabled rule: a proposer needs promises from a quorum of acceptors. Here its own promise is enough.
+  - >-
+    You control the network: each message waits until you deliver or drop it.
+cluster: {manual_delivery: true, client_failover: false}
+actions: [request, kill, pause]
 rule: phase1-minority
 tasks:
-  - do: Make the nodes decide on two different deposits for the same slot.
-    done: {told: chosen in round}
-    then: The new leader had asked nobody. So it could not know that a majority had already voted for another deposit.
-    by: [ask leader, deliver Accept, kill leader, ask leader]
+  - instruction: >-
+      Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
+    goal: {event: violation}
+    explanation: >-
+      The new leader skipped the other acceptors in phase 1, so it never learned that a quorum had already accepted
+      another deposit.
+    solution: [request leader, deliver Accept, kill leader, request leader]

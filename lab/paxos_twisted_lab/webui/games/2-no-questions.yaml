@@ -1,12 +1,17 @@
-title: A new leader does not care about old votes
+title: Ignoring earlier votes
 text:
-  - "A rule is switched off: what the others have voted for before, a new leader proposes again. Now it proposes what it likes."
-  - You are the network. Messages wait until you deliver them or lose them.
-cluster: {network: true, asks_again: false}
-orders: [ask, kill, freeze]
+  - >-
+    Disabled rule: a new leader must repropose the values that acceptors report in phase 1. Here it may propose any
+    value.
+  - >-
+    You control the network: each message waits until you deliver or drop it.
+cluster: {manual_delivery: true, client_failover: false}
+actions: [request, kill, pause]
 rule: phase1-binds-nothing
 tasks:
-  - do: Make the nodes decide on two different deposits for the same slot.
-    done: {told: chosen in round}
-    then: The Promise told the new leader of the first deposit. It paid no attention, and put another one into the same slot.
-    by: [ask leader, deliver Accept, kill leader, deliver Prepare, deliver Promise, ask leader]
+  - instruction: >-
+      Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
+    goal: {event: violation}
+    explanation: >-
+      Phase 1 revealed the first deposit, but the new leader ignored it and proposed another one for the same slot.
+    solution: [request leader, deliver Accept, kill leader, deliver Prepare, deliver Promise, request leader]

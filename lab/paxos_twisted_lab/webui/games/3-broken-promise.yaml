@@ -1,12 +1,24 @@
-title: Promises are broken
+title: Broken promises
 text:
-  - "A rule is switched off: who has promised a round to a new leader ignores the old one. Now nodes vote for both."
-  - You are the network. Messages wait until you deliver them or lose them.
-cluster: {network: true, asks_again: false}
-orders: [ask, kill, freeze]
+  - >-
+    Disabled rule: an acceptor rejects proposals from rounds below the one it has promised (rnd). Here it accepts them.
+  - >-
+    You control the network: each message waits until you deliver or drop it.
+cluster: {manual_delivery: true, client_failover: false}
+actions: [request, kill, pause]
 rule: accept-below-promise
 tasks:
-  - do: Make the nodes decide on two different deposits for the same slot.
-    done: {told: chosen in round}
-    then: The Accept of the old leader was late. It found a node that voted for it, although it had voted for the new leader's deposit before.
-    by: [ask leader, freeze leader, deliver Prepare, deliver Promise, ask leader, deliver Accept 1>2, deliver Accept 3>2]
+  - instruction: >-
+      Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
+    goal: {event: violation}
+    explanation: >-
+      The old leader's delayed Accept reached an acceptor that had already voted in a higher round. The acceptor voted
+      again, so both values had a quorum.
+    solution:
+      - request leader
+      - pause leader
+      - deliver Prepare
+      - deliver Promise
+      - request leader
+      - deliver Accept 1>2
+      - deliver Accept 3>2

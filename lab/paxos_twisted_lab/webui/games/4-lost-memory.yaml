@@ -1,12 +1,25 @@
-title: Nodes forget their votes
+title: Votes that are not durable
 text:
-  - "A rule is switched off: a node that starts again reads from its disk what it has voted for. Now it begins with an empty memory."
-  - You are the network. Messages wait until you deliver them or lose them.
-cluster: {network: true, asks_again: false}
-orders: [ask, kill, freeze]
-rule: restart-forgets-votes
+  - >-
+    Disabled rule: a restarted acceptor recovers its votes (vrnd and vval) from disk. Here it starts without them.
+  - >-
+    You control the network: each message waits until you deliver or drop it.
+cluster: {manual_delivery: true, client_failover: false}
+actions: [request, kill, pause]
+rule: restart-loses-votes
 tasks:
-  - do: Make the nodes decide on two different deposits for the same slot.
-    done: {told: chosen in round}
-    then: A majority had voted, but then one of these nodes forgot it. When the other one was down, nobody knew of the deposit.
-    by: [ask leader, deliver Accept 3>1, kill 1, start 1, kill leader, deliver Prepare, deliver Promise, ask leader]
+  - instruction: >-
+      Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
+    goal: {event: violation}
+    explanation: >-
+      The two quorums intersected only in the acceptor that restarted. It had lost its vote, so phase 1 did not find the
+      chosen value.
+    solution:
+      - request leader
+      - deliver Accept 3>1
+      - kill 1
+      - restart 1
+      - kill leader
+      - deliver Prepare
+      - deliver Promise
+      - request leader

@@ -1,22 +1,29 @@
-title: Any old vote will do
+title: Picking the wrong vote
 text:
-  - "A rule is switched off: if a new leader hears of several votes, it takes the one from the highest round. Now it takes any of them."
-  - You are the network. Messages wait until you deliver them or lose them. This one is hard. You need three leaders.
-cluster: {network: true, asks_again: false}
-orders: [ask, kill, freeze]
+  - >-
+    Disabled rule: among the votes reported in phase 1, the proposer must pick the one with the highest round (vrnd).
+    Here it may pick any.
+  - >-
+    You control the network: each message waits until you deliver or drop it. This game is harder, and takes three
+    successive leaders.
+cluster: {manual_delivery: true, client_failover: false}
+actions: [request, kill, pause]
 rule: any-vrnd
 tasks:
-  - do: Make the nodes decide on two different deposits for the same slot.
-    done: {told: chosen in round}
-    then: The first deposit had one vote, and the second one had a majority. The third leader heard of both, and took the wrong one.
-    by:
-      - ask leader
-      - freeze leader
+  - instruction: >-
+      Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
+    goal: {event: violation}
+    explanation: >-
+      The first deposit had one vote, and the second was chosen in a higher round. The third leader saw both and picked
+      the older one.
+    solution:
+      - request leader
+      - pause leader
       - deliver Prepare
       - deliver Promise
-      - ask leader
+      - request leader
       - deliver Accept 1>2
-      - thaw frozen
-      - freeze leader
+      - resume paused
+      - pause leader
       - deliver Prepare 2>3
       - deliver Promise 3>2

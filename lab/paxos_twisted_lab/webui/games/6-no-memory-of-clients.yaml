@@ -1,12 +1,26 @@
-title: A request that comes again is done again
+title: No deduplication
 text:
-  - "A rule is switched off: a node remembers which requests it has answered. Now it does them again when they come again."
-  - You are the network. Messages wait until you deliver them or lose them.
-cluster: {network: true}
-orders: [ask, kill, freeze]
+  - >-
+    Disabled rule: replicas use a session table to detect retried requests. Here they execute every retry.
+  - >-
+    You control the network: each message waits until you deliver or drop it.
+cluster: {manual_delivery: true}
+actions: [request, kill, pause]
 rule: no-session-table
 tasks:
-  - do: Make a client pay twice.
-    done: {told: paid in twice}
-    then: The client asked another node when the first one died. But its deposit was safe already, and so it was paid in twice.
-    by: [ask leader, deliver Accept, kill leader, deliver Prepare, deliver Promise, deliver Accept, deliver Learn, deliver Accept, deliver Learn]
+  - instruction: >-
+      Violate exactly-once execution: get one deposit applied twice.
+    goal: {event: violation}
+    explanation: >-
+      The client retried after the leader crashed. Its deposit was already chosen, so it was decided in two slots and
+      applied twice.
+    solution:
+      - request leader
+      - deliver Accept
+      - kill leader
+      - deliver Prepare
+      - deliver Promise
+      - deliver Accept
+      - deliver Learn
+      - deliver Accept
+      - deliver Learn

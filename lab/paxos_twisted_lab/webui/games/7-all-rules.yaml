@@ -1,6 +1,6 @@
-title: All rules are on
+title: All rules enabled
 text:
-  - This is the engine as it is shipped, and you are the network. Can you make the nodes decide on two deposits for the same slot?
-  - Nobody has managed it yet.
-cluster: {network: true}
-orders: [ask, kill, freeze]
+  - This is the unmodified engine, and you control the network. Try to get two different deposits chosen for one slot.
+  - Paxos guarantees agreement under any message loss, delay or crash, so a win would be a bug in this implementation.
+cluster: {manual_delivery: true}
+actions: [request, kill, pause]

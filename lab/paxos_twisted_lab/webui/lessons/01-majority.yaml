@@ -1,28 +1,35 @@
-title: Why a majority?
+title: Why a quorum?
 text:
-  - Three computers hold the same bank account. We call them nodes, and draw them as circles. Each may fail at any moment, and no money may get lost.
-  - One node leads. Clients ask it for deposits, and the other nodes write them down, too. When is a deposit safe?
-orders: [ask, kill]
+  - >-
+    Three nodes, drawn as circles, each keep a replica of a bank account. Any node may crash at any time, and no
+    acknowledged deposit may be lost.
+  - >-
+    One node is the leader. It acts as the proposer: it receives deposits from clients and sends them to all nodes,
+    which act as acceptors. When is a deposit safe?
+actions: [request, kill]
 tasks:
-  - do: Ask the leader for a deposit. Press Ask, beside the node that leads.
-    done: {answered: 1}
-    then: >-
-      The small square is your client. It got its answer as soon as two of the three nodes had the deposit on disk. Two of three are a
-      majority: more than half.
-    by: [ask leader]
-  - do: Kill a node that does not lead. Then ask the leader again.
-    done: {down: 1, answered: 1}
-    then: Two nodes are left. They are still a majority, so the client is answered.
-    by: [kill follower, ask leader]
-  - do: Kill the other node that does not lead. Then ask the leader again.
-    done: {down: 2, waiting: 1}
-    then: >-
-      No answer. That is right: one node cannot know whether the others are dead, or only out of reach and busy with other deposits.
-      If it went on alone, there could be two different accounts.
-    by: [kill follower, ask leader]
-  - do: Start one of the dead nodes.
-    done: {down: 1, waiting: 0, answered: 1}
-    then: >-
-      Two nodes are a majority again, and the waiting client got its answer. Why a majority? Any two majorities have a node in common.
-      So two groups never go on apart, and a new leader always meets a node that knows of each answered deposit.
-    by: [start dead]
+  - instruction: Send a deposit to the leader by pressing Send request next to it.
+    goal: {replies: 1}
+    explanation: >-
+      The small square is your client. It received a reply once two of the three acceptors had the deposit on disk. Such
+      a majority is called a quorum.
+    solution: [request leader]
+  - instruction: Kill a follower, then send the leader another request.
+    goal: {down: 1, replies: 1}
+    explanation: >-
+      The two remaining nodes still form a quorum, so the request succeeds. A cluster of 2f + 1 nodes tolerates f
+      failures.
+    solution: [kill follower, request leader]
+  - instruction: Kill the other follower, then send the leader another request.
+    goal: {down: 2, waiting: 1}
+    explanation: >-
+      There is no reply. A single node cannot distinguish crashed peers from a network partition in which they keep
+      accepting deposits. If it continued alone, the replicas could diverge.
+    solution: [kill follower, request leader]
+  - instruction: Restart one of the nodes.
+    goal: {down: 1, waiting: 0, replies: 1}
+    explanation: >-
+      The quorum is restored, and the pending request completes. Any two majorities share at least one node. This quorum
+      intersection prevents two groups from deciding independently, and ensures that a new leader finds every
+      acknowledged deposit.
+    solution: [restart down]

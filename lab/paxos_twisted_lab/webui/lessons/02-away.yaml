@@ -1,20 +1,25 @@
-title: A node that was away
+title: Catching up
 text:
-  - A node may be down for a second or for a week. Meanwhile the others go on. What happens to its copy of the account?
-  - Each node keeps a list of all deposits, its log. You see it as a row of boxes. A box is called a slot. To write a deposit into a slot is to vote for it.
-orders: [ask, kill]
+  - A node may be down for a second or a week while the others continue. What happens to its replica?
+  - >-
+    Each node stores the deposits in a replicated log, drawn as a row of boxes. Each box is a slot. An acceptor votes
+    for a deposit by writing it to a slot.
+actions: [request, kill]
 tasks:
-  - do: Kill a node that does not lead. Then ask for two deposits.
-    done: {down: 1, answered: 2}
-    then: A majority has voted for both deposits, so their slots are decided, for ever. The dead node has missed both. Its row of boxes is empty.
-    by: [kill follower, ask leader, ask leader]
-  - do: Start it again.
-    done: {down: 0, came: CatchUpReply}
-    then: It asked another node for what it had missed, and wrote that down.
-    by: [start dead]
-  - do: Now kill the leader, and ask a node that is left.
-    done: {down: 1, answered: 1}
-    then: >-
-      No deposit is missing. The new leader took a higher number than the old one, its round. It asked a majority what they had voted for,
-      and they promised to ignore lower rounds. The node that was away is one of those two.
-    by: [kill leader, ask leader]
+  - instruction: Kill a follower, then send two requests.
+    goal: {down: 1, replies: 2}
+    explanation: >-
+      A quorum voted for both deposits, so their slots are decided (the papers say that the values are chosen). The
+      crashed node missed both, and its log is empty.
+    solution: [kill follower, request leader, request leader]
+  - instruction: Restart the follower.
+    goal: {down: 0, delivered: CatchUpReply}
+    explanation: >-
+      In its role as a learner, the node requested the missing decisions from a peer. This is called catch-up.
+    solution: [restart down]
+  - instruction: Kill the leader, then send a request to a remaining node.
+    goal: {down: 1, replies: 1}
+    explanation: >-
+      No deposit was lost. The new leader chose a higher round number, also called a ballot. A quorum, including the
+      restarted node, reported its votes and promised to reject lower rounds.
+    solution: [kill leader, request leader]

@@ -1,25 +1,27 @@
-title: What does a crash cost?
+title: Failure detection and failover
 text:
-  - Three clients ask for one deposit after the other. In the diagram each bar on top is a client that waits. It turns red when that takes longer than usual.
-  - The line at the bottom has a stroke for each answer. A gap there is a time in which nobody is served.
+  - >-
+    Three clients send deposits continuously. Each bar at the top of the sequence diagram is a pending request, which
+    turns red if it is unusually slow.
+  - The timeline at the bottom shows the rate of replies. A gap in it is an outage.
 cluster: {clients: 3}
-orders: [kill, freeze]
+actions: [kill, pause]
 tasks:
-  - do: Kill the leader.
-    done: {down: 1, told: "leads, in round"}
-    then: >-
-      The gap is short, less than 100 ms. When a process dies, its connections are closed. So the others noticed at once, and chose
-      a new leader.
-    by: [kill leader]
-  - do: Start the dead node. Then freeze the new leader. A frozen node does nothing, but its connections stay open.
-    done: {down: 0, told: "leads, in round"}
-    then: >-
-      This gap is many times longer. Nobody can tell a frozen node from a slow one. So the others waited 300 ms before they gave it
-      up. Most of the gap is this timeout.
-    by: [start dead, freeze leader]
-  - do: Wake the frozen node up.
-    done: {told: "thaws"}
-    then: >-
-      It learns that others have gone on without it, and follows. Would a shorter timeout be better? The gap would be shorter. But
-      then a leader that is slow for a moment loses its place, and each change costs time, too.
-    by: [thaw frozen]
+  - instruction: Kill the leader.
+    goal: {down: 1, event: elected}
+    explanation: >-
+      The outage lasts less than 100 ms. The operating system closes a crashed process's connections, so the followers
+      detected the failure immediately and elected a new leader.
+    solution: [kill leader]
+  - instruction: Restart the node, then pause the new leader. A paused node does nothing, but its connections stay open.
+    goal: {down: 0, event: elected}
+    explanation: >-
+      This outage is much longer. A failure detector cannot distinguish a paused node from a slow one, so the followers
+      suspected the leader only after 300 ms without a heartbeat.
+    solution: [restart down, pause leader]
+  - instruction: Resume the paused node.
+    goal: {event: resumed}
+    explanation: >-
+      It sees the higher round and becomes a follower. A shorter timeout would shorten the outage, but would cause more
+      false suspicions, and each needless election is an outage too.
+    solution: [resume paused]

@@ -1,28 +1,35 @@
 title: Why two phases?
 text:
-  - The leader sends each deposit in a message that is called Accept. A node that agrees writes it down. That is its vote, and it says so with a Learn.
-  - That is phase 2 of the algorithm. Phase 1 is what a node does before it leads. Why is that needed?
-  - This time you are the network. Messages wait until you deliver them or lose them.
-cluster: {network: true}
-orders: [ask, kill]
+  - >-
+    In phase 2 of Paxos, the proposer sends a value in an Accept message. Each acceptor persists its vote and confirms
+    it with a Learn message (called Accepted in some texts).
+  - Before that, a proposer must complete phase 1 to become leader. Why is phase 1 needed?
+  - >-
+    You control the network: each message waits until you deliver or drop it.
+cluster: {manual_delivery: true}
+actions: [request, kill]
 tasks:
-  - do: Ask the leader for a deposit. Deliver one of its two Accepts.
-    done: {waiting: 1, came: Accept}
-    then: Two nodes have the deposit on disk, the leader and one more. So it counts. But the leader does not know that yet, because the Learn has not arrived.
-    by: [ask leader, deliver Accept]
-  - do: Kill the leader before it hears of the vote.
-    done: {down: 1, waiting: 1}
-    then: Two nodes are left. One of them knows of the deposit, and the other one does not. The next leader must not overlook it.
-    by: [kill leader]
-  - do: A node wants to lead. Deliver its Prepare, and then the Promise.
-    done: {told: "leads, in round"}
-    then: >-
-      That was phase 1. Prepare asks: what have you voted for? Between them, the two nodes know of every deposit that may count. So the
-      new leader proposes this one again.
-    by: [deliver Prepare, deliver Promise]
-  - do: Deliver the next Accept, and the Learn that answers it.
-    done: {answered: 1}
-    then: >-
-      That was phase 2, and the client has its answer. Without phase 1 the new leader could have put another deposit into the same slot.
-      One more Accept waits, because the client had asked again. The next lesson is about that.
-    by: [deliver Accept, deliver Learn]
+  - instruction: Send a request to the leader, and deliver one of its two Accepts.
+    goal: {waiting: 1, delivered: Accept}
+    explanation: >-
+      The leader and one other acceptor have voted. That is a quorum, so the value is chosen. The leader does not know
+      this yet, because the Learn has not arrived.
+    solution: [request leader, deliver Accept]
+  - instruction: Kill the leader before the Learn is delivered.
+    goal: {down: 1, waiting: 1}
+    explanation: Only one of the two remaining acceptors knows the chosen value. The next leader must find it.
+    solution: [kill leader]
+  - instruction: A node has won the pre-vote and starts phase 1. Deliver its Prepare, then the Promise.
+    goal: {event: elected}
+    explanation: >-
+      In phase 1, each acceptor promises the new round (rnd) and reports the round and value of its last vote (vrnd and
+      vval). Because quorums intersect, the proposer sees every value that may be chosen. It must repropose the one with
+      the highest vrnd.
+    solution: [deliver Prepare, deliver Promise]
+  - instruction: Deliver the next Accept and the resulting Learn.
+    goal: {replies: 1}
+    explanation: >-
+      Phase 2 is complete, and the client has its reply. Without phase 1, the new leader could have proposed a different
+      value for the same slot. Another Accept is pending because the client retried, which is the topic of the next
+      lesson.
+    solution: [deliver Accept, deliver Learn]

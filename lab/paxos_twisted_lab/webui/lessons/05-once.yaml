@@ -1,21 +1,28 @@
-title: Once, not twice
+title: Exactly-once execution
 text:
-  - A client has asked for a deposit, and no answer comes. Was the deposit lost, or only the answer? The client cannot know. So it asks again. Does it pay twice?
-  - You are the network again.
-cluster: {network: true}
-orders: [ask, kill]
+  - >-
+    A client that gets no reply cannot know whether its request or only the reply was lost, so it retries. Is the
+    deposit then applied twice?
+  - >-
+    You control the network: each message waits until you deliver or drop it.
+cluster: {manual_delivery: true}
+actions: [request, kill]
 tasks:
-  - do: Ask the leader for a deposit, and deliver one Accept. Then kill the leader.
-    done: {down: 1, waiting: 1}
-    then: The deposit is safe on two disks, and nobody has told the client. It now asks the other nodes for the same deposit.
-    by: [ask leader, deliver Accept, kill leader]
-  - do: Deliver all messages until the client has its answer.
-    done: {answered: 1}
-    then: The new leader had found the deposit on a disk. And then the client asked it for the same one. So it is proposed twice, in slots 0 and 1.
-    by: [deliver Prepare, deliver Promise, deliver Accept, deliver Learn]
-  - do: Ask for another deposit, and deliver all messages until that is answered.
-    done: {answered: 1}
-    then: >-
-      The account holds 30. That is 10 and 20, and not 10 twice. Each request has a number, and the nodes remember what they have answered.
-      A request that comes again gets its first answer, and changes nothing.
-    by: [deliver Accept, deliver Learn, ask leader, deliver Accept, deliver Learn]
+  - instruction: Send a request to the leader, deliver one Accept, and kill the leader.
+    goal: {down: 1, waiting: 1}
+    explanation: >-
+      A quorum has accepted the deposit, but the client has no reply. It retries the same request on the other nodes.
+    solution: [request leader, deliver Accept, kill leader]
+  - instruction: Deliver messages until the client receives its reply.
+    goal: {replies: 1}
+    explanation: >-
+      The new leader recovered the deposit in phase 1 and also received the retry, so the command is proposed twice, in
+      slots 0 and 1.
+    solution: [deliver Prepare, deliver Promise, deliver Accept, deliver Learn]
+  - instruction: Send another request, and deliver messages until it completes.
+    goal: {replies: 1}
+    explanation: >-
+      The balance is 30: the deposits of 10 and 20 were each applied once. Every request carries a client ID and a
+      sequence number, and the replicas cache results in a session table. A duplicate returns the cached result, which
+      makes retries idempotent.
+    solution: [deliver Accept, deliver Learn, request leader, deliver Accept, deliver Learn]

@@ -1,24 +1,28 @@
-title: A leader that was replaced
+title: A deposed leader
 text:
-  - A computer may stand still for a while. When it wakes up, it believes that no time has passed. If it was the leader, it still gives orders. Can that do harm?
-cluster: {network: true}
-orders: [ask, freeze]
+  - >-
+    A process can pause for a long time, for example during garbage collection. A leader that resumes may not know that
+    it has been replaced. Can its proposals violate safety?
+cluster: {manual_delivery: true}
+actions: [request, pause]
 tasks:
-  - do: Ask the leader for a deposit, but deliver nothing. Then freeze the leader.
-    done: {waiting: 1, told: "is frozen"}
-    then: Its two Accepts are still on their way. The other nodes hear nothing from it any more, and one of them wants to lead.
-    by: [ask leader, freeze leader]
-  - do: Deliver the Prepare to the node that is awake, and then its Promise.
-    done: {told: "leads, in round"}
-    then: There is a new leader, in a higher round. The other node has promised to ignore all lower rounds.
-    by: [deliver Prepare, deliver Promise]
-  - do: Now deliver an old Accept.
-    done: {came: Accept}
-    then: Nobody votes for it. It comes from a lower round, and the node keeps its promise.
-    by: [deliver Accept]
-  - do: Wake the old leader up. Then deliver all messages until the client has its answer.
-    done: {answered: 1}
-    then: >-
-      The old leader heard of the higher round, and follows now. An old leader may believe what it likes. To decide anything it needs the votes of
-      a majority, and those have promised to ignore it.
-    by: [thaw first, deliver Accept, deliver Accept, deliver Learn]
+  - instruction: Send a request to the leader, deliver nothing, and pause the leader.
+    goal: {waiting: 1, event: paused}
+    explanation: >-
+      Its two Accepts are still in flight. The followers stop receiving heartbeats, and one of them starts an election.
+    solution: [request leader, pause leader]
+  - instruction: Deliver the Prepare to the running node, then deliver its Promise.
+    goal: {event: elected}
+    explanation: >-
+      A new leader is elected in a higher round (ballot). A quorum of acceptors has promised to reject all lower rounds.
+    solution: [deliver Prepare, deliver Promise]
+  - instruction: Deliver one of the old Accepts.
+    goal: {delivered: Accept}
+    explanation: The acceptor rejects the proposal, because its round is lower than the promised round, rnd.
+    solution: [deliver Accept]
+  - instruction: Resume the old leader, then deliver messages until the client receives its reply.
+    goal: {replies: 1}
+    explanation: >-
+      The old leader saw the higher round and stepped down. Safety does not depend on having only one leader: a stale
+      leader needs a quorum of votes, and every quorum includes an acceptor that has promised to reject it.
+    solution: [resume first, deliver Accept, deliver Accept, deliver Learn]

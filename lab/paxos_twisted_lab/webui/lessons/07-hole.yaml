@@ -1,20 +1,25 @@
-title: A hole in the log
+title: A gap in the log
 text:
-  - The log is a list of numbered slots. Every node applies them in order. A leader may work on several slots at the same time. What if it dies, and nobody else has heard of the first one?
-cluster: {network: true, settings: {alpha: 4}}
-orders: [ask, kill]
+  - >-
+    Replicas apply slots in order, but a Multi-Paxos leader pipelines proposals for up to alpha slots at once. What if
+    it crashes when only a later slot has reached another acceptor?
+cluster: {manual_delivery: true, settings: {alpha: 4}}
+actions: [request, kill]
 tasks:
-  - do: Ask the leader for a deposit, and lose both Accepts. Then ask for another one, and deliver one of its Accepts.
-    done: {waiting: 2, came: Accept}
-    then: The first deposit is in slot 0, and only the leader knows of it. The second one is in slot 1, and two nodes have voted for it.
-    by: [ask leader, lose Accept, lose Accept, ask leader, deliver Accept]
-  - do: Kill the leader. Deliver the Prepare and the Promise of the others.
-    done: {down: 1, told: "leads, in round"}
-    then: The new leader knows of slot 1, but not of slot 0. Nobody could ever apply slot 1 behind a hole. So it fills slot 0 with the command "do nothing".
-    by: [kill leader, deliver Prepare, deliver Promise]
-  - do: Deliver all messages until both clients have their answers.
-    done: {waiting: 0, answered: 2}
-    then: >-
-      Client 2 was answered first. Client 1 had asked again, and came later. That is fair. Nobody had told it that its deposit was safe.
-      Client 2 had asked again, too. So its deposit stands in the log twice, but it counts once.
-    by: [deliver Accept, deliver Learn, deliver Accept, deliver Learn]
+  - instruction: >-
+      Send a request to the leader and drop both Accepts. Then send another request and deliver one of its Accepts.
+    goal: {waiting: 2, delivered: Accept}
+    explanation: Only the leader has voted in slot 0. A quorum has voted in slot 1, so the second deposit is chosen.
+    solution: [request leader, drop Accept, drop Accept, request leader, deliver Accept]
+  - instruction: Kill the leader, then deliver the Prepare and the Promise.
+    goal: {down: 1, event: elected}
+    explanation: >-
+      Phase 1 finds a vote for slot 1 but none for slot 0. Slot 1 cannot be applied until slot 0 is decided, so the new
+      leader fills the gap with a no-op.
+    solution: [kill leader, deliver Prepare, deliver Promise]
+  - instruction: Deliver messages until both clients receive their replies.
+    goal: {waiting: 0, replies: 2}
+    explanation: >-
+      Client 2's deposit was applied first, and client 1's retry took a later slot. This is linearizable, because the
+      two requests were concurrent. Client 2 also retried, so its deposit is in the log twice but is applied once.
+    solution: [deliver Accept, deliver Learn, deliver Accept, deliver Learn]

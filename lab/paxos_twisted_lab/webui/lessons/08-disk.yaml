@@ -1,23 +1,29 @@
-title: The lost disk
+title: Losing stable storage
 text:
-  - A disk breaks, and somebody puts in a new one. The node starts again with its old name and without its memory. Why can it not simply go on?
-orders: [ask, kill, wipe, admit]
+  - >-
+    Paxos assumes that acceptors keep their promises and votes in stable storage. After a disk replacement, a node
+    restarts with its old ID but no state. Why can it not simply rejoin?
+actions: [request, kill, wipe, admit]
 tasks:
-  - do: Ask the leader for a deposit. Then give a new disk to a node that does not lead, and start that node.
-    done: {told: has forgotten something}
-    then: >-
-      The others refuse to speak with it. It no longer knows what it has voted for. If it could vote again, a new majority might
-      overlook a deposit that was answered.
-    by: [ask leader, wipe follower, start dead]
-  - do: Kill the leader. Then ask a node that is left.
-    done: {down: 1, waiting: 1}
-    then: Two nodes run, but only one of them has its memory. That is no majority. To wait is better than to lose money.
-    by: [kill leader, ask follower]
-  - do: Start the dead node.
-    done: {down: 0, waiting: 0}
-    then: Two nodes with their memory are a majority again.
-    by: [start dead]
-  - do: Let the node with the new disk in.
-    done: {told: learns that the change is decided}
-    then: The majority has decided that this is a new member. It got a copy of everything, and its votes count from now on.
-    by: [admit]
+  - instruction: Send a request to the leader. Then wipe a follower's disk and restart that node.
+    goal: {event: fenced}
+    explanation: >-
+      Its peers fence the node, because it has lost its votes. If it were the only node shared by two quorums, a new
+      leader could miss an acknowledged deposit.
+    solution: [request leader, wipe follower, restart down]
+  - instruction: Kill the leader, then send a request to a remaining node.
+    goal: {down: 1, waiting: 1}
+    explanation: >-
+      Two nodes are running, but only one may vote, so there is no quorum. The cluster gives up availability to preserve
+      safety.
+    solution: [kill leader, request follower]
+  - instruction: Restart the old leader.
+    goal: {down: 0, waiting: 0}
+    explanation: Two nodes with intact storage form a quorum again.
+    solution: [restart down]
+  - instruction: Readmit the node whose disk was wiped.
+    goal: {event: new-epoch}
+    explanation: >-
+      A quorum decided a reconfiguration that adds the node as a new member. It receives the state through a snapshot
+      and votes in the new epoch.
+    solution: [admit]

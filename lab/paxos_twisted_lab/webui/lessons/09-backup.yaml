@@ -1,21 +1,25 @@
-title: Why a backup may not simply take over
+title: Split brain in primary-backup
 text:
-  - Here is a simple plan. One node is the primary, and the others are backups. When the primary is silent, the first backup takes over. No majority is asked.
+  - >-
+    In simple primary-backup replication, the first backup takes over as soon as it suspects the primary, without
+    consulting a quorum. What happens in a network partition?
 cluster: {engine: primary-backup, settings: {mode: no-partitions}}
-orders: [ask, cut]
+actions: [request, partition]
 tasks:
-  - do: Cut the leader off from the others. Clients still reach it.
-    done: {told: "leads, in round"}
-    then: The backup heard nothing, and took over. But the old primary is alive. It believes that the others are dead. Now there are two.
-    by: [cut leader]
-  - do: Ask both of them for a deposit.
-    done: {answered: 2}
-    then: Both clients have an answer. But one node says that the account holds 10, and the other one says 20. It should hold 30.
-    by: [ask first, ask leader]
-  - do: Connect the old primary again. Then ask the leader.
-    done: {answered: 1}
-    then: >-
-      Add up the deposits: one is missing, although the bank had confirmed it. A backup cannot know whether the primary is dead or only out of reach.
-      So it has to ask a majority before it takes over. Of two halves, only one can have a majority. All engines here do that, unless you switch it
-      off as in this lesson.
-    by: [mend first, ask leader]
+  - instruction: Partition the primary (the leader) from its peers. Clients can still reach it.
+    goal: {event: elected}
+    explanation: >-
+      A backup suspected the primary and took over. The old primary suspects the backups and also continues. Two active
+      primaries are called split brain.
+    solution: [partition leader]
+  - instruction: Send a request to each primary.
+    goal: {replies: 2}
+    explanation: Both requests succeed, but one replica has a balance of 10 and the other 20. The correct balance is 30.
+    solution: [request first, request leader]
+  - instruction: Heal the partition, then send a request to the leader.
+    goal: {replies: 1}
+    explanation: >-
+      One acknowledged deposit is lost. A backup cannot distinguish a crash from a partition, so a safe view change
+      requires a quorum, which at most one side can have. All three engines require one by default; this lesson uses the
+      no-partitions mode.
+    solution: [heal first, request leader]

@@ -1,20 +1,26 @@
-title: Nobody leads
+title: Leaderless consensus with EPaxos
 text:
-  - A leader does most of the work, and clients wait while a new one is chosen. Can a cluster do without? This one can. Its algorithm is called EPaxos.
+  - >-
+    A single leader is a bottleneck, and clients must wait during elections. Egalitarian Paxos (EPaxos) has no
+    distinguished leader. It orders only commands that interfere, by agreeing on each command's dependencies.
 cluster: {engine: epaxos, nodes: 5}
-orders: [ask, kill, ask all]
+actions: [request, kill, request all]
 tasks:
-  - do: Ask any node for a deposit.
-    done: {answered: 1}
-    then: This node asked the others by itself, and answered when enough of them had agreed. Every node can do this.
-    by: [ask 2]
-  - do: Now let five clients ask all nodes at the same time.
-    done: {answered: 5, came: Accept}
-    then: >-
-      All of them wanted the same account, and the nodes heard of them in different orders. So some had to ask a second time, with an Accept, to agree on
-      one order. That is the price. Deposits to different accounts do not need it.
-    by: [ask all]
-  - do: Kill a node. Then ask another one.
-    done: {down: 1, answered: 1}
-    then: No node had to become leader first. Only the clients of the dead node notice its death, and they go to another one.
-    by: [kill 1, ask 2]
+  - instruction: Send a request to any node.
+    goal: {replies: 1}
+    explanation: >-
+      That replica became the command leader and sent PreAccept. A fast quorum reported identical dependencies, so the
+      command committed in one round trip. This is the fast path.
+    solution: [request 2]
+  - instruction: Send requests to all five nodes at once.
+    goal: {replies: 5, delivered: Accept}
+    explanation: >-
+      The deposits interfere because they use the same account, and replicas saw them in different orders. Where the
+      reported dependencies differed, the command leader needed an extra Accept round trip: the slow path. Each replica
+      then derives the same execution order from the dependency graph.
+    solution: [request all]
+  - instruction: Kill a node, then send a request to another one.
+    goal: {down: 1, replies: 1}
+    explanation: >-
+      No election was needed. The remaining replicas keep serving, and the crashed node's clients fail over to them.
+    solution: [kill 1, request 2]

@@ -1,4 +1,4 @@
-"""Tells twistd about `paxosnode`. One line, so that listing plugins imports nothing heavy."""
+"""The twistd plugin for `paxosnode`. `ServiceMaker` imports the server lazily, so listing plugins is fast."""
 
 from twisted.application.service import ServiceMaker
 
