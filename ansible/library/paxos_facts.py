@@ -88,25 +88,25 @@ def main():
         supports_check_mode=True,
     )
     params = module.params
-    unit = unit_state(params["unit"])
+    unit = get_unit_state(params["unit"])
     facts = {
         "python": list(sys.version_info[:3]),
         "python_executable": sys.executable,
         "machine": platform.machine(),
-        "os": os_release(),
+        "os": read_os_release(),
         "is_root": os.geteuid() == 0,
         "has_systemd": os.path.isdir("/run/systemd/system"),
         "boot_id": read("/proc/sys/kernel/random/boot_id").strip(),
         "time": time.time(),
         "unit": unit,
         "config": read(params["config"]),
-        "authority_digest": digest(params["authority"]),
-        "data": data_directory(params["data_dir"]),
+        "authority_digest": hash_file(params["authority"]),
+        "data": inspect_data_directory(params["data_dir"]),
         "listeners": find_listeners(set(params["ports"])),
         "loopback": check_loopback(params["address"]),
         "linked": list_symlink_targets("/usr/local/bin"),
         "programs": list_releases(params["install_dir"]),
-        "packages": installed_packages(params["packages"]),
+        "packages": list_installed_packages(params["packages"]),
     }
     for listener in facts["listeners"]:
         listener["is_ours"] = listener["pid"] is not None and listener["pid"] == unit["pid"]
@@ -122,12 +122,12 @@ def read(path):
         return ""
 
 
-def digest(path):
+def hash_file(path):
     text = read(path).strip()
     return hashlib.sha256(text.encode()).hexdigest() if text else ""
 
 
-def command_output(*argv):
+def run_command(*argv):
     """Return a command's standard output, or "" if it cannot be run."""
     try:
         result = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=False)
@@ -149,26 +149,26 @@ def list_releases(directory):
     }
 
 
-def installed_packages(packages):
+def list_installed_packages(packages):
     text = (
-        command_output("dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status}\n", *packages)
+        run_command("dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status}\n", *packages)
         if packages
         else ""
     )
     return re.findall(r"^(\S+) installed$", text, re.M)
 
 
-def os_release():
+def read_os_release():
     fields = dict(
         re.findall(r'^(ID|VERSION_ID|PRETTY_NAME|ID_LIKE|VERSION_CODENAME)="?([^"\n]*)', read("/etc/os-release"), re.M)
     )
     return {key.lower(): value for key, value in fields.items()}
 
 
-def unit_state(unit):
+def get_unit_state(unit):
     """Return the unit's systemd state, and the deployment hash and release of its process."""
     properties = ("LoadState", "ActiveState", "SubState", "MainPID", "UnitFileState", "Result", "StatusText")
-    text = command_output("systemctl", "show", unit, "--property", ",".join(properties))
+    text = run_command("systemctl", "show", unit, "--property", ",".join(properties))
     state = dict(line.partition("=")[::2] for line in text.splitlines())
     pid = int(state.get("MainPID") or 0) or None
     running = ""
@@ -188,7 +188,7 @@ def unit_state(unit):
     }
 
 
-def data_directory(path):
+def inspect_data_directory(path):
     """Return the data directory's entries and the free space on its file system. It need not exist yet."""
     entries = sorted(os.listdir(path)) if path and os.path.isdir(path) else []
     ancestor = path or "/"
@@ -208,7 +208,7 @@ def data_directory(path):
 def check_loopback(name):
     """Return `name` if it resolves to a loopback address, as with Debian's default /etc/hosts, otherwise ""."""
     is_name = re.search("[a-z]", name, re.I) and name != "localhost" and ":" not in name
-    return name if is_name and command_output("getent", "ahostsv4", name).startswith("127.") else ""
+    return name if is_name and run_command("getent", "ahostsv4", name).startswith("127.") else ""
 
 
 def list_symlink_targets(directory):

@@ -24,7 +24,7 @@ argument_specs:
         description: IP address to listen on.
       grafana_port:
         type: int
-        description: Port of Grafana.
+        description: Port that Grafana listens on.
       grafana_admin_password_file:
         type: path
         description: File on the controller that holds the admin password. It is generated if missing.

@@ -9,7 +9,7 @@
   loop: "{{ grafana_provisioning_files.values() | list + [grafana_config_dir ~ '/paxos'] }}"
   when: grafana_state.foreign_files | length == 0
 
-- name: Hand over to the owner of an existing server
+- name: Finish the changes to an existing Grafana server
   ansible.builtin.import_tasks: existing.yml
   when: grafana_install_method == 'existing'
 

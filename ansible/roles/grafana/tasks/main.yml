@@ -29,7 +29,7 @@
 - name: Provision the data source and dashboards
   ansible.builtin.import_tasks: configure.yml
 
-- name: Hand over to the owner of an existing server
+- name: Finish the changes to an existing Grafana server
   ansible.builtin.import_tasks: existing.yml
   when: grafana_install_method == 'existing'
 

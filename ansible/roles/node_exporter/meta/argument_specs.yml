@@ -15,4 +15,4 @@ argument_specs:
         description: Address to listen on. Prometheus always connects to the inventory address.
       node_exporter_port:
         type: int
-        description: Port of the node exporter.
+        description: Port that the node exporter listens on.

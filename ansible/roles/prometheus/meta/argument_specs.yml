@@ -10,10 +10,10 @@ argument_specs:
       prometheus_listen_address:
         type: str
         choices: ["0.0.0.0", "127.0.0.1"]
-        description: Either 0.0.0.0 or 127.0.0.1, because Grafana and the playbooks connect over loopback.
+        description: Address that Prometheus listens on. It must be 0.0.0.0 or 127.0.0.1, because Grafana and the playbooks connect over loopback.
       prometheus_port:
         type: int
-        description: Port of Prometheus.
+        description: Port that Prometheus listens on.
       prometheus_retention:
         type: str
         description: How long to keep samples.
@@ -27,10 +27,10 @@ argument_specs:
       prometheus_alertmanager_listen_address:
         type: str
         choices: ["0.0.0.0", "127.0.0.1"]
-        description: Either 127.0.0.1 or 0.0.0.0. Anyone who can connect can silence alerts.
+        description: Address that Alertmanager listens on, either 127.0.0.1 or 0.0.0.0. Anyone who can connect can silence alerts.
       prometheus_alertmanager_port:
         type: int
-        description: Port of Alertmanager.
+        description: Port that Alertmanager listens on.
       prometheus_alertmanager_config:
         type: path
         description: Alertmanager configuration on the controller. The default sends no notifications.
@@ -39,7 +39,7 @@ argument_specs:
         description: User that an existing server runs as.
       prometheus_group:
         type: str
-        description: Group of that user. It can read the client key.
+        description: Group that an existing server runs as. Its members can read the client key.
       prometheus_source_dir:
         type: path
         description: Directory on the controller that contains prometheus.yml and the rules.
