@@ -374,7 +374,7 @@ class Pool:
         with suppress(ValueError):
             self._finder.add_addresses([parse_address(address) for address in members.addresses])
         if self._identity is not None and members.revoked and connection.principal is not None:
-            self._identity.revoke(members.revoked, connection.principal.name)
+            self._identity.record_revocations(members.revoked, connection.principal.name)
             for pooled in list(self._connections.values()):
                 pooled.close_if_revoked(self._identity.credentials.revoked)
 

@@ -152,7 +152,9 @@ def _check_reachability(statuses: Statuses) -> CheckResult:
     unreachable = {node: status for node, status in statuses.items() if isinstance(status, NodeError)}
     if unreachable:
         return CheckResult(
-            "all nodes reachable", Verdict.UNKNOWN, "; ".join(f"node {n}: {error}" for n, error in unreachable.items())
+            "all nodes reachable",
+            Verdict.UNKNOWN,
+            "; ".join(f"node {node}: {error}" for node, error in unreachable.items()),
         )
     return CheckResult("all nodes reachable", Verdict.OK, f"{len(statuses)} nodes")
 

@@ -1,6 +1,6 @@
 """The cluster's certificate authority (CA), which issues node and user certificates.
 
-It manages these files, which `paxos_twisted.security.identity` reads::
+The certificate directory, from which `paxos_twisted.security.identity` loads credentials, contains these files::
 
     certs/ca.crt                     the trust anchor
     certs/ca.key             0600    the signing key; never copy it to another host
@@ -86,10 +86,10 @@ def issue_certificates(
         OSError: The directory cannot be written.
     """
     directory.mkdir(mode=0o755, parents=True, exist_ok=True)
-    certificate, key = directory / f"{CA_NAME}.crt", directory / f"{CA_NAME}.key"
+    cert_file, key_file = directory / f"{CA_NAME}.crt", directory / f"{CA_NAME}.key"
     issued_names = []
-    if not certificate.exists():
-        _create_ca(certificate, key, cluster)
+    if not cert_file.exists():
+        _create_ca(cert_file, key_file, cluster)
         issued_names.append(CA_NAME)
     subjects = {f"{NODE}-{node}": (NODE, str(node), [SHARED_NODE_HOSTNAME, *hosts]) for node, hosts in nodes.items()}
     existing_users = {file.stem for file in directory.glob("*.crt") if USER_NAME_PATTERN.fullmatch(file.stem)}
@@ -98,8 +98,10 @@ def issue_certificates(
             raise IdentityError(f"invalid user name {user!r}; use lowercase letters and digits")
         subjects[user] = USER, user, []
     to_issue = [name for name in subjects if force or _needs_issuing(directory / f"{name}.crt")]
-    if to_issue and not key.exists():
-        raise IdentityError(f"{key} not found; issue certificates on the host that has the CA key and copy them here")
+    if to_issue and not key_file.exists():
+        raise IdentityError(
+            f"{key_file} not found; issue certificates on the host that has the CA key and copy them here"
+        )
     for name in to_issue:
         kind, principal_name, hosts = subjects[name]
         _issue_certificate(directory, name, f"{kind}/{principal_name}", hosts, days)
@@ -123,8 +125,8 @@ def _needs_issuing(file: Path) -> bool:
     return expires_at - dt.datetime.now(dt.UTC) < dt.timedelta(days=RENEWAL_THRESHOLD_DAYS)
 
 
-def _create_ca(certificate: Path, key: Path, cluster: str) -> None:
-    """Create a CA. A random suffix distinguishes it from those of other clusters with the same name."""
+def _create_ca(cert_file: Path, key_file: Path, cluster: str) -> None:
+    """Create a CA. Its name has a random suffix, so that clusters with the same name have distinct trust domains."""
     name = f"{cluster.lower()}-{secrets.token_hex(8)}"
     private_key = ec.generate_private_key(ec.SECP256R1())
     builder = _make_builder(
@@ -133,18 +135,18 @@ def _create_ca(certificate: Path, key: Path, cluster: str) -> None:
     builder = builder.add_extension(x509.BasicConstraints(True, 0), True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(private_key.public_key()), False)
     builder = builder.add_extension(_make_key_usage(signs_certificates=True), True)
-    _write_key(key, private_key)
+    _write_key(key_file, private_key)
     _write_atomically(
-        certificate, builder.sign(private_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), 0o644
+        cert_file, builder.sign(private_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), 0o644
     )
 
 
-def _issue_certificate(directory: Path, name: str, path: str, hosts: list[str], days: int) -> None:
+def _issue_certificate(directory: Path, name: str, uri_path: str, hosts: list[str], days: int) -> None:
     ca_certificate = x509.load_pem_x509_certificate((directory / f"{CA_NAME}.crt").read_bytes())
     ca_key = serialization.load_pem_private_key((directory / f"{CA_NAME}.key").read_bytes(), None)
     assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
     private_key = ec.generate_private_key(ec.SECP256R1())
-    uri = f"{_get_uri(ca_certificate)}/{path}"
+    uri = f"{_get_uri(ca_certificate)}/{uri_path}"
     builder = _make_builder(_make_x509_name(name), ca_certificate.subject, private_key.public_key(), uri, hosts, days)
     builder = builder.add_extension(x509.BasicConstraints(False, None), True)
     builder = builder.add_extension(_make_key_usage(signs_certificates=False), True)
@@ -218,7 +220,7 @@ def _write_atomically(file: Path, data: bytes, mode: int) -> None:
 
 
 def main(directory: str, cluster: str, *args: str) -> None:
-    """Issue the certificates that are due, or all of them with `--force`, and print their names."""
+    """Issue missing and expiring certificates, or all of them with `--force`, and print their names."""
     hosts = {int(arg.partition("=")[0]): arg.partition("=")[2].split(",") for arg in args if arg != "--force"}
     print(" ".join(issue_certificates(Path(directory), cluster, hosts, force="--force" in args)))
 

@@ -90,6 +90,8 @@ class Credentials(NamedTuple):
     def verify(self, certificate: Certificate) -> Principal:
         """Return the principal of a certificate whose signature TLS has already verified.
 
+        A node's certificate is accepted for `NODE_GRACE_S` after it expires.
+
         Raises:
             AuthenticationError: The certificate has expired or identifies no principal of this cluster.
         """
@@ -113,7 +115,7 @@ class Credentials(NamedTuple):
         """Verify that a server's certificate belongs to `node`, or to any node if that is None.
 
         Raises:
-            AuthenticationError: The certificate is expired, revoked or belongs to a different principal.
+            AuthenticationError: The certificate fails `verify`, is revoked or belongs to a different principal.
         """
         principal = self.verify(certificate)
         if principal.kind != NODE or principal.name != str(node or principal.name):
@@ -153,7 +155,7 @@ def parse_principal(certificate: Certificate) -> Principal | None:
 
 
 def read_issue_times(directory: Path, name: str) -> list[int]:
-    """Return the recorded issue times of the certificates for `name`, in ascending Unix milliseconds."""
+    """Return the recorded issue times of the certificates for `name`, in Unix milliseconds, oldest first."""
     try:
         text = (directory / ISSUE_LOG_FILE).read_text("ascii", "replace")
     except OSError:
@@ -227,7 +229,7 @@ class Identity:
         self._credentials = load_credentials(file)
         self._next_check_s = time.monotonic() + RELOAD_INTERVAL_S
         self._next_warning_s = 0.0
-        self._witnesses: dict[int, str] = {}  # Node -> first node to report its revocation.
+        self._first_reporters: dict[int, str] = {}  # Node -> first node to report its revocation.
 
     @property
     def user(self) -> str:
@@ -254,18 +256,23 @@ class Identity:
                 self.on_warning(warning)
         return self._credentials
 
-    def revoke(self, nodes: Iterable[int], witness: str) -> None:
-        """Record that the node `witness` reports the certificates of `nodes` as revoked.
+    def record_revocations(self, nodes: Iterable[int], reporter: str) -> None:
+        """Record that the node `reporter` reports the certificates of `nodes` as revoked.
 
         A revocation takes effect only when two different nodes have reported it. Otherwise, an attacker with one stolen
         key could make a client distrust the legitimate nodes.
         """
-        confirmed = {str(node) for node in nodes if self._witnesses.setdefault(node, witness) != witness}
+        confirmed = {str(node) for node in nodes if self._first_reporters.setdefault(node, reporter) != reporter}
         self._credentials = self._credentials._replace(revoked=self._credentials.revoked | confirmed)
 
 
 def _reload_credentials(old: Credentials) -> Credentials:
-    """Reload the credentials, rejecting a different principal or an expired certificate that ends earlier."""
+    """Reload the credentials from disk, keeping all known revocations.
+
+    Raises:
+        IdentityError: The files are unusable, the principal has changed, or the new certificate has already expired
+            and its expiry time is earlier than the old one's.
+    """
     new = load_credentials(old.file)
     if str(new.principal) != str(old.principal):
         raise IdentityError(f"{new.file} identifies {escape_control_chars(str(new.principal))}, not {old.principal}")
@@ -278,7 +285,8 @@ def load_client_identity(directory: Path, path: str | None = None) -> Identity:
     """Load the identity that a client presents to the cluster.
 
     The first available source is used: the certificate or token file `path`, the file in PAXOS_IDENTITY, the token in
-    PAXOS_TOKEN, and finally the credentials in `directory` of the operator, the only user or a node.
+    PAXOS_TOKEN, and finally `directory`. In `directory`, the operator's credentials are preferred, then those of the
+    only user, then those of a node.
 
     Raises:
         IdentityError: No readable credentials exist, or the choice is ambiguous.
@@ -371,8 +379,8 @@ def load_credentials(file: Path) -> Credentials:
             context.load_cert_chain(file, key, password=b"")  # The empty password prevents an interactive prompt.
     except ssl.SSLError as error:
         is_mismatch = "KEY_VALUES_MISMATCH" in str(error)
-        text = f"{key} does not match {file}" if is_mismatch else f"{file} or {key} is corrupt or has a passphrase"
-        raise IdentityError(text) from error
+        message = f"{key} does not match {file}" if is_mismatch else f"{file} or {key} is corrupt or has a passphrase"
+        raise IdentityError(message) from error
     except OSError as error:  # The file may be in the middle of being replaced.
         raise IdentityError(f"{file} or {key} cannot be read: {error.strerror}") from error
     try:

@@ -56,7 +56,10 @@ class HandshakeRateLimiter:
         self._buckets: dict[str, _Bucket] = {}
 
     def try_accept(self, host: str) -> bool:
-        """Return whether to accept a new connection from `host`."""
+        """Return whether to accept a new connection from `host`.
+
+        A throttled host is allowed one connection per `ACCEPT_INTERVAL_S`, and a True result consumes that allowance.
+        """
         bucket, now = self._buckets.get(host), self._clock.seconds()
         if bucket is None or bucket.empty_at - now <= THRESHOLD_S:
             return True

@@ -184,7 +184,7 @@ def test_revocation_during_handshake_is_enforced(certs: Path) -> None:
     with patch.object(Loopback, "pump"):
         connection = Loopback(TlsClientFactory(client_factory, ann), listen_factory)
     for reporter in "2", "3":
-        ann.revoke([1], reporter)
+        ann.record_revocations([1], reporter)
     connection.pump()
     assert (client.close_reason, server.received) == ("the certificate of node 1 has been revoked", b"")
 

@@ -249,8 +249,8 @@ class ClientPort:
         self._turn = connections.turn
         self._lost_leader = NO_NODE  # Cleared when the link to that node is restored.
         self._last_keepalive_at = 0.0
-        self._has_replied = False  # Since the last keepalive check.
-        self._writes_done = 0  # As of the last keepalive check.
+        self._has_replied = False  # Whether a reply was sent since the last keepalive check.
+        self._last_durable_write_no = 0  # The value of `durable_write_no` at the last keepalive check.
 
     @property
     def draining_reason(self) -> str:
@@ -498,9 +498,9 @@ class ClientPort:
             return
         self._last_keepalive_at = now
         request_sink = self.request_sink
-        has_written = request_sink.durable_write_no != self._writes_done
+        has_written = request_sink.durable_write_no != self._last_durable_write_no
         is_progressing = self._has_replied or (has_written and bool(self.admission.queued_frames))
-        self._has_replied, self._writes_done = False, request_sink.durable_write_no
+        self._has_replied, self._last_durable_write_no = False, request_sink.durable_write_no
         if not is_progressing or not request_sink.is_busy or request_sink.leader != self.local_node.node:
             return
         # These connections have requests that are not admitted yet.

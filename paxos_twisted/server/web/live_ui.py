@@ -31,7 +31,7 @@ SEGMENT_CACHE_BYTES_MAX: Final = 1024 * 1024
 SAMPLES_MAX: Final = 61
 """Number of per-second samples to keep. Each takes about 5 KB, or 100 KB during a leader change."""
 
-MICROSECONDS_DIGITS_MAX: Final = 20
+TIMESTAMP_DIGITS_MAX: Final = 19
 
 
 class LiveUi:
@@ -88,7 +88,7 @@ class LiveUi:
                 request, newest.end, [*self._samples, msgspec.json.encode(newest)], include_events=True
             )
         argument = (request.args or {}).get(b"after", [b"0"])[0]
-        after_us = int(argument) if argument.isdigit() and len(argument) < MICROSECONDS_DIGITS_MAX else 0
+        after_us = int(argument) if argument.isdigit() and len(argument) <= TIMESTAMP_DIGITS_MAX else 0
         now = self._clock.seconds()
         if self.recorder is not None and now - self._last_segment_at >= SEGMENT_DURATION_MIN_S:
             self._last_segment_at = now
@@ -98,7 +98,10 @@ class LiveUi:
             after_us = self._segments[-1][0] - 1 if self._segments else 0
         end_us = now_us if self.recorder is None else self._segments[-1][0]
         return self._make_response(
-            request, end_us, [segment for end, segment in self._segments if end > after_us], include_events=not after_us
+            request,
+            end_us,
+            [segment for segment_end_us, segment in self._segments if segment_end_us > after_us],
+            include_events=not after_us,
         )
 
     def _make_response(
