@@ -16,8 +16,8 @@
   tasks:
     - name: Record the start time
       ansible.builtin.command:
-        argv: [date, "+%s"]
-      register: rolling_begun
+        argv: [date, "+%s%N"]
+      register: rolling_start_time
       changed_when: false
 
 - name: Plan the restart and start the test load
@@ -58,6 +58,14 @@
   serial: 1
   max_fail_percentage: 0
   tasks:
+    - name: Record the node's election wins
+      ansible.builtin.include_role:
+        name: paxosnode
+        tasks_from: elections
+      vars:
+        paxosnode_elections_since_ns: "{{ rolling_start_time.stdout }}"
+      when: not ansible_check_mode
+
     - name: Restart the node
       ansible.builtin.include_role:
         name: paxosnode
@@ -70,18 +78,13 @@
   gather_facts: false
   become: true
   tasks:
-    - name: Find the node's election wins in the journal
-      ansible.builtin.command:
-        argv:
-          - journalctl
-          - --unit=paxosnode.service
-          - --since=@{{ rolling_begun.stdout }}
-          - --output=cat
-          - --quiet
-          - --grep=became leader in round
-      register: rolling_led
-      changed_when: false
-      failed_when: rolling_led.rc not in [0, 1] or rolling_led.stderr | length > 0
+    - name: Record the node's election wins
+      ansible.builtin.include_role:
+        name: paxosnode
+        tasks_from: elections
+      vars:
+        paxosnode_elections_since_ns: "{{ rolling_start_time.stdout }}"
+      when: not ansible_check_mode
 
 - name: Stop the test load and verify the cluster
   hosts: clients
@@ -95,17 +98,17 @@
 
     - name: Check the number of leader changes
       ansible.builtin.assert:
-        that: rolling_moves | int <= (2 if rolling_profile == 'lab' else 1)
+        that: rolling_changes | int <= (2 if rolling_profile == 'lab' else 1)
         success_msg: >-
-          {{ 'the cluster has no leader; every node serves requests' if rolling_leader | int == 0 and rolling_moves | int == 0
-             else 'leadership moved ' ~ rolling_moves ~ ' time(s), from node ' ~ rolling_leader ~ ' to node ' ~ rolling_now }}
+          {{ 'the cluster has no leader; every node serves requests' if rolling_leader | int == 0 and rolling_changes | int == 0
+             else 'leadership moved ' ~ rolling_changes ~ ' time(s), from node ' ~ rolling_leader ~ ' to node ' ~ rolling_new_leader }}
         fail_msg: >-
-          The leader changed {{ rolling_moves }} times, from node {{ rolling_leader }} to node {{ rolling_now }}. Expected
+          The leader changed {{ rolling_changes }} times, from node {{ rolling_leader }} to node {{ rolling_new_leader }}. Expected
           one change, because the leader is restarted last.
       vars:
         rolling_nodes: "{{ (cluster_compared.stdout | from_json).nodes.values() }}"
-        rolling_now: "{{ rolling_nodes | selectattr('role', 'equalto', 'leader') | map(attribute='node') | join(', ') }}"
-        rolling_moves: "{{ groups['paxosnodes'] | map('extract', hostvars, ['rolling_led', 'stdout_lines']) | map('length') | sum }}"
+        rolling_new_leader: "{{ rolling_nodes | selectattr('role', 'equalto', 'leader') | map(attribute='node') | join(', ') }}"
+        rolling_changes: "{{ groups['paxosnodes'] | map('extract', hostvars, 'paxosnode_rounds_won') | map('length') | sum }}"
         rolling_profile: "{{ cluster_profile | default('default') }}"
       when: not ansible_check_mode
       run_once: true

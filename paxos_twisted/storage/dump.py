@@ -13,6 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from paxos_twisted.common.stdio import standard_streams
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.records import (
     AduRecord,
     AppendRecord,
@@ -43,6 +44,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("directory", type=Path, metavar="DIR")
     parser.add_argument("--tail", type=int, default=0, metavar="N", help="show only the last N rows (default: all)")
+    parser.add_argument("--cluster", metavar="NAME", help="fail unless the directory belongs to this cluster")
+    parser.add_argument("--node-id", type=int, metavar="ID", help="fail unless the directory belongs to this node")
     options = parser.parse_args(arguments)
     holder_pid = get_lock_holder(options.directory)
     if holder_pid is not None:
@@ -53,10 +56,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for file in (DATABASE_FILE, WAL_FILE):
             if (options.directory / file).exists():
                 shutil.copyfile(options.directory / file, copy_dir / file)
-        return _print_contents(options.directory, copy_dir, options.tail)
+        return _print_contents(options.directory, copy_dir, options.tail, options.cluster, options.node_id)
 
 
-def _print_contents(directory: Path, copy_dir: Path, tail: int) -> int:
+def _print_contents(directory: Path, copy_dir: Path, tail: int, cluster: str | None, node: NodeId | None) -> int:
     try:
         connection = open_log(copy_dir)
     except (StoreError, sqlite3.Error, OSError) as error:
@@ -71,7 +74,13 @@ def _print_contents(directory: Path, copy_dir: Path, tail: int) -> int:
         codec = ChecksumCodec(*store_header[1:], store_header.format)
         for name, value in (database.read_settings(connection, codec) or {}).items():
             print(f"{name:<10} {value}")
-        exit_code = _print_recovery_report(copy_dir, connection, codec)
+        exit_code = _print_recovery_report(
+            directory,
+            copy_dir,
+            connection,
+            cluster or store_header.cluster,
+            store_header.node if node is None else node,
+        )
         rows = list(_format_rows(connection, codec))
         print(f"rows       {len(rows)}")
         for line in rows[-tail:]:
@@ -83,13 +92,15 @@ def _print_contents(directory: Path, copy_dir: Path, tail: int) -> int:
     return exit_code
 
 
-def _print_recovery_report(copy_dir: Path, connection: sqlite3.Connection, codec: ChecksumCodec) -> int:
+def _print_recovery_report(
+    directory: Path, copy_dir: Path, connection: sqlite3.Connection, cluster: str, node: NodeId
+) -> int:
     try:
-        recovered = verify_store(copy_dir, connection, codec.store_header.cluster, codec.store_header.node).recovered
+        recovered = verify_store(copy_dir, connection, cluster, node).recovered
     except StoreError as error:
         findings = error.findings if isinstance(error, StorageCorruptError) else (str(error),)
         for finding in findings:
-            print(f"error      {finding}")
+            print(f"error      {finding.replace(str(copy_dir), str(directory))}")
         return 2
     end_marker, snapshot, metadata = recovered.end_marker, recovered.snapshot, recovered.metadata
     print(f"state      {metadata.fence_reason or ('member' if metadata.is_member else 'new')}")

@@ -64,6 +64,11 @@ def test_dump_of_empty_log(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     assert "log        empty\n" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(("cluster", "node", "exit_code"), [(CLUSTER, NODE, 0), ("other", NODE, 2), (CLUSTER, 2, 2)])
+def test_owner_options_reject_foreign_directory(directory: Path, cluster: str, node: int, exit_code: int) -> None:
+    assert main([str(directory), f"--cluster={cluster}", f"--node-id={node}"]) == exit_code
+
+
 def test_tail_option_limits_rows(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([str(directory), "--tail", "1"]) == 0
     lines = capsys.readouterr().out.splitlines()

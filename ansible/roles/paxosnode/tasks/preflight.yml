@@ -2,7 +2,14 @@
 # Inspect a stopped node's data directory with the release that is about to use it.
 - name: Read the data directory
   ansible.builtin.command:
-    argv: ["{{ cluster_home }}/bin/python", -m, paxos_twisted.storage.dump, "{{ cluster_node_data }}", --tail, "1"]
+    argv:
+      - "{{ cluster_home }}/bin/python"
+      - -m
+      - paxos_twisted.storage.dump
+      - "{{ cluster_node_data }}"
+      - --cluster={{ cluster_name }}
+      - --node-id={{ paxosnode_id }}
+      - --tail=1
   register: paxosnode_dump
   changed_when: false
   failed_when: false
@@ -10,12 +17,11 @@
     - cluster_machine.facts.data.has_log
     - cluster_machine.facts.unit.pid is none
 
-- name: Check that the data directory belongs to this node
+- name: Check that the node can start from the data directory
   ansible.builtin.assert:
     that:
-      - paxosnode_dump.stdout is search('cluster +' ~ cluster_name ~ '\n')
-      - paxosnode_dump.stdout is search('node +' ~ paxosnode_id ~ '\n')
-      - paxosnode_dump.stdout is not search('(?m)^refused')
+      # Status 1 means damage that the node can recover from. An uncaught exception also exits with 1, but writes to stderr.
+      - paxosnode_dump.rc == 0 or (paxosnode_dump.rc == 1 and paxosnode_dump.stderr == '')
     fail_msg: >-
       {{ inventory_hostname }}: the data directory {{ cluster_node_data }} cannot be used by node {{ paxosnode_id }} of
       cluster {{ cluster_name }}. Details:
@@ -45,8 +51,8 @@
       - -c
       - |-
         import sys
-        from paxos_twisted.common.format_version import problem_of
-        problem = problem_of(int(sys.argv[1]))
+        from paxos_twisted.common.format_version import describe_incompatibility
+        problem = describe_incompatibility(int(sys.argv[1]))
         sys.exit(f"The cluster {problem}. No node was modified." if problem else 0)
       - "{{ paxosnode_now.json.format }}"
   changed_when: false

@@ -15,8 +15,8 @@
           - -c
           - |-
             import pathlib, sys
-            from paxos_twisted.security.ca import issue
-            print(*issue(pathlib.Path(sys.argv[1]), sys.argv[2], {}, ["prometheus"]))
+            from paxos_twisted.security.ca import issue_certificates
+            print(*issue_certificates(pathlib.Path(sys.argv[1]), sys.argv[2], {}, ["prometheus"]))
           - "{{ cluster_cert_dir }}"
           - "{{ cluster_name }}"
         creates: "{{ cluster_cert_dir }}/prometheus.crt"
