@@ -80,7 +80,7 @@
     - name: Verify that the replicas are consistent
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: compare
+        tasks_from: verify
       when: cluster_auction is not defined and not ansible_check_mode
 
     - name: Summarize the deployment

@@ -78,7 +78,7 @@
     - name: Find the backup timers and the target discovery service
       ansible.builtin.find:
         paths: /etc/systemd/system
-        patterns: [paxos-backup.timer, paxos-backup-trial.timer, paxos-targets.service]
+        patterns: [paxos-backup.timer, paxos-backup-verify.timer, paxos-targets.service]
       register: destroy_units
 
     - name: Stop and disable the backup timers and the target discovery service
@@ -109,13 +109,13 @@
           - /etc/profile.d/paxos-twisted.sh
           - /etc/systemd/system/paxos-backup.service
           - /etc/systemd/system/paxos-backup.timer
-          - /etc/systemd/system/paxos-backup-trial.service
-          - /etc/systemd/system/paxos-backup-trial.timer
+          - /etc/systemd/system/paxos-backup-verify.service
+          - /etc/systemd/system/paxos-backup-verify.timer
           - /etc/systemd/system/paxos-targets.service
           - /usr/local/lib/paxos-backup
-          - /usr/local/lib/paxos-backup-trial
+          - /usr/local/lib/paxos-backup-verify
           - /var/lib/prometheus/node-exporter/paxos_backup.prom
-          - /var/lib/prometheus/node-exporter/paxos_backup_trial.prom
+          - /var/lib/prometheus/node-exporter/paxos_backup_verify.prom
 
     - name: Reload systemd
       ansible.builtin.systemd_service:
@@ -150,6 +150,6 @@
     - name: Remove the certificates from the controller
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: forget
+        tasks_from: remove_certificates
       when: groups['paxosnodes'] is subset(ansible_play_hosts_all) # with --limit, the remaining nodes still need them
       run_once: true

@@ -15,7 +15,7 @@
     - name: Run host preflight checks
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: machines
+        tasks_from: preflight_hosts
 
 - name: Run cluster preflight checks
   hosts: paxosnodes
@@ -27,7 +27,7 @@
     - name: Run cluster preflight checks
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: nodes
+        tasks_from: preflight_cluster
 
 # This precedes the first change to any host. deploy.yml enables it; upgrade.yml does not touch monitoring.
 - name: Check for existing monitoring services

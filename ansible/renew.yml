@@ -16,7 +16,7 @@
     - name: Run host preflight checks
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: machines
+        tasks_from: preflight_hosts
 
 - name: Issue new certificates
   hosts: paxosnodes
@@ -27,7 +27,7 @@
     - name: Run cluster preflight checks and reissue all certificates
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: nodes
+        tasks_from: preflight_cluster
       vars:
         cluster_renew_all: "{{ not ansible_check_mode }}"
 
@@ -39,7 +39,7 @@
     - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: load
+        tasks_from: start_load
 
 - name: Install the node certificates
   hosts: paxosnodes

@@ -25,7 +25,7 @@
     - name: Run host preflight checks
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: machines
+        tasks_from: preflight_hosts
 
 - name: Run cluster preflight checks
   hosts: paxosnodes
@@ -36,7 +36,7 @@
     - name: Run cluster preflight checks
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: nodes
+        tasks_from: preflight_cluster
         public: true
 
     - name: Query the node's readiness

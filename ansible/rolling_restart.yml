@@ -28,7 +28,7 @@
     - name: Verify that the replicas are consistent
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: compare
+        tasks_from: verify
 
     - name: Identify the leader
       ansible.builtin.set_fact:
@@ -41,7 +41,7 @@
     - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: load
+        tasks_from: start_load
 
     - name: Group the nodes so that the leader restarts last
       ansible.builtin.add_host:

@@ -18,7 +18,7 @@
     - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: load
+        tasks_from: start_load
 
 - name: Deploy and update the membership
   ansible.builtin.import_playbook: deploy.yml

@@ -35,7 +35,7 @@
     - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
-        tasks_from: load
+        tasks_from: start_load
 
     - name: Switch the cluster to the new format version
       ansible.builtin.command:

@@ -21,7 +21,7 @@
 - name: Start the test load
   ansible.builtin.include_role:
     name: cluster
-    tasks_from: load
+    tasks_from: start_load
 
 # Sync the journal first, because the job's last lines may not have been written yet.
 - name: Run the job once

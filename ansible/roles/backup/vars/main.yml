@@ -8,7 +8,7 @@ backup_create_job:
   calendar: "{{ backup_schedule }}"
   success_pattern: is good
 backup_verify_job:
-  name: paxos-backup-trial
+  name: paxos-backup-verify
   description: Test restore
   arguments: "{{ backup_dir }}"
   calendar: weekly

@@ -1,5 +1,5 @@
 ---
-# Stop the benchmark that load.yml started. Fail if any request failed or the replicas have diverged.
+# Stop the benchmark that start_load.yml started. Fail if any request failed or the replicas have diverged.
 
 - name: Evaluate the test load
   when: cluster_test_load_enabled | bool and not ansible_check_mode
@@ -33,5 +33,5 @@
         cluster_bench: "{{ cluster_load_result.content | b64decode | from_json }}"
 
 - name: Verify that the replicas are consistent
-  ansible.builtin.import_tasks: compare.yml
+  ansible.builtin.import_tasks: verify.yml
   when: not ansible_check_mode

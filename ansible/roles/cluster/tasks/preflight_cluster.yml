@@ -1,5 +1,5 @@
 ---
-# Run cluster-wide checks before any node is modified, then issue certificates. Run this on the nodes, after machines.yml.
+# Run cluster-wide checks before any node is modified, then issue certificates. Run this on the nodes, after preflight_hosts.yml.
 
 - name: Combine the facts of all nodes
   ansible.builtin.set_fact:
