@@ -76,7 +76,6 @@ def _print_contents(directory: Path, copy_dir: Path, tail: int, cluster: str | N
             print(f"{name:<10} {value}")
         exit_code = _print_recovery_report(
             directory,
-            copy_dir,
             connection,
             cluster or store_header.cluster,
             store_header.node if node is None else node,
@@ -92,15 +91,13 @@ def _print_contents(directory: Path, copy_dir: Path, tail: int, cluster: str | N
     return exit_code
 
 
-def _print_recovery_report(
-    directory: Path, copy_dir: Path, connection: sqlite3.Connection, cluster: str, node: NodeId
-) -> int:
+def _print_recovery_report(directory: Path, connection: sqlite3.Connection, cluster: str, node: NodeId) -> int:
     try:
-        recovered = verify_store(copy_dir, connection, cluster, node).recovered
+        recovered = verify_store(directory, connection, cluster, node).recovered
     except StoreError as error:
         findings = error.findings if isinstance(error, StorageCorruptError) else (str(error),)
         for finding in findings:
-            print(f"error      {finding.replace(str(copy_dir), str(directory))}")
+            print(f"error      {finding}")
         return 2
     end_marker, snapshot, metadata = recovered.end_marker, recovered.snapshot, recovered.metadata
     print(f"state      {metadata.fence_reason or ('member' if metadata.is_member else 'new')}")

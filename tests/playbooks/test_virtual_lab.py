@@ -537,6 +537,7 @@ def test_upgrade_and_rollback_under_load(run: Run, versions: Versions) -> None:
     for args, loads, count in ((versions["next"].result(), 1, 3), (finalize, 2, 0)):
         output = run(*playbook("upgrade", *args))
         assert output.count("none failed") == loads
+        assert "leadership moved 1 time(s)" in output
         assert run("./paxoslab", "ssh", "node1", status).count('"version": "0.3.0"') == count
 
 

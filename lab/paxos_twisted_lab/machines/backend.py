@@ -54,7 +54,7 @@ UNRESPONSIVE_FAULTS: Final = (KILL, STOP, PAUSE, POWER_LOSS)
 
 
 class AgentConfig(msgspec.Struct, forbid_unknown_fields=True):
-    """The contents of `machines.json`, which the `run_crash_test` Ansible role writes."""
+    """The contents of `machines.json`, which the `crash_test` Ansible role writes."""
 
     token: str
     agents: dict[NodeId, str]

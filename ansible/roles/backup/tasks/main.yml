@@ -45,6 +45,6 @@
 - name: Check that the job succeeded
   ansible.builtin.assert:
     that: backup_result.rc == 0
-    success_msg: "{{ backup_result.stdout_lines | select('search', backup_job.success_pattern) | join(' ') }}"
+    success_msg: "{{ backup_result.stdout }}"
     fail_msg: "{{ backup_job.description }} failed: {{ backup_result.stdout_lines[-5:] | join(' ') }}"
   when: not ansible_check_mode

@@ -6,10 +6,8 @@ backup_create_job:
   description: Backup
   arguments: "{{ backup_dir }} {{ backup_retention_count }}"
   calendar: "{{ backup_schedule }}"
-  success_pattern: is good
 backup_verify_job:
   name: paxos-backup-verify
   description: Test restore
   arguments: "{{ backup_dir }}"
   calendar: weekly
-  success_pattern: was restored

@@ -54,7 +54,7 @@
         msg: >-
           The addresses of half or more of the nodes would change, which is only possible before the first membership change.
           No changes were made. Move one node at a time, or restore a backup into a new cluster.
-      when: cluster_members.stdout | default('') is search('"epoch". ?[1-9]')
+      when: (cluster_members.stdout | default('{}', true) | from_json).epoch | default(0) > 0
 
 - name: Check that the nodes trust the controller's CA
   ansible.builtin.assert:

@@ -11,7 +11,7 @@ crash_test_relay: >-
   {{ cluster_inventory_hosts[crash_test_relay_host].address | host_port(hostvars[crash_test_relay_host].bankclient_metrics_port | default(7299))
      if crash_test_relay_host else '' }}
 crash_test_random_token: "{{ lookup('ansible.builtin.password', '/dev/null', length=32, chars=['ascii_letters', 'digits']) }}"
-# The schema is `Plan` in lab/paxos_twisted_lab/machines/backend.py.
+# The schema is `AgentConfig` in lab/paxos_twisted_lab/machines/backend.py.
 crash_test_machines:
   token: "{{ crash_test_token }}"
   agents: "{{ dict(crash_test_ids | zip(crash_test_agents)) }}"
