@@ -237,7 +237,7 @@ RETAINED_SLOTS = timeseries_panel(
 
 COMMIT_LATENCY = timeseries_panel(
     "p99 commit latency",
-    "The 99th percentile of the time from a command's arrival to its decision.",
+    "The 99th percentile of the time from proposing a batch of commands to its decision.",
     q.COMMIT_LATENCY,
     unit="s",
     steps=upper_limit(LATENCY_S),
@@ -441,7 +441,7 @@ ENGINE_P99 = timeseries_panel(
     steps=upper_limit(LATENCY_S),
 )
 ENGINE_COMMIT_P99 = timeseries_panel(
-    "p99 commit latency", "Time from a command's arrival at a node to its decision.", q.ENGINE_COMMIT_P99, unit="s"
+    "p99 commit latency", "Time from proposing a batch of commands to its decision.", q.ENGINE_COMMIT_P99, unit="s"
 )
 ENGINE_MESSAGES = timeseries_panel(
     "Messages per request",

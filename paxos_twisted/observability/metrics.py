@@ -126,7 +126,7 @@ class LogMetrics(MetricGroup):
     )
     commit_duration: Histogram = histogram(
         "paxos_commit_duration_seconds",
-        "Time from a command's arrival at the leader to its decision.",
+        "Time from proposing a batch of commands to its decision.",
         COMMIT_BOUNDS,
         app=APP,
     )
