@@ -21,9 +21,9 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.storage.archive import (
     BACKUP_SUFFIX,
+    FILE_NAME_TIME_FORMAT,
     HTTP_GONE,
     LOG_SUFFIX,
-    NAME_FORMAT,
     UNFINISHED_SUFFIX,
     ArchiveLogWriter,
     SegmentError,
@@ -249,14 +249,14 @@ class Archiver:
         """Return a timestamp name that sorts after all existing names, even if the clock moved backward."""
         date_s = _now_ms() // 1000
         for name in list_archive_names(self._directory)[-1:]:
-            date_s = max(date_s, calendar.timegm(time.strptime(name, NAME_FORMAT)) + 1)
-        return time.strftime(NAME_FORMAT, time.gmtime(date_s))
+            date_s = max(date_s, calendar.timegm(time.strptime(name, FILE_NAME_TIME_FORMAT)) + 1)
+        return time.strftime(FILE_NAME_TIME_FORMAT, time.gmtime(date_s))
 
     def _prune(self, now_ms: int) -> None:
         """Delete expired files, keeping the latest backup before the cutoff."""
         if self._retention_days is None:
             return
-        cutoff = time.strftime(NAME_FORMAT, time.gmtime(now_ms / 1000 - self._retention_days * 86_400))
+        cutoff = time.strftime(FILE_NAME_TIME_FORMAT, time.gmtime(now_ms / 1000 - self._retention_days * 86_400))
         oldest_retained = max((path.stem for path in list_logs(self._directory) if path.stem <= cutoff), default="")
         for name in list_archive_names(self._directory):
             log = self._directory / f"{name}{LOG_SUFFIX}"

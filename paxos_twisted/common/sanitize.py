@@ -52,7 +52,7 @@ def escape_html(text: str, keep: str = "") -> str:
 
 
 def escape_terminal_output(text: str) -> str:
-    """Escape control characters in program output, preserving CSI sequences, newlines and tabs.
+    """Escape control characters in program output, preserving CSI sequences, newlines, carriage returns and tabs.
 
     This is a fallback for text that did not pass through `escape_control_chars`.
     """

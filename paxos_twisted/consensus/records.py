@@ -243,7 +243,10 @@ class CommitBatchRecord(msgspec.Struct, array_like=True, tag=10, frozen=True, gc
 
     @property
     def header(self) -> RecordHeader:
-        """A header with a zero count, since peers can resend commits. The slot prevents premature compaction."""
+        """A header with a zero count, which marks the record as safe to lose because peers can resend commits.
+
+        Its slot follows `position`, so that a snapshot at that position does not compact the record.
+        """
         return RecordHeader(self.position + 1, 0)
 
 

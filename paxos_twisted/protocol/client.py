@@ -75,7 +75,7 @@ class NoLeader(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
 
 
 class OutcomeUnknown(msgspec.Struct, array_like=True, tag=6, frozen=True, gc=False):
-    """A reply sent when the leader was deposed after proposing the request.
+    """A reply sent when a node abandons a request that it may have proposed, for example after losing leadership.
 
     The request may or may not be applied. The client should retry it with the same `seq`.
     """

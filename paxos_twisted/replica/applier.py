@@ -1,4 +1,4 @@
-"""Application of decided commands to the state, and delivery of their results."""
+"""Execution of decided commands on the state machine, and delivery of their results."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -38,11 +38,13 @@ class Applier:
             self.remaining_budget > 0 or apply_queue.size_bytes > driver.limits.log_retention_bytes
         ):
             start = self._clock()
-            is_first = (
+            may_exceed_budget = (
                 self.remaining_budget == driver.limits.apply_cost_per_turn
                 or apply_queue.size_bytes > driver.limits.log_retention_bytes
             )
-            slot, commands, cost = apply_queue.dequeue(max(self.remaining_budget, 1), is_first=is_first)
+            slot, commands, cost = apply_queue.dequeue(
+                max(self.remaining_budget, 1), may_exceed_budget=may_exceed_budget
+            )
             if not commands:
                 return
             self.remaining_budget -= cost

@@ -43,13 +43,13 @@ class ApplyQueue:
         self.command_count += run.count
         self.size_bytes += len(run.body)
 
-    def dequeue(self, max_cost: int, *, is_first: bool = True) -> tuple[Slot, Commands, int]:
+    def dequeue(self, max_cost: int, *, may_exceed_budget: bool = True) -> tuple[Slot, Commands, int]:
         """Dequeue commands from the first run, up to a total cost of `max_cost`.
 
         Args:
             max_cost: The remaining budget.
-            is_first: Whether this is the turn's first batch. If so, one command is returned even if it exceeds the
-                budget. Otherwise it waits, so that earlier replies are sent first.
+            may_exceed_budget: Whether to return the first command even if it alone exceeds `max_cost`. Otherwise it
+                stays queued, so that earlier replies are sent first.
 
         Returns:
             The first slot, the commands and their total cost.
@@ -59,7 +59,7 @@ class ApplyQueue:
             slot, commands = run.slot, self._decode(run) if decoded is None else decoded
         else:
             slot, commands = self._remainder
-        count, cost = self._fit_prefix(commands, max_cost, is_first)
+        count, cost = self._fit_prefix(commands, max_cost, may_exceed_budget)
         if count == len(commands):
             self._remainder = None
             self.size_bytes -= len(self._runs.popleft()[0].body)
@@ -87,7 +87,7 @@ class ApplyQueue:
         self._remainder = None
         self.command_count = self.size_bytes = 0
 
-    def _fit_prefix(self, commands: Commands, max_cost: int, is_first: bool) -> tuple[int, int]:
+    def _fit_prefix(self, commands: Commands, max_cost: int, may_exceed_budget: bool) -> tuple[int, int]:
         """Return the length and cost of the longest prefix that may be applied now."""
         cost_function = self._cost_function
         if cost_function is None and len(commands) <= max_cost:
@@ -100,7 +100,7 @@ class ApplyQueue:
                 cost = compute_op_batch_cost(command)
             else:
                 cost = 1 if cost_function is None else cost_function(command.op)
-            if cost and total + cost > max_cost and not (is_first and total == 0):
+            if cost and total + cost > max_cost and not (may_exceed_budget and total == 0):
                 return count, total
             total += cost
         return len(commands), total

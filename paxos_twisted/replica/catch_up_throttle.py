@@ -25,7 +25,7 @@ class CatchUpThrottle:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._sent_bytes = 0  # Since the latest snapshot. Resent chunks count once.
+        self._sent_bytes = 0  # Bytes sent since the latest snapshot. Resent chunks count once.
         self._chunks_sent = 0
         self._catch_up_bytes = 0  # Last observed value of the engine's cumulative counter.
         self._last_request_ms: int | None = None

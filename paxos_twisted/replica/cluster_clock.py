@@ -1,7 +1,7 @@
 """Wall-clock time that tolerates faulty clocks, for timestamps that are written to the log.
 
 Each node trusts its wall clock only while it advances with the monotonic clock. The cluster time is the median of the
-nodes' estimates. Timestamps therefore stay correct if one clock is a year ahead, or if all are briefly.
+nodes' estimates. Timestamps therefore stay correct if one clock is a year ahead, or if all are briefly wrong.
 """
 
 from collections.abc import Callable, Collection

@@ -41,7 +41,7 @@ from paxos_twisted.statemachine.failures import ApplicationFailed, format_failur
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, UnsupportedCommandError
 from paxos_twisted.statemachine.users import UserChangeOutcome
 
-PREPARE_TTL_MS = 10_000
+TRANSITION_PREPARATION_TTL_MS = 10_000
 """Time after the last request at which the preparation for a membership change expires."""
 
 TICK_MS = 20
@@ -107,10 +107,10 @@ class Driver:
         file_id: str = "",
         metadata: NodeMetadata = INITIAL_METADATA,
         is_epoch_transition: bool = False,
-        bootstrap_blocker: Callable[[], str] = str,
+        bootstrap_blocker: Callable[[], str] = lambda: "",
         make_nonce: Callable[[], str] = lambda: secrets.token_hex(4),
         metrics: LatencyRecorder | None = None,
-        clock: Callable[[], float] = float,
+        clock: Callable[[], float] = lambda: 0.0,
         time: ProposerTime | None = None,
         subscriptions: EventPublisher | None = None,
         on_applied: Callable[[Slot, Sequence[Entry]], None] | None = None,
@@ -174,8 +174,8 @@ class Driver:
             clock=clock,
             limits=limits,
         )
-        self._prepare_slot = NO_SLOT  # Last applied slot when the current preparation started.
-        self._prepare_until_ms = 0
+        self._preparation_slot = NO_SLOT  # Last applied slot when the current preparation started.
+        self._preparation_expiry_ms = 0
         self.disk_state = DiskState.GOOD
         # Messages waiting for a write to become durable.
         self._pending_sends: deque[tuple[int, tuple[NodeId, ...], Any]] = deque()
@@ -193,7 +193,7 @@ class Driver:
             state=state,
             network=self.network,
             clock=lambda: int(clock() * 1000),
-            wall_time_ms=int if time is None else time.cluster_clock,
+            wall_time_ms=(lambda: 0) if time is None else time.cluster_clock,
             make_redirect=self.request_handler.make_redirect,
             last_request_id=int(make_nonce(), 16) << 20 if self.is_ordered else 0,
         )
@@ -384,9 +384,9 @@ class Driver:
             False if the caller should poll again before changing the membership. The caller waits for at most one
             new snapshot, so that heavy write load cannot postpone the change indefinitely.
         """
-        if self.now_ms >= self._prepare_until_ms:
-            self._prepare_slot = self.state.applied
-        self._prepare_until_ms = self.now_ms + PREPARE_TTL_MS
+        if self.now_ms >= self._preparation_expiry_ms:
+            self._preparation_slot = self.state.applied
+        self._preparation_expiry_ms = self.now_ms + TRANSITION_PREPARATION_TTL_MS
         base, latest = self.snapshots.base_slot, self.snapshots.latest
         if base is not None and self.tail.fits_since(base, self.limits.window_bytes):
             return True
@@ -394,7 +394,7 @@ class Driver:
             self.snapshots.request_snapshot()
         has_space = self.disk_state is DiskState.GOOD and self.progress_reporter.has_free_space
         is_unchanged = self.state.applied == (NO_SLOT if latest is None else latest.slot)
-        return is_unchanged or not has_space or (base is not None and base >= self._prepare_slot)
+        return is_unchanged or not has_space or (base is not None and base >= self._preparation_slot)
 
     def propose_reconfiguration(
         self,
@@ -460,8 +460,8 @@ class Driver:
     def _on_throttle(self, _: Throttle) -> None:
         if self.progress_reporter.quorum_has_space:
             self.proposal_queue.throttle(THROTTLE_DURATION_MS)
-        # This can last seconds, so reject commands instead of pausing connections, which would block reads.
         else:
+            # Compaction can take seconds, so reject commands instead of pausing connections, which would block reads.
             self.request_handler.reject_until_ms = self.now_ms + THROTTLE_DURATION_MS
 
     def _report_disk_state(self) -> None:

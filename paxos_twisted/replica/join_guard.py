@@ -140,7 +140,7 @@ class JoinGuard:
         stop: Callable[[str], None],
         make_nonce: Callable[[], str],
         is_epoch_transition: bool = False,
-        bootstrap_blocker: Callable[[], str] = str,
+        bootstrap_blocker: Callable[[], str] = lambda: "",
     ) -> None:
         self.state = JoinState.FENCED if metadata.fence_reason else JoinState.JOINING
         self.is_participating = False
@@ -258,10 +258,8 @@ class JoinGuard:
             return
         peer.last_received_id = handshake.process_nonce, handshake.seq
         previous, peer.last_received = peer.last_received, handshake
-        if handshake.recipient_nonce not in (
-            "",
-            self.process_nonce,
-        ):  # The peer is replying to an earlier process of this node.
+        if handshake.recipient_nonce not in ("", self.process_nonce):
+            # The peer is replying to an earlier process of this node.
             peer.last_sent = None
             handshake = msgspec.structs.replace(handshake, rejection_reason="")
         if self.state is not JoinState.FENCED:
@@ -333,8 +331,10 @@ class JoinGuard:
                 f"the data directory of node {self._node} was copied or moved, and all peers must confirm "
                 f"that it is current: waiting for {pending_nodes}"
             )
-        is_complete = not self.metadata.initial_members and all(peer.last_received for peer in self._peers.values())
-        if is_complete and (blocker := self._bootstrap_blocker()):
+        is_ready_to_bootstrap = not self.metadata.initial_members and all(
+            peer.last_received for peer in self._peers.values()
+        )
+        if is_ready_to_bootstrap and (blocker := self._bootstrap_blocker()):
             return blocker
         if not pending_nodes:
             return "bootstrap requires agreement from all nodes; check the status of the other nodes"
@@ -396,9 +396,11 @@ class JoinGuard:
             self.peer_records[handshake.sender] = PeerWatermark(
                 handshake.sender, handshake.incarnation_number, handshake.incarnation_id, handshake.last_record_no
             )
-            is_first = self._is_epoch_transition and len(self.peer_records) == 1 and not self._writes.last_write_no
+            is_first_record = (
+                self._is_epoch_transition and len(self.peer_records) == 1 and not self._writes.last_write_no
+            )
             self.awaits_first_peer = False
-            if is_first or (
+            if is_first_record or (
                 record is not None
                 and extract_process_nonce(record.incarnation_id) == extract_process_nonce(handshake.incarnation_id)
             ):
@@ -450,7 +452,7 @@ class JoinGuard:
 
     @property
     def _incarnation(self) -> str:
-        """The ID under which peers accept this node: its incarnation ID, or the process nonce until that is durable."""
+        """The ID under which peers accept this node: its incarnation ID once durable, and otherwise its nonce."""
         return self._durable_metadata.incarnations[-1] if self._can_send else self.process_nonce
 
     def _try_join(self) -> None:
@@ -538,8 +540,8 @@ class JoinGuard:
         if not peer.is_connected or (self.is_participating and not self._can_send):
             return
         is_fenced = self.state is JoinState.FENCED
-        # The rejection may have been lost, so keep requesting replies.
-        has_waited = self.state is JoinState.JOINING and bool(self._logged_problem)
+        # After a long wait, keep requesting replies in case a peer's rejection of this node was lost.
+        is_join_overdue = self.state is JoinState.JOINING and bool(self._logged_problem)
         message = JoinHandshake(
             sender=self._node,
             storage_id=self.storage_id,
@@ -549,7 +551,7 @@ class JoinGuard:
             seq=self._handshakes_sent + 1,
             incarnations=durable.incarnations,
             incarnation_number=durable.incarnation_number,
-            last_record_no=self._writes.durable_record,
+            last_record_no=self._writes.durable_record_no,
             is_participating=self.is_participating,
             accepted_incarnation=peer.accepted_incarnation
             if peer.recorded_version <= self._safe_version and not peer.problem
@@ -557,7 +559,7 @@ class JoinGuard:
             recipient_nonce="" if handshake is None else handshake.process_nonce,
             rejection_reason="" if is_fenced else peer.fence_reason,
             is_fenced=is_fenced,
-            wants_reply=has_waited or not (peer.is_established or peer.problem or is_fenced),
+            wants_reply=is_join_overdue or not (peer.is_established or peer.problem or is_fenced),
         )
         is_due = message.wants_reply and self._now_ms - peer.last_sent_ms >= RETRANSMIT_INTERVAL_MS
         if peer.last_sent is None or is_due or _strip_counters(message) != _strip_counters(peer.last_sent):

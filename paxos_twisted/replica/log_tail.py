@@ -15,7 +15,7 @@ RUN_OVERHEAD_BYTES = 200
 """Estimated memory use of a run, excluding its commands."""
 
 EVICTION_DIVISOR = 16
-"""Reciprocal of the fraction of runs evicted at once."""
+"""Divisor that sets the eviction batch size: a full buffer drops the oldest 1/16 of its runs."""
 
 TimedRun = tuple[int, DecidedRun]
 """A run with its decision time, in milliseconds on the node's monotonic clock."""
@@ -140,9 +140,11 @@ class LogTail:
         for index, closed_log in enumerate(self.closed_logs, 1):
             if log_id == closed_log.log_id and slot >= closed_log.after:
                 runs, is_complete = _slice_page(closed_log.runs, slot)
-                name = self.closed_logs[index].log_id if index < len(self.closed_logs) else self._make_log_id("")
+                next_log_id = self.closed_logs[index].log_id if index < len(self.closed_logs) else self._make_log_id("")
                 return TailPage(
-                    runs, is_complete=False, next_position=(name, closed_log.next_start_slot) if is_complete else None
+                    runs,
+                    is_complete=False,
+                    next_position=(next_log_id, closed_log.next_start_slot) if is_complete else None,
                 )
         is_epoch_start = log_id == self._make_log_id("") and slot == self._base_slot and not self._reset_count
         if slot < self._base_slot or not (log_id == self.log_id or is_epoch_start):

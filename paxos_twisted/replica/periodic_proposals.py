@@ -12,12 +12,12 @@ if TYPE_CHECKING:
 BARRIER_STAGGER_MS = 1000
 """Delay between successive replicas' barrier proposals. The first proposal almost always suffices."""
 
-OVERDUE_SESSIONS = 32_768
-"""Number of new sessions at which all replicas propose a barrier at once, in case the first is down."""
+URGENT_BARRIER_SESSIONS = 32_768
+"""Number of new sessions at which replicas stop staggering barrier proposals, in case the first in line is down."""
 
 
 class PeriodicProposer:
-    """Proposer of due application operations, session barriers and quota usage updates."""
+    """Scheduler that proposes due application operations, session barriers and quota usage updates."""
 
     def __init__(self, driver: "Driver", time: ProposerTime | None) -> None:
         self._driver = driver
@@ -54,7 +54,7 @@ class PeriodicProposer:
             self._generation = driver.state.session_start
             nodes = sorted(driver.addresses)
             rank = (nodes.index(driver.node) - driver.state.session_start) % len(nodes)
-            is_overdue = driver.state.sessions.new_session_count >= OVERDUE_SESSIONS
+            is_overdue = driver.state.sessions.new_session_count >= URGENT_BARRIER_SESSIONS
             self._barrier_due_ms = now_ms if is_overdue else now_ms + rank * BARRIER_STAGGER_MS
         if now_ms >= self._barrier_due_ms and driver.engine.accepts_proposals:
             self._barrier_due_ms = now_ms + len(driver.addresses) * BARRIER_STAGGER_MS

@@ -38,7 +38,7 @@ class ProgressReporter:
     def quorum_has_space(self) -> bool:
         """Whether a majority of nodes have enough free disk space for the state to grow.
 
-        If not, only operations that cannot grow the state are admitted. Once the disks filled completely, even reads
+        Otherwise only operations that cannot grow the state are admitted. If the disks filled completely, even reads
         and deletes would be impossible.
         """
         cluster_size = len(self._driver.addresses)
@@ -56,7 +56,7 @@ class ProgressReporter:
         if now_ms - self._last_sent_ms >= PROGRESS_INTERVAL_MS or has_free_space is not self.has_free_space:
             self.has_free_space = has_free_space
             self._last_sent_ms = now_ms
-            hasher, last_record = driver.idle_hasher, driver.writes.durable_record
+            hasher, last_record = driver.idle_hasher, driver.writes.durable_record_no
             wall_time_ms = 0 if self._cluster_clock is None else self._cluster_clock.local_time_ms
             progress = ProgressReport(
                 driver.node,

@@ -77,7 +77,7 @@ class ProposalQueue:
         self._last_proposal_ms = 0
         # Locally proposed runs: encoded body -> (decoded commands, proposal time).
         self._decoded: dict[bytes, tuple[list[Entry], float]] = {}
-        self._decoded_commands = self._decoded_bytes = 0
+        self._decoded_count = self._decoded_bytes = 0
         # Cost accounting for admitted commands that have not been applied, in arrival order.
         self._admitted_count = self._inflight_cost = 0
         self._costs: deque[tuple[int, int]] = deque()  # (cumulative command count, cost of the batch)
@@ -128,10 +128,10 @@ class ProposalQueue:
         self.pop_decoded(body)  # A client retry may have cached identical bytes.
         self._last_proposal_ms = self.now_ms
         self._decoded[body] = commands, self._clock()
-        self._decoded_commands += len(commands)
+        self._decoded_count += len(commands)
         self._decoded_bytes += len(body)
         # Runs that the engine splits or merges never match their cache entries, which must be evicted here.
-        while self._decoded_commands > DECODED_COMMANDS_MAX or self._decoded_bytes > PROPOSED_BYTES_MAX:
+        while self._decoded_count > DECODED_COMMANDS_MAX or self._decoded_bytes > PROPOSED_BYTES_MAX:
             self.pop_decoded(next(iter(self._decoded)))
         self._snapshots.proposed_bytes += len(body)
         self._engine.on_propose(Batch(body, len(commands), avoid_split))
@@ -140,7 +140,7 @@ class ProposalQueue:
         """Remove and return a run's cached commands and proposal time, or None if it is not cached."""
         decoded = self._decoded.pop(body, None)
         if decoded is not None:
-            self._decoded_commands -= len(decoded[0])
+            self._decoded_count -= len(decoded[0])
             self._decoded_bytes -= len(body)
         return decoded
 
@@ -175,7 +175,7 @@ class ProposalQueue:
 
     def charge(self, count: int, cost: int) -> None:
         """Charge `count` admitted commands with a total of `cost` to the budget."""
-        cost = min(cost, self._max_cost)  # Even the most expensive request leaves the reserve for cheap ones.
+        cost = min(cost, self._max_cost)  # Cap the charge, so that one expensive request cannot block cheap ones.
         self._admitted_count += count
         self._inflight_cost += cost
         self._tick_cost += cost
@@ -215,7 +215,7 @@ class ProposalQueue:
     def is_busy(self) -> bool:
         """Whether replies are delayed by load, in which case retrying elsewhere would only add to it."""
         pending_count = self.pending_count
-        exceeds_run_size = pending_count * self._decoded_bytes > self.limits.run_bytes * self._decoded_commands
+        exceeds_run_size = pending_count * self._decoded_bytes > self.limits.run_bytes * self._decoded_count
         return (
             exceeds_run_size
             or pending_count >= BUSY_COMMANDS
@@ -231,7 +231,7 @@ class ProposalQueue:
         ):
             return True
         # Estimate the pending bytes from the average size of the cached commands.
-        return pending_count * self._decoded_bytes > PROPOSED_BYTES_MAX * self._decoded_commands
+        return pending_count * self._decoded_bytes > PROPOSED_BYTES_MAX * self._decoded_count
 
     @property
     def is_throttled(self) -> bool:

@@ -57,8 +57,8 @@ class ProposerTime:
         stamped: Command[Any] = Command(command.client, command.session_start, command.seq, command.ack, op)
         return _encode(stamped), stamped
 
-    def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:
-        """Return the unstamped commands to propose, given the monotonic time and the last applied slot."""
+    def poll_due(self, now_ms: int, session_start: Slot) -> list[Proposal]:
+        """Return the unstamped commands to propose, given the monotonic time and `ReplicatedState.session_start`."""
         if now_ms < self._next_poll_ms or not self.cluster_clock.is_ready:
             return []
         self._next_poll_ms = now_ms + DUE_POLL_INTERVAL_MS
@@ -71,7 +71,7 @@ class ProposerTime:
         ]
         if any(op in in_flight for op in to_propose) or not self._seq:
             self._client = ClientId(self._rng.randint(1, CLIENT_ID_MAX))
-            self._session_start, self._seq = applied, 0
+            self._session_start, self._seq = session_start, 0
         self._in_flight = in_flight | dict.fromkeys(to_propose, now_ms)
         return [self._make_proposal(op) for op in to_propose]
 

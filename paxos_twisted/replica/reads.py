@@ -261,8 +261,8 @@ class ReadCoordinator:
         claim = self._get_leader_claim()
         if claim is None:
             return  # The sender retries once it knows the current leader.
-        is_vote = message.sender in claim.voters and message.rnd <= claim.rnd
-        if claim.required_acks <= int(is_vote):
+        is_confirmation = message.sender in claim.voters and message.rnd <= claim.rnd
+        if claim.required_acks <= int(is_confirmation):
             self._network.send((message.sender,), ReadIndexReply(self._node, message.request_id, claim.slot))
         else:
             self._next_request.peer_requests.append((message.sender, message.request_id))

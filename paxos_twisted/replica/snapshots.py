@@ -107,14 +107,14 @@ class SnapshotManager:
         self._on_durable = on_durable
         self._clock = clock
         self._now_ms = 0
-        # Restored from an epoch transition record alone.
+        # A state that was restored only from an epoch transition record has no snapshot yet, so request one.
         self._is_requested = latest is None and state.applied != NO_SLOT
         self._is_starting = False  # Waiting for the applied state to match the captured engine state.
         self._builder: SnapshotBuilder | None = None
         self._chunk_count = 0
         self._serialized_bytes = 0
         self._not_before_ms = 0
-        self._latest_bytes = state.snapshot_bytes
+        self._latest_snapshot_bytes = state.snapshot_bytes
         self._expected_bytes = 0  # Estimated size of the snapshot in progress.
         self._queued_chunk_bytes = 0
         self._started_at = 0.0
@@ -188,7 +188,7 @@ class SnapshotManager:
         The estimate assumes that the state grows by no more than the log does.
         """
         if self._builder is None:
-            return self._latest_bytes + self.log_bytes
+            return self._latest_snapshot_bytes + self.log_bytes
         return max(self._expected_bytes - self._serialized_bytes, 0) + self.log_bytes
 
     @property
@@ -198,7 +198,7 @@ class SnapshotManager:
         The current log is compacted only after the second one, which reuses the space freed by the first and also needs
         space for the state's growth.
         """
-        growth = 0 if self._builder is None else self._expected_bytes - self._latest_bytes
+        growth = 0 if self._builder is None else self._expected_bytes - self._latest_snapshot_bytes
         return self.next_snapshot_bytes + growth + self.log_bytes
 
     def should_throttle(self, extra_bytes: int) -> bool:
@@ -218,7 +218,7 @@ class SnapshotManager:
             return False
         is_active = self._is_starting or self._builder is not None or self._is_saving
         is_stale = self.latest is None or self.latest.slot < self._state.applied
-        # Even if a lagging peer is delaying the snapshot.
+        # Also block if a snapshot is possible but has not started, for example because a lagging peer delays it.
         return is_active or (is_stale and self._has_free_space(self.next_snapshot_bytes))
 
     @property
@@ -251,7 +251,7 @@ class SnapshotManager:
             return
         self._is_requested = False
         self._next_interval_slots = self._interval_slots
-        self._expected_bytes = self._latest_bytes + self.log_bytes
+        self._expected_bytes = self._latest_snapshot_bytes + self.log_bytes
         self.log_bytes = self.proposed_bytes = 0
         self._builder = self._state.begin_snapshot()
         self._builder.set_engine_state(engine_state)
@@ -267,10 +267,10 @@ class SnapshotManager:
             self._builder = None
             self._is_requested = True
             return
-        started = self._clock()
+        started_at = self._clock()
         while self._queued_chunk_bytes < QUEUED_CHUNK_BYTES_MAX:
             self._write_next_chunk()
-            if self._builder is None or not self._is_urgent or self._clock() - started >= TURN_BUDGET_S:
+            if self._builder is None or not self._is_urgent or self._clock() - started_at >= TURN_BUDGET_S:
                 return
 
     def _has_free_space(self, size: int = 0) -> bool:
@@ -299,7 +299,7 @@ class SnapshotManager:
             self._queued_chunk_bytes += size
             return
         self._builder = None
-        self._latest_bytes = self._serialized_bytes
+        self._latest_snapshot_bytes = self._serialized_bytes
         snapshot, started_at = (
             SnapshotCompleteRecord(builder.slot, self._chunk_count, builder.digest()),
             self._started_at,
@@ -367,7 +367,7 @@ class SnapshotManager:
                 return
         if self._builder is not None:  # The download would supersede the local snapshot.
             self._builder = None
-            self._is_requested = True  # In case the download fails.
+            self._is_requested = True  # Take it later if the download fails.
         self._download = SnapshotDownload(offer, self._now_ms)
         self._loader = SnapshotLoader(self._state, offer.slot)
         self._advance_download(self._download)
@@ -429,7 +429,7 @@ class SnapshotManager:
         self._drain_engine()  # Pending decisions belong to the state that is about to be replaced.
         self._installing_slot = NO_SLOT
         self.latest = snapshot
-        self._latest_bytes = loader.size
+        self._latest_snapshot_bytes = loader.size
         self._catch_up_throttle.on_snapshot()
         self._is_requested = False
         self.log_bytes = 0

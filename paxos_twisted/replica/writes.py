@@ -38,7 +38,7 @@ class WriteQueue:
         """Number up to which all writes are durable."""
         self.durable_engine_write_no = 0
         """The last durable write in the engine's numbering, which counts only writes with engine records."""
-        self.durable_record = last_record
+        self.durable_record_no = last_record
         """Sequence number of the last durable record, as reported to peers."""
         self.queued_bytes = 0
         """Size of the commands that are submitted but not yet durable."""
@@ -84,7 +84,7 @@ class WriteQueue:
             self._node_records.insert(0, self._piggybacked)
             self._piggybacked = None
         if self._node_records:
-            # The engine's truncation record must come after everything that is to survive it.
+            # The engine's truncation record must come after the records that must survive the truncation.
             records = [*self._node_records, *records]
             self._node_records = []
         self.last_write_no += 1
@@ -100,7 +100,7 @@ class WriteQueue:
         self.durable_write_no = max(self.durable_write_no, write_no)
         previous = self.durable_engine_write_no
         while self._queue and self._queue[0][0] <= write_no:
-            _, engine_write_no, self.durable_record, size = self._queue.popleft()
+            _, engine_write_no, self.durable_record_no, size = self._queue.popleft()
             self.queued_bytes -= size
             self.durable_engine_write_no = max(self.durable_engine_write_no, engine_write_no)
         return self.durable_engine_write_no > previous

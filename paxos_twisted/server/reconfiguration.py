@@ -39,7 +39,7 @@ from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
 from paxos_twisted.consensus.node_metadata import NodeMetadata, describe_removal, metadata_for_epoch
 from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
 from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
-from paxos_twisted.replica.driver import PREPARE_TTL_MS
+from paxos_twisted.replica.driver import TRANSITION_PREPARATION_TTL_MS
 from paxos_twisted.replica.epoch_transition import switch_epoch, switch_epoch_as_learner
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.log_tail import ClosedLog, LogPosition, LogTail
@@ -150,7 +150,7 @@ class ReconfigurationService(Service):
         if can_write and not is_requested and staged is None:
             is_requested = learner.is_snapshot_requested = True
             self._reschedule_poll(0)
-        self._prepared_until_s = now_s + PREPARE_TTL_MS / 1000
+        self._prepared_until_s = now_s + TRANSITION_PREPARATION_TTL_MS / 1000
         return not (can_write and (is_requested or staged is None or staged.completion_record is None))
 
     @property

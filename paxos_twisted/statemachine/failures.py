@@ -12,7 +12,7 @@ class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
     """The activity that failed.
 
     With "apply", every replica rejected the operation. The others are local to this node: "propose", "read",
-    "subscription", "log" and "reply".
+    "subscription", "log" and "metrics".
     """
     text: str
     """The offending command and the traceback."""

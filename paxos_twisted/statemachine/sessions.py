@@ -163,8 +163,8 @@ class SessionManager:
         """Whether age is measured in generations, so that `end_generation` replaces `expire`."""
         self._normalize_op = normalize_op
         self.new_session_count = 0
-        """Number of new sessions that barriers have not yet made up for by sweeping."""
-        self._results_added = 0  # Net growth since the last barrier.
+        """Backlog of new sessions. Each barrier reduces it by half of `Limits.sessions_per_barrier`."""
+        self._results_added = 0  # Net number of results cached since the last barrier.
         self.barrier_interval_slots = max(ttl_slots // BARRIERS_PER_TTL, 1)
         # Recent (slot, generation) pairs. Not replicated.
         self._checkpoints: deque[tuple[int, int]] = deque(maxlen=BARRIERS_PER_TTL + 1)

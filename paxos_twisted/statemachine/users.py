@@ -29,7 +29,7 @@ from paxos_twisted.statemachine.table import Table
 Holder = TypeVar("Holder")
 
 ALL_PERMISSIONS: Final = "all"
-SPEAK_AS: Final = "speak-as "
+SPEAK_AS_PREFIX: Final = "speak-as "
 """Prefix of the permission to act under a given name. Users may always use their own."""
 
 RANDOM_BITS: Final = 43
@@ -210,7 +210,7 @@ class UserTable:
         for permission in required:
             if (
                 permission not in permissions
-                and permission != SPEAK_AS + user.name
+                and permission != SPEAK_AS_PREFIX + user.name
                 and not any(implies(granted, permission) for granted in permissions)
             ):
                 return False

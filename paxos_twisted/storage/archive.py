@@ -27,7 +27,7 @@ from paxos_twisted.storage.directory import sync_directory
 HTTP_GONE: Final = 410
 """HTTP status returned when a node does not have the requested part of the log."""
 
-NAME_FORMAT: Final = "%Y-%m-%dT%H%M%SZ"
+FILE_NAME_TIME_FORMAT: Final = "%Y-%m-%dT%H%M%SZ"
 """The `strftime` format of archive file names."""
 BACKUP_SUFFIX: Final = ".backup"
 LOG_SUFFIX: Final = ".log"
@@ -223,7 +223,7 @@ def list_archive_names(directory: Path) -> list[str]:
     for path in directory.glob("*Z.*"):
         name = path.name.partition(".")[0]
         with suppress(ValueError):
-            time.strptime(name, NAME_FORMAT)
+            time.strptime(name, FILE_NAME_TIME_FORMAT)
             names.add(name)
     return sorted(names)
 

@@ -133,7 +133,7 @@ def read_header_and_metadata(path: Path) -> tuple[StoreHeader, bytes]:
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
-        # Avoids a shared-memory file, which a full disk would prevent.
+        # Exclusive locking needs no shared-memory file, which could not be created on a full disk.
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         _enable_durability(connection)  # Closing the connection checkpoints the write-ahead log.
         return read_store_header(connection, path.name), _read_meta(connection, "metadata") or b""
@@ -153,7 +153,7 @@ def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) 
     """
     connection = sqlite3.connect(path, isolation_level=None, factory=factory, timeout=0)
     try:
-        # Must precede any access, to avoid a shared-memory file.
+        # Set the locking mode before any access, so that SQLite creates no shared-memory file.
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         (mode,) = connection.execute("PRAGMA journal_mode").fetchone()
         if mode != "wal":

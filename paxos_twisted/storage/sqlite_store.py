@@ -149,7 +149,7 @@ class SqliteStore:
         self._last_commit_s = 0.0
         self._wal_pages = 0  # Estimated.
         # Stagger the nodes' checkpoints, so that a majority is not stalled at the same time.
-        self._wal_limit = database.WAL_PAGES * (1 + node % 3) / 3
+        self._checkpoint_threshold_pages = database.WAL_PAGES * (1 + node % 3) / 3
         self._lock: DirectoryLock
         self._connection: sqlite3.Connection
         self._planner: TransactionPlanner
@@ -380,7 +380,7 @@ class SqliteStore:
         if transaction.write_no:
             self._call_from_thread(self._on_durable, transaction.write_no)
         self._record_commit(transaction)  # Done last, to keep it off the latency path.
-        return self._wal_pages < self._wal_limit or self._retry_while_full(self._checkpoint)
+        return self._wal_pages < self._checkpoint_threshold_pages or self._retry_while_full(self._checkpoint)
 
     def _write(self, transaction: Transaction) -> None:
         started = monotonic()
@@ -430,7 +430,7 @@ class SqliteStore:
         pages = database.checkpoint(self._connection)
         # Only a checkpoint reveals the actual WAL size, so use it to calibrate the estimate.
         ratio = self._wal_pages / pages if pages else 1.0
-        self._wal_limit = database.WAL_PAGES * min(max(ratio, 0.4), 2.0)
+        self._checkpoint_threshold_pages = database.WAL_PAGES * min(max(ratio, 0.4), 2.0)
         self._wal_pages = 0
 
     # Disk-full handling

@@ -57,7 +57,7 @@ def test_expensive_command_waits_for_next_turn() -> None:
     queue.add(DecidedRun(Slot(0), 1, encode_command(1, 1)), None)
     queue.add(DecidedRun(Slot(1), 1, encode_command(2, 40)), None)
     state.apply(*queue.dequeue(10)[:2])
-    assert queue.dequeue(9, is_first=False) == (1, [], 0)
+    assert queue.dequeue(9, may_exceed_budget=False) == (1, [], 0)
     state.apply(*queue.dequeue(10)[:2])
     assert state.applied == 1
 

@@ -574,7 +574,7 @@ def test_progress_report_overtaking_handshake_does_not_fence_sender() -> None:
     settle, cluster.settle = cluster.settle, lambda: None  # type: ignore[method-assign]
     cluster.start(ONE)
     cluster.nodes[ONE].sync()
-    cluster.nodes[ONE].guard.on_progress(THREE, node3.writes.durable_record)
+    cluster.nodes[ONE].guard.on_progress(THREE, node3.writes.durable_record_no)
     cluster.nodes[ONE].guard.on_handshake(delayed)
     settle()
     del cluster.settle

@@ -17,7 +17,7 @@ from paxos_twisted.consensus.records import EpochTransitionRecord, Record, Snaps
 from paxos_twisted.consensus.state_transfer import SnapshotRequest
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica import snapshots as snapshots_module
-from paxos_twisted.replica.driver import PREPARE_TTL_MS, TICK_MS, Driver
+from paxos_twisted.replica.driver import TICK_MS, TRANSITION_PREPARATION_TTL_MS, Driver
 from paxos_twisted.replica.epoch_transition import switch_epoch
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -166,7 +166,7 @@ def test_preparation_waits_for_only_one_snapshot_under_load() -> None:
     assert not node.driver.prepare_transition()
     run_load(node, 100)
     assert node.driver.prepare_transition()
-    node.now_ms += PREPARE_TTL_MS
+    node.now_ms += TRANSITION_PREPARATION_TTL_MS
     node.tick()
     assert not node.driver.prepare_transition(), "a later change needs a new snapshot"
 

@@ -55,9 +55,9 @@ def test_progress_counts_only_durable_log_records() -> None:
     writes, _, _ = make_write_queue(last_record=10)
     writes.add(NODE_RECORD, SnapshotChunkRecord(Slot(3), 0, b"rows"))
     writes.submit([ENGINE_RECORD], 1)
-    assert writes.durable_record == 10
+    assert writes.durable_record_no == 10
     writes.on_persisted(1)
-    assert writes.durable_record == 12
+    assert writes.durable_record_no == 12
 
 
 def test_callback_runs_once_after_write_is_durable() -> None:

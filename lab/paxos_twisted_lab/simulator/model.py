@@ -15,7 +15,7 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.protocol.command import Command, InternalCommand, OpBatch, UserChange
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import is_rejection
-from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS, extract_user_id, implies
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
 
 
 class ModelError(AssertionError):
@@ -125,7 +125,7 @@ class ReferenceModel:
             self._user_ids[change.name] = user_id = len(self._permissions)
             self._permissions.append(())
         if change.kind == "set" and user_id is not None:
-            self._permissions[user_id] = (*change.permissions, SPEAK_AS + change.name)
+            self._permissions[user_id] = (*change.permissions, SPEAK_AS_PREFIX + change.name)
         elif change.kind == "delete" and user_id is not None:
             self._permissions[user_id] = ()
             del self._user_ids[change.name]

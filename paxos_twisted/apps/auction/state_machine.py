@@ -29,7 +29,7 @@ from paxos_twisted.apps.row_validation import InvalidRow, are_valid_counters
 from paxos_twisted.common.limits import DUE_OPERATIONS_MAX
 from paxos_twisted.statemachine.application import Application, Footprint, MetricSpec
 from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.users import SPEAK_AS
+from paxos_twisted.statemachine.users import SPEAK_AS_PREFIX
 
 AuctionName = Annotated[str, Meta(min_length=1, max_length=AUCTION_NAME_CHARACTERS_MAX)]
 Bidder = Annotated[str, Meta(max_length=AUCTION_BIDDER_CHARACTERS_MAX)]
@@ -288,7 +288,7 @@ class AuctionHouse(Application):
     def required_permissions(self, op: AuctionOp) -> Sequence[str]:
         """Allow any user to query auctions and to bid under their own name. Other operations need `auctioneer`."""
         if type(op) is Bid:
-            return (SPEAK_AS + op.bidder,)
+            return (SPEAK_AS_PREFIX + op.bidder,)
         return ("auctioneer",) if type(op) in (Start, Close, Remove) else ()
 
     def subscribe_permissions(self, topic: str) -> Sequence[str]:

@@ -24,7 +24,7 @@ from paxos_twisted.apps.names import is_valid_name
 from paxos_twisted.apps.row_validation import InvalidRow, are_valid_counters
 from paxos_twisted.statemachine.application import Application, Footprint, MetricSpec
 from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.users import SPEAK_AS
+from paxos_twisted.statemachine.users import SPEAK_AS_PREFIX
 
 RoomName = Annotated[str, Meta(min_length=1, max_length=CHAT_ROOM_CHARACTERS_MAX)]
 MessageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
@@ -217,7 +217,7 @@ class Chat(Application):
     def required_permissions(self, op: ChatOp) -> Sequence[str]:
         """Allow any user to read, and to post under their own name. Removing a room requires `moderator`."""
         if type(op) is Post:
-            return (SPEAK_AS + op.author,)
+            return (SPEAK_AS_PREFIX + op.author,)
         return ("moderator",) if type(op) is Remove else ()
 
     def subscribe_permissions(self, topic: str) -> Sequence[str]:

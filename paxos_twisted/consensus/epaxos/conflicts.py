@@ -294,13 +294,13 @@ class ConflictIndex:
         for vector, other in zip(
             (self._all_reads, self._all_writes, self._any_writes, self._any_access), snapshot.vectors, strict=True
         ):
-            _merge_all(vector, other)
+            _merge_entry(vector, other)
         for key, slots in snapshot.keys.items():
             entry = self._keys.get(key)
             if entry is None:
                 self._keys[key] = list(slots)
             else:
-                _merge_all(entry, slots)
+                _merge_entry(entry, slots)
         _merge(self.evicted, snapshot.evicted)
         _merge(self.floor, snapshot.floor)
         self.promise(snapshot.promised)
@@ -333,7 +333,8 @@ def _merge(target: list[int], vector: Iterable[int]) -> None:
             target[replica] = slot
 
 
-def _merge_all(entry: list[int], other: Sequence[int]) -> None:
+def _merge_entry(entry: list[int], other: Sequence[int]) -> None:
+    """Raise an index entry or summary vector to its elementwise maximum with `other`."""
     for index, value in enumerate(other):
         if value > entry[index]:
             entry[index] = value

@@ -50,10 +50,10 @@ class Journal:
 
     def write(self, instance: Instance, status: int | None = None) -> None:
         """Write an instance's state, optionally overriding its `status`. The commands are written only once."""
-        is_first = instance.first_write_position is None
-        if is_first:
+        is_first_write = instance.first_write_position is None
+        if is_first_write:
             instance.first_write_position = self.position
-        body = instance.body if is_first or not instance.is_body_written else None
+        body = instance.body if is_first_write or not instance.is_body_written else None
         instance.is_body_written = bool(instance.body)
         self._outbox.persist(
             InstanceRecord(

@@ -141,8 +141,8 @@ class LeaderRole:
             connected = len(self.replica.links_up) + 1
             if connected == self.replica.quorum_size and self.leader == NO_NODE and self.role == FOLLOWER:
                 # A quorum has just become reachable. In the first election, do not wait for suspected nodes.
-                is_first = self.election.leader_rnd == NO_ROUND
-                candidates = self.replica.failure_detector.connected() if is_first else self.replica.members
+                is_first_election = self.election.leader_rnd == NO_ROUND
+                candidates = self.replica.failure_detector.connected() if is_first_election else self.replica.members
                 self.election.on_leader_lost(self.replica.now_ms, candidates)
             if node == self.election.leader:
                 self.election.link_lost = False
