@@ -26,7 +26,7 @@ const httpPoll: Poll = async (url, after) => {
 };
 
 /** A pending request, with the time its client was last seen and the first node that received it. */
-interface PendingCall extends Call { seen: number; node: number }
+interface PendingCall extends Call { lastSeenAt: number; node: number }
 const CONNECT_SEQ = -1; // The seq that marks a new connection.
 
 /** The polling state of one node. */
@@ -70,9 +70,9 @@ export class LiveRecorder {
   private readonly lastReceived = new Map<string, Message>(); // The latest message received, keyed by "node kind slot".
   private readonly lastArrival = new Map<string, number>(); // The latest arrival time, keyed by "src dst".
   private readonly trackedClients = new Map<string, { position: number; calls: Map<number, PendingCall> }>(); // Each client's pending requests, by seq.
-  private readonly positions: { client: string; used: number }[] = []; // The client at each display position.
+  private readonly positions: { client: string; lastUsedAt: number }[] = []; // The client at each display position.
   private readonly faultStatus = new Map<number, string>(); // The status of each faulty node.
-  private readonly lost = new Map<number, number>(); // The last time that a peer lost its connection to each node.
+  private readonly disconnectedAt = new Map<number, number>(); // The last time that a peer lost its connection to each node.
   private rnd = -1; // The highest round known to have had a leader.
   private lastPrunedAt = 0;
   private isClosed = false;
@@ -176,10 +176,10 @@ export class LiveRecorder {
         const message: Message = { t: 0, arrivedAt: Infinity, src: isSent ? node : other, dst: isSent ? other : node, kind, slot: -1, count: 0, rnd: -1, a: -1, isLost: false, cause: null, effects: [] };
         kind[5]!.forEach((name, i) => { (message[name] as number | string) = fields[i]!; });
         const key = [message.src, message.dst, kind[0], ...fields].join(" ");
-        if (isSent) add(t, 1, (t) => this.send(t, message, key)); else add(t, 2, (t) => this.arrive(t, message, key));
+        if (isSent) add(t, 1, (t) => this.onSend(t, message, key)); else add(t, 2, (t) => this.onArrival(t, message, key));
       }
     }
-    for (const [t, client, seq, slot] of segment.calls) add(t, 3, (t) => this.call(t, node, client, seq, slot));
+    for (const [t, client, seq, slot] of segment.calls) add(t, 3, (t) => this.onCall(t, node, client, seq, slot));
     for (const event of segment.events) add(event.t, 4, (t) => this.onEvent(source, { ...event, t }));
     for (const [from, to] of segment.gaps ?? []) recording.addGap(node, start + from / 1000, start + to / 1000);
     const adu = segment.decided.at(-1)![1], { updates } = recording.data, leader = segment.roles[0]![2];
@@ -221,27 +221,27 @@ export class LiveRecorder {
     for (const { node, isDown, completeUntil } of this.sources) {
       if (!isDown || !recording.data.nodes.includes(node) || recording.state(node, until).role === "down") continue;
       if (recording.state(node, until).role === "unknown") recording.setState(node, { t: recording.data.start, role: "down", leader: 0, rnd: -1 }); // No peer has reported contact with it.
-      const lost = this.lost.get(node) ?? -Infinity; // Peers may have lost the connection without yet reporting a crash.
-      const isCertain = (lost > -Infinity && lost >= completeUntil) || this.sources.every((source) => source.isDown);
-      if (isCertain) this.recordEvent({ t: Math.max(lost, completeUntil, recording.data.start), node, kind: "fault", status: "down", text: `Node ${node} is down.` });
+      const disconnectedAt = this.disconnectedAt.get(node) ?? -Infinity; // Peers may have lost the connection without yet reporting a crash.
+      const isConfirmedDown = (disconnectedAt > -Infinity && disconnectedAt >= completeUntil) || this.sources.every((source) => source.isDown);
+      if (isConfirmedDown) this.recordEvent({ t: Math.max(disconnectedAt, completeUntil, recording.data.start), node, kind: "fault", status: "down", text: `Node ${node} is down.` });
     }
     this.expireMessages(until);
     if (time - this.lastPrunedAt > 5000) this.prune(until);
   }
 
-  private send(t: number, message: Message, key: string): void {
+  private onSend(t: number, message: Message, key: string): void {
     const existing = this.unmatchedArrivals.get(key);
     if (existing) { // The arrival was reported first.
       if (existing.shift() && !existing.length) this.unmatchedArrivals.delete(key);
       return;
     }
-    this.add(t, message);
+    this.addMessage(t, message);
     const matching = this.unmatchedSends.get(key);
     if (matching) matching.push(message); else this.unmatchedSends.set(key, [message]);
     this.inFlight.push([message, key]);
   }
 
-  private arrive(t: number, message: Message, key: string): void {
+  private onArrival(t: number, message: Message, key: string): void {
     const matching = this.unmatchedSends.get(key), { src, dst } = message, link = `${src} ${dst}`;
     if (t - (this.lastArrival.get(link) ?? -Infinity) > LINK_IDLE_MS) matching?.splice(0, matching.length - 1); // Match an unstamped heartbeat to the latest send.
     this.lastArrival.set(link, t);
@@ -250,23 +250,23 @@ export class LiveRecorder {
       message = matching.shift()!;
       if (!matching.length) this.unmatchedSends.delete(key);
     } else {
-      this.add(t - DEFAULT_LATENCY_MS, message);
+      this.addMessage(t - DEFAULT_LATENCY_MS, message);
       const { since } = this.source(src); // The sender will never report sends before this time.
       if (since <= t || since === Infinity) (this.unmatchedArrivals.get(key) ?? this.unmatchedArrivals.set(key, []).get(key)!).push(message);
     }
-    this.end(message, t, false);
+    this.finishMessage(message, t, false);
     for (const causeKey of [`${message.dst} ${message.kind[0]}`, `${message.dst} ${message.kind[0]} ${message.slot}`]) { this.lastReceived.delete(causeKey); this.lastReceived.set(causeKey, message); }
   }
 
-  private add(t: number, message: Message): void {
+  private addMessage(t: number, message: Message): void {
     const { recording } = this, { src, slot, count, rnd, kind: [, , , causes, isVote] } = message;
     message.t = t;
-    for (const before of causes ?? []) message.cause ??= this.lastReceived.get(`${src} ${before} ${slot}`) ?? this.lastReceived.get(`${src} ${before}`) ?? null;
+    for (const causeKind of causes ?? []) message.cause ??= this.lastReceived.get(`${src} ${causeKind} ${slot}`) ?? this.lastReceived.get(`${src} ${causeKind}`) ?? null;
     recording.send(message);
     if (isVote && recording.votesFor(src, slot, t).next().value?.rnd !== rnd) recording.vote(src, t, slot, count, rnd);
   }
 
-  private end(message: Message, t: number, isLost: boolean): void {
+  private finishMessage(message: Message, t: number, isLost: boolean): void {
     message.arrivedAt = Math.max(t, message.t + 0.05);
     message.isLost = isLost;
     this.recording.maxLatencyMs = Math.min(Math.max(this.recording.maxLatencyMs, message.arrivedAt - message.t), LOSS_TIMEOUT_MS);
@@ -282,8 +282,8 @@ export class LiveRecorder {
         if (message.t > until - LOSS_TIMEOUT_MS || (!receiver.isDown && message.t > receiver.completeUntil)) break;
         const { role } = recording.state(message.dst, message.t), hasDied = recording.state(message.dst, until).role === "down" && role !== "down";
         const isUnreported = this.isUnreported(message.dst, message.t) && !isUnavailable(role) && recording.canReceive(message.src, message.dst, message.t);
-        const isUnknown = hasDied || isUnreported || recording.gaps.some((gap) => gap.node === message.dst && gap.t < message.t + GAP_MARGIN_MS && message.t < gap.to);
-        this.end(message, message.t + DEFAULT_LATENCY_MS, !isUnknown);
+        const isDeliveryUnknown = hasDied || isUnreported || recording.gaps.some((gap) => gap.node === message.dst && gap.t < message.t + GAP_MARGIN_MS && message.t < gap.to);
+        this.finishMessage(message, message.t + DEFAULT_LATENCY_MS, !isDeliveryUnknown);
         const waiting = this.unmatchedSends.get(key)?.filter((other) => other !== message);
         if (waiting?.length) this.unmatchedSends.set(key, waiting); else this.unmatchedSends.delete(key);
       }
@@ -292,25 +292,25 @@ export class LiveRecorder {
     this.inFlight.splice(0, settled);
   }
 
-  private call(t: number, node: number, client: string, seq: number, slot: number | null): void {
+  private onCall(t: number, node: number, client: string, seq: number, slot: number | null): void {
     const existing = this.trackedClients.get(client), calls = existing?.calls;
     const call = calls?.get(seq) ?? calls?.get(CONNECT_SEQ);
     if (slot !== null) {
       if (call) { call.to = t; call.slot = slot; calls!.delete(call.seq); }
       for (const old of calls?.values() ?? []) if (old.seq < seq) { old.to = old.node ? t : old.t; calls!.delete(old.seq); } // Abandoned, or completed without a recorded reply.
     } else if (call) { // The client is retrying on another node.
-      call.seen = t;
+      call.lastSeenAt = t;
       call.node ||= node;
       if (call.seq !== seq && seq !== CONNECT_SEQ) { calls!.delete(call.seq); call.seq = seq; calls!.set(seq, call); }
     } else if (seq === CONNECT_SEQ) { // A known client that reconnects is assumed to have a request pending.
-      if (calls && !calls.size) this.addCall({ t, client: existing.position, seq, to: null, slot: -1, seen: t, node }, calls);
-      for (const inFlight of calls?.values() ?? []) inFlight.seen = t;
+      if (calls && !calls.size) this.addCall({ t, client: existing.position, seq, to: null, slot: -1, lastSeenAt: t, node }, calls);
+      for (const inFlight of calls?.values() ?? []) inFlight.lastSeenAt = t;
     } else {
-      const position = this.position(client, t);
+      const position = this.assignPosition(client, t);
       if (position < 0) return;
       const pending = calls ?? new Map<number, PendingCall>();
       this.trackedClients.set(client, { position, calls: pending });
-      this.addCall({ t, client: position, seq, to: null, slot: -1, seen: t, node }, pending);
+      this.addCall({ t, client: position, seq, to: null, slot: -1, lastSeenAt: t, node }, pending);
     }
   }
 
@@ -325,13 +325,13 @@ export class LiveRecorder {
     }
   }
 
-  private position(client: string, t: number): number {
+  private assignPosition(client: string, t: number): number {
     let position = this.positions.findIndex((entry) => entry.client === client);
-    if (position < 0) position = this.positions.findIndex((entry) => entry.used < t - CLIENT_IDLE_MS && !this.trackedClients.get(entry.client)?.calls.size);
+    if (position < 0) position = this.positions.findIndex((entry) => entry.lastUsedAt < t - CLIENT_IDLE_MS && !this.trackedClients.get(entry.client)?.calls.size);
     if (position < 0 && this.positions.length < VISIBLE_CLIENTS_MAX) position = this.positions.length;
     if (position >= 0) {
       if (this.positions[position] && this.positions[position].client !== client) this.trackedClients.delete(this.positions[position].client);
-      this.positions[position] = { client, used: t };
+      this.positions[position] = { client, lastUsedAt: t };
     }
     this.recording.data.clients = this.positions.length;
     return position;
@@ -365,7 +365,7 @@ export class LiveRecorder {
   /** Add an event to the recording, merging duplicate reports from several nodes. */
   private recordEvent(event: Event): void {
     const { node, kind, text, status = "" } = event, { recording } = this;
-    if (kind === "lost") return void this.lost.set(node, event.t);
+    if (kind === "lost") return void this.disconnectedAt.set(node, event.t);
     if (kind === "fault") {
       if (this.faultStatus.get(node) === status) return;
       this.faultStatus.set(node, status);
@@ -373,7 +373,7 @@ export class LiveRecorder {
       if (status === "partitioned" && before?.status === "unresponsive") return void Object.assign(before, { status, text }); // The cause is now known.
       if (status === "down") { this.splitPendingCalls(node, event.t); recording.setState(node, { t: event.t, role: "down", leader: 0, rnd: -1 }); }
     } else if (kind === "recovery") {
-      this.lost.delete(node);
+      this.disconnectedAt.delete(node);
       this.inferRunning(event.t, node);
       if (!this.faultStatus.delete(node) && status !== "started") return;
     }
@@ -385,8 +385,8 @@ export class LiveRecorder {
     this.lastPrunedAt = this.time;
     for (const [client, { position, calls }] of this.trackedClients) { // A client that no node reports as waiting has given up.
       const isWaiting = this.sources.some((source) => source.waiting.has(client));
-      for (const call of calls.values()) if (!isWaiting && call.seen < until - CLIENT_IDLE_MS) { call.to = call.seen; calls.delete(call.seq); }
-      if (!calls.size && this.positions[position]!.used < until - 10 * CLIENT_IDLE_MS) this.trackedClients.delete(client);
+      for (const call of calls.values()) if (!isWaiting && call.lastSeenAt < until - CLIENT_IDLE_MS) { call.to = call.lastSeenAt; calls.delete(call.seq); }
+      if (!calls.size && this.positions[position]!.lastUsedAt < until - 10 * CLIENT_IDLE_MS) this.trackedClients.delete(client);
     }
     for (const seen of [this.lastReceived, this.unmatchedArrivals]) while (seen.size > 5000) seen.delete(seen.keys().next().value!);
     recording.updateSlowThreshold();

@@ -19,7 +19,7 @@ export function drawLog(ctx: CanvasRenderingContext2D, recording: Recording, t: 
   for (let i = 0; i <= capacity + 1; i++) {
     const slot = first + i, x = left + i * (size + gap) - shift, decided = recording.decidedIn(slot, t);
     if (slot % 10 === 0 && x >= left - 2 && x + 7 * `${slot}`.length < w) {
-      ctx.fillStyle = colors.soft; ctx.font = `400 11px ${FONT}`; ctx.textAlign = "left"; ctx.textBaseline = "alphabetic";
+      ctx.fillStyle = colors.mutedText; ctx.font = `400 11px ${FONT}`; ctx.textAlign = "left"; ctx.textBaseline = "alphabetic";
       ctx.fillText(`${slot}`, x, 11);
     }
     nodes.forEach((node, row) => {
@@ -29,7 +29,7 @@ export function drawLog(ctx: CanvasRenderingContext2D, recording: Recording, t: 
       const proposer = recording.proposer(!isDecided ? rnd : decided < 0 && recording.gaps.length ? state.rnd : decided); // Downsampling omits most votes.
       if (isDecided || rnd >= 0) {
         const down = state.role === "down"; // Its votes are durable but unavailable.
-        ctx.fillStyle = down ? colors.faint : colors.nodes[proposer]!;
+        ctx.fillStyle = down ? colors.faintText : colors.nodes[proposer]!;
         ctx.globalAlpha = down ? 0.3 : isDecided ? 1 : 0.2; ctx.fill(); ctx.globalAlpha = 1;
         if (!isDecided && !down) { ctx.strokeStyle = colors.nodes[proposer]!; ctx.lineWidth = 1.25; ctx.stroke(); }
       } else { ctx.strokeStyle = colors.line; ctx.lineWidth = 1; ctx.stroke(); }
@@ -52,9 +52,9 @@ export function drawSlot(ctx: CanvasRenderingContext2D, recording: Recording, t:
   ctx.textBaseline = "middle";
   visible.forEach(([proposalSlot, rnd, value], i) => {
     const x = left + i * (width + 10), votes = nodes.filter((node) => hasVoted(node, proposalSlot, rnd)).length, hasQuorum = votes >= quorum;
-    ctx.font = `500 12px ${FONT}`; ctx.textAlign = "left"; ctx.fillStyle = colors.soft;
+    ctx.font = `500 12px ${FONT}`; ctx.textAlign = "left"; ctx.fillStyle = colors.mutedText;
     ctx.fillText(rnd < 0 ? "slot 0" : width > 160 ? `slot ${proposalSlot}, round ${rnd}` : `slot ${proposalSlot}, ${rnd}`, x, 8);
-    if (hasQuorum) { ctx.textAlign = "right"; ctx.fillStyle = colors.ink; ctx.fillText("decided", x + width, 8); }
+    if (hasQuorum) { ctx.textAlign = "right"; ctx.fillStyle = colors.text; ctx.fillText("decided", x + width, 8); }
     nodes.forEach((node, row) => {
       const y = 20 + row * rows + 3, height = rows - 6, voted = hasVoted(node, proposalSlot, rnd), isConflict = isViolated && !voted && i === visible.length - 1 && node === recording.proposer(rnd);
       const color = isConflict ? colors.fault : (hasQuorum ? colors.nodeText : colors.nodes)[recording.proposer(rnd)]!; // A solid background needs more contrast for its text.
@@ -62,7 +62,7 @@ export function drawSlot(ctx: CanvasRenderingContext2D, recording: Recording, t:
       if (!voted && !isConflict) { ctx.strokeStyle = colors.line; ctx.lineWidth = 1; ctx.stroke(); return; }
       if (!isConflict) { ctx.fillStyle = color; ctx.globalAlpha = hasQuorum ? 1 : 0.18; ctx.fill(); ctx.globalAlpha = 1; }
       ctx.strokeStyle = color; ctx.lineWidth = isConflict ? 1.5 : 1.25; ctx.setLineDash(isConflict ? [4, 4] : []); ctx.stroke(); ctx.setLineDash([]);
-      ctx.fillStyle = isConflict ? colors.fault : hasQuorum ? colors.card : colors.ink; ctx.textAlign = "left"; ctx.font = `${isConflict ? 600 : 500} 13px ${FONT}`;
+      ctx.fillStyle = isConflict ? colors.fault : hasQuorum ? colors.card : colors.text; ctx.textAlign = "left"; ctx.font = `${isConflict ? 600 : 500} 13px ${FONT}`;
       ctx.fillText(value, x + 10, y + height / 2 + 1, width - 20);
     });
   });
@@ -83,7 +83,7 @@ export function drawEvidence(ctx: CanvasRenderingContext2D, recording: Recording
     ctx.fillStyle = colors.nodeText[node]!; ctx.fillText(description, 0, y);
     if (startedAt > t) return;
     ctx.fillStyle = colors.nodes[node]!; ctx.beginPath(); ctx.roundRect(x(startedAt), y - 3, Math.max(4, x(until) - x(startedAt)), 6, 3); ctx.fill();
-    if (until === (to ?? end)) { ctx.fillStyle = colors.ink; ctx.fillText(reply, Math.max(x(until), x(startedAt) + 4) + 8, y); }
+    if (until === (to ?? end)) { ctx.fillStyle = colors.text; ctx.fillText(reply, Math.max(x(until), x(startedAt) + 4) + 8, y); }
   });
   ctx.globalAlpha = 1;
 }

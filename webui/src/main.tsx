@@ -74,12 +74,12 @@ function Canvas(props: { name: string; label: string; draw: Draw; attributes?: J
     });
     return () => { stop(); observer.disconnect(); };
   }, []);
-  const point = (event: PointerEvent, drag: boolean) => {
+  const onPointer = (event: PointerEvent, drag: boolean) => {
     if (drag && !event.buttons) return;
     const box = ref.current!.getBoundingClientRect();
     props.onPoint?.(event.clientX - box.left, event.clientY - box.top, box.width, drag);
   };
-  return <canvas ref={ref} class={props.name} role="img" aria-label={props.label} {...props.attributes} onPointerDown={(e) => { ref.current!.setPointerCapture(e.pointerId); point(e, false); }} onPointerMove={(e) => point(e, true)} />;
+  return <canvas ref={ref} class={props.name} role="img" aria-label={props.label} {...props.attributes} onPointerDown={(e) => { ref.current!.setPointerCapture(e.pointerId); onPointer(e, false); }} onPointerMove={(e) => onPointer(e, true)} />;
 }
 
 /** Format an event's time: absolute for a fault, and relative to the last fault otherwise. */
@@ -110,7 +110,7 @@ function describeClientActivity(rec: Recording, now: number): string {
   return replies ? `${replies.toLocaleString("en")} ${replies > 1 ? "replies" : "reply"} per second.` : rec.replies.some((sample) => sample.count && Math.abs(sample.t - now) < 10_000) ? "" : "No client traffic."; // Reply counts can arrive late in a slow browser.
 }
 
-const COUNTS = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"]; // Spelled out, because a digit would read as a node ID.
+const COUNT_WORDS = ["Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"]; // Spelled out, because a digit would read as a node ID.
 
 /** Summarize the current node and link faults. */
 function describeHealth(rec: Recording, now: number): string {
@@ -121,8 +121,8 @@ function describeHealth(rec: Recording, now: number): string {
   if (problems.length) return problems.join(" ");
   const formatNodes = (ids: number[]) => `node${ids.length > 1 ? "s" : ""} ${formatList(ids)}`;
   for (const node of nodes) {
-    const missed = rec.peers(node, now).filter((peer) => !rec.canReceive(node, peer, now));
-    if (missed.length) return `Node ${node} receives nothing from ${formatNodes(missed)}.`;
+    const unreachablePeers = rec.peers(node, now).filter((peer) => !rec.canReceive(node, peer, now));
+    if (unreachablePeers.length) return `Node ${node} receives nothing from ${formatNodes(unreachablePeers)}.`;
   }
   return withRole("unknown").length ? `There is no data for ${formatNodes(withRole("unknown"))}.` : "All nodes are up.";
 }
@@ -137,7 +137,7 @@ function Headline() {
     <header>
       <h1>{rec.data.leaderless && leader ? describeServingNodes(rec, now) : leader ? <>Node <b class={`n${leader}`}>{leader}</b> leads.</> : <b class="fault">There is no leader.</b>}{" "}
         <span>{describeHealth(rec, now)}{" "}
-          {slowWaits.length ? `${slowWaits.length === 1 ? "One client waits" : `${COUNTS[slowWaits.length - 2] ?? slowWaits.length} clients wait`}, ${Math.round(Math.max(...slowWaits))} ms so far.` : leader ? describeClientActivity(rec, now) : ""}</span></h1>
+          {slowWaits.length ? `${slowWaits.length === 1 ? "One client waits" : `${COUNT_WORDS[slowWaits.length - 2] ?? slowWaits.length} clients wait`}, ${Math.round(Math.max(...slowWaits))} ms so far.` : leader ? describeClientActivity(rec, now) : ""}</span></h1>
       <p class="clock">{rec.data.live ? formatClockTime(rec, now, 1000) : <>{Math.round(now - rec.data.start)}<small> ms</small></>}</p>
     </header>
   );
@@ -278,7 +278,7 @@ function Controls() {
 
 const ViewLinks = () => <>{views.map((name) => <a href={link(name)} aria-current={name === (route.value[1] ?? views[0]) ? "page" : undefined}>{VIEWS[name]!.title}</a>)}</>;
 
-const percent = computed(() => { const now = t.value, data = recording.value?.data; return (data && Math.round((100 * (now - data.start)) / (data.end - data.start))) || 0; });
+const progressPercent = computed(() => { const now = t.value, data = recording.value?.data; return (data && Math.round((100 * (now - data.start)) / (data.end - data.start))) || 0; });
 
 let dots: ReturnType<typeof drawTopology> = [], arrows: ReturnType<typeof drawSequenceDiagram> = []; // Click targets from the last draw.
 
@@ -288,27 +288,27 @@ function Page() {
   if (entries && !rec) return <Gallery entries={entries} />;
   if (!rec && view) return <main class="start"><nav><strong>Paxos-Twisted</strong><ViewLinks /></nav><view.Landing /></main>;
   if (!rec) return <p class="loading">{live.value ? "Connecting to the nodes …" : "Loading the replay …"}</p>;
-  const pick = (target: Message | Call | undefined) => { isHelpOpen.value = false; selected.value = (target && "client" in target ? rec.findProposal(target) : target) ?? null; if (target) seek(t.value); };
+  const selectTarget = (target: Message | Call | undefined) => { isHelpOpen.value = false; selected.value = (target && "client" in target ? rec.findProposal(target) : target) ?? null; if (target) seek(t.value); };
   return (
     <main class={rec.data.rule ? `rule ${rec.data.proposals ? "" : "bare"}` : ""} style={{ "--nodes": rec.data.nodes.length }}>
       <nav><strong>Paxos-Twisted</strong><ViewLinks />{entries && <a href="#">All rules</a>}<button class="key" aria-expanded={isHelpOpen.value} onClick={toggleHelp}>Help</button><span>{rec.data.verdict ? rec.data.title : <>{rec.data.rule ? "Production engine with one rule disabled" : rec.data.title} · {rec.data.nodes.length} nodes, {ENGINES[rec.data.engine] ?? rec.data.engine}, {rec.data.application} · {live.value ? "live" : rec.data.live ? "recorded" : "simulated"}</>}</span></nav>
       <Headline />
       <section class="now"><Canvas name="topology" label="Cluster topology" draw={(ctx, w, h) => { dots = drawTopology(ctx, recording.value!, t.value, w, h, causallyRelated.value, hiddenFamilies.value, speed.value * (rec.data.live ? 0.2 : 0.05)); }}
-        onPoint={(x, y, _, drag) => !drag && pick(dots.map((dot) => [Math.hypot(dot.x - x, dot.y - y), dot.message] as const).filter(([distance]) => distance < 16).sort((a, b) => a[0] - b[0])[0]?.[1])} /><TextSummary /><Subtitle /></section>
+        onPoint={(x, y, _, drag) => !drag && selectTarget(dots.map((dot) => [Math.hypot(dot.x - x, dot.y - y), dot.message] as const).filter(([distance]) => distance < 16).sort((a, b) => a[0] - b[0])[0]?.[1])} /><TextSummary /><Subtitle /></section>
       {view?.CenterPanel ? <section class="middle"><view.CenterPanel /></section> : <section class="lanes"><Filters />{!rec.data.rule && !rec.data.verdict && <button class="call" onClick={selectLastCall}>Show the previous request</button>}<Canvas name="time" label="Message sequence diagram" draw={(ctx, w, h) => { arrows = drawSequenceDiagram(ctx, recording.value!, t.value, rec.data.rule ? rec.data.end * 1.06 : (w < 500 ? 36 : 64) * Math.max(1, speed.value / 20), w, h, causallyRelated.value, hiddenFamilies.value); }}
-        onPoint={(x, y, _, drag) => !drag && pick(arrows.map((a) => [distance(a, x, y), a.target] as const).filter(([d]) => d < 8).sort((a, b) => a[0] - b[0])[0]?.[1])} /></section>}
+        onPoint={(x, y, _, drag) => !drag && selectTarget(arrows.map((a) => [distanceToSegment(a, x, y), a.target] as const).filter(([d]) => d < 8).sort((a, b) => a[0] - b[0])[0]?.[1])} /></section>}
       <section class="logs"><Canvas name="log" label={rec.data.verdict ? "Requests that support the verdict" : "The log of each node"} draw={(ctx, w, h) => (rec.data.verdict ? drawEvidence : rec.data.proposals ? drawSlot : drawLog)(ctx, recording.value!, t.value, w, h)} />
         {rec.data.verdict ? null : rec.data.leaderless ? <p class="legend"><i class="decided" />applied. Replicas may order non-interfering commands differently.</p> : <p class="legend" hidden={!!rec.data.proposals}><i class="empty" />empty <i class="voted" />accepted <i class="decided" />decided. A slot has the color of its proposer.</p>}</section>
       <aside>{isHelpOpen.value ? <Help data={rec.data} /> : selected.value ? <MessageDetails /> : <>{view ? <view.Sidebar /> : rec.data.buttons && <NodeActions />}<EventList /></>}</aside>
       <p class="visually-hidden" role="status">{announcement}</p>
       <footer><Controls />
-        <Canvas name="line" label="Timeline of replies, leaders and faults" attributes={{ role: "slider", tabIndex: 0, "aria-valuenow": percent }} draw={(ctx, w, h) => drawTimeline(ctx, recording.value!, t.value, w, h)}
+        <Canvas name="line" label="Timeline of replies, leaders and faults" attributes={{ role: "slider", tabIndex: 0, "aria-valuenow": progressPercent }} draw={(ctx, w, h) => drawTimeline(ctx, recording.value!, t.value, w, h)}
           onPoint={(x, _, w) => { const { start, end } = recording.value!.data; seek(start + Math.min(1, Math.max(0, (x - 8) / (w - 16))) * (end - start)); }} /></footer>
     </main>
   );
 }
 
-function distance(a: { x0: number; y0: number; x1: number; y1: number }, x: number, y: number): number {
+function distanceToSegment(a: { x0: number; y0: number; x1: number; y1: number }, x: number, y: number): number {
   const dx = a.x1 - a.x0, dy = a.y1 - a.y0, s = Math.max(0, Math.min(1, ((x - a.x0) * dx + (y - a.y0) * dy) / (dx * dx + dy * dy || 1)));
   return Math.hypot(a.x0 + s * dx - x, a.y0 + s * dy - y);
 }

@@ -38,7 +38,7 @@ export function drawSequenceDiagram(ctx: CanvasRenderingContext2D, recording: Re
   for (let time = zero + Math.ceil((from - zero) / step) * step; time < to; time += step) {
     ctx.strokeStyle = colors.line; ctx.lineWidth = 1;
     ctx.beginPath(); ctx.moveTo(Math.round(x(time)) + 0.5, top); ctx.lineTo(Math.round(x(time)) + 0.5, h); ctx.stroke();
-    ctx.fillStyle = colors.soft; if (!recording.data.rule && x(time) > left + 14 && x(time) < w - 14) ctx.fillText(recording.data.live ? formatClockTime(recording, time, step) : `${time - start}`, x(time), 14);
+    ctx.fillStyle = colors.mutedText; if (!recording.data.rule && x(time) > left + 14 && x(time) < w - 14) ctx.fillText(recording.data.live ? formatClockTime(recording, time, step) : `${time - start}`, x(time), 14);
   }
 
   // Shade the gaps of a downsampled recording, so that they do not look like idle time.
@@ -46,7 +46,7 @@ export function drawSequenceDiagram(ctx: CanvasRenderingContext2D, recording: Re
   ctx.beginPath(); for (const [x0, x1] of gapSpans) ctx.rect(x0, top, x1 - x0, h - top);
   ctx.fillStyle = colors.line; ctx.globalAlpha = 0.45; ctx.fill(); ctx.globalAlpha = 1;
   const [x0, x1] = gapSpans.reduce((a, b) => (b[1] - b[0] > a[1] - a[0] ? b : a), [0, 0]), gapLabel = "messages omitted";
-  ctx.fillStyle = colors.soft; ctx.font = `400 13px ${FONT}`;
+  ctx.fillStyle = colors.mutedText; ctx.font = `400 13px ${FONT}`;
   if (x1 - x0 > ctx.measureText(gapLabel).width + 16) ctx.fillText(gapLabel, (x0 + x1) / 2, lane(nodes[0]!) - 18);
 
   // A lane is thick for a leader, thin for a follower and dashed for an unavailable node.
@@ -71,7 +71,7 @@ export function drawSequenceDiagram(ctx: CanvasRenderingContext2D, recording: Re
     if (!slow && x(call.t) > barStart - 4) continue; // A newer bar already covers this position.
     barStart = x(call.t);
     hits.push({ target: call, x0: barStart, y0: y, x1: x(until), y1: y });
-    ctx.fillStyle = slow ? colors.fault : colors.soft; ctx.globalAlpha = selected ? 0.15 : slow ? 0.9 : 0.75;
+    ctx.fillStyle = slow ? colors.fault : colors.mutedText; ctx.globalAlpha = selected ? 0.15 : slow ? 0.9 : 0.75;
     ctx.beginPath(); ctx.roundRect(x(call.t), y - 2.5, Math.max(3, x(until) - x(call.t) - 2), 5, 2.5); ctx.fill();
   }
   ctx.globalAlpha = 1;
@@ -105,11 +105,11 @@ export function drawSequenceDiagram(ctx: CanvasRenderingContext2D, recording: Re
     ctx.strokeStyle = colors.fault; ctx.lineWidth = 2.5; ctx.beginPath();
     ctx.moveTo(fx - 6, y - 6); ctx.lineTo(fx + 6, y + 6); ctx.moveTo(fx + 6, y - 6); ctx.lineTo(fx - 6, y + 6); ctx.stroke();
   }
-  ctx.strokeStyle = colors.ink; ctx.lineWidth = 1; ctx.beginPath(); ctx.moveTo(Math.round(now) + 0.5, top - 6); ctx.lineTo(Math.round(now) + 0.5, h); ctx.stroke();
+  ctx.strokeStyle = colors.text; ctx.lineWidth = 1; ctx.beginPath(); ctx.moveTo(Math.round(now) + 0.5, top - 6); ctx.lineTo(Math.round(now) + 0.5, h); ctx.stroke();
   ctx.restore();
 
   ctx.textAlign = "left"; ctx.textBaseline = "middle"; ctx.font = `500 12px ${FONT}`;
-  ctx.fillStyle = colors.soft; if (clients) ctx.fillText("clients", 0, lane(FIRST_CLIENT_ID + (Math.min(clients, 8) - 1) / 2));
+  ctx.fillStyle = colors.mutedText; if (clients) ctx.fillText("clients", 0, lane(FIRST_CLIENT_ID + (Math.min(clients, 8) - 1) / 2));
   for (const node of nodes) { ctx.fillStyle = colors.nodeText[node]!; ctx.font = `600 13px ${FONT}`; ctx.fillText(recording.name(node), 0, lane(node)); }
   return hits;
 }

@@ -22,7 +22,7 @@ export function drawTimeline(ctx: CanvasRenderingContext2D, recording: Recording
   const maxCount = Math.max(...counts, 1);
   counts.forEach((count, i) => {
     const position = i * (w / bars), height = (count / maxCount) * (base - 22);
-    ctx.fillStyle = position <= x(t) ? colors.soft : colors.faint;
+    ctx.fillStyle = position <= x(t) ? colors.mutedText : colors.faintText;
     ctx.fillRect(Math.round(position), base - height, 4, height);
   });
   // Leadership.
@@ -36,13 +36,13 @@ export function drawTimeline(ctx: CanvasRenderingContext2D, recording: Recording
   let labelEnd = 0;
   for (const event of events) if (event.kind === "fault" || event.kind === "recovery") {
     const position = x(event.t), fault = event.kind === "fault";
-    ctx.strokeStyle = ctx.fillStyle = fault ? colors.fault : colors.soft; ctx.lineWidth = 1.5;
+    ctx.strokeStyle = ctx.fillStyle = fault ? colors.fault : colors.mutedText; ctx.lineWidth = 1.5;
     ctx.beginPath(); ctx.moveTo(position, 16); ctx.lineTo(position, base + 10); ctx.stroke();
     const text = event.text.replace(/\.$/, ""), width = ctx.measureText(text).width, start = Math.min(position, w - width);
     if (start < labelEnd) continue; // Skip a label that would overlap the previous one.
     ctx.textAlign = "left"; ctx.fillText(text, start, 11); labelEnd = start + width + 12;
   }
-  ctx.fillStyle = colors.ink; ctx.fillRect(x(t) - 1, 16, 2, base - 4);
+  ctx.fillStyle = colors.text; ctx.fillRect(x(t) - 1, 16, 2, base - 4);
   ctx.beginPath(); ctx.arc(x(t), base + 7.5, 7, 0, 7); ctx.fill();
   ctx.fillStyle = colors.page; ctx.beginPath(); ctx.arc(x(t), base + 7.5, 2.5, 0, 7); ctx.fill();
 }

@@ -76,7 +76,7 @@ export function drawTopology(ctx: CanvasRenderingContext2D, recording: Recording
     if (!queueIndex) labels.set(`${src} ${dst} ${kind}`, [x, y]);
   }
   if (labels.size <= 8 && minTransitMs < 100) {
-    ctx.font = `500 11px ${FONT}`; ctx.textBaseline = "middle"; ctx.fillStyle = colors.soft;
+    ctx.font = `500 11px ${FONT}`; ctx.textBaseline = "middle"; ctx.fillStyle = colors.mutedText;
     for (const [key, [x, y]] of labels) {
       const [src, dst, kind] = key.split(" "), [from, to] = [positions.get(Number(src))!, positions.get(Number(dst))!], right = x >= cx;
       const isFlat = Math.abs(from[1] - to[1]) < 20; // On horizontal links, put the label above or below.
@@ -95,7 +95,7 @@ export function drawTopology(ctx: CanvasRenderingContext2D, recording: Recording
     const label = recording.data.names?.[node] ?? `${node}`;
     ctx.font = `600 ${Math.round(r * (label.length > 2 ? 0.45 : 0.8))}px ${FONT}`; ctx.textAlign = "center"; ctx.textBaseline = "middle";
     ctx.fillText(label, x, y + 1);
-    ctx.font = `500 12px ${FONT}`; ctx.fillStyle = down || recording.isPartitioned(node, t) ? colors.fault : colors.soft;
+    ctx.font = `500 12px ${FONT}`; ctx.fillStyle = down || recording.isPartitioned(node, t) ? colors.fault : colors.mutedText;
     const activity = describeRole(recording, node, t), caption = activity === "leads" && w >= 320 ? `leads in round ${state.rnd}` : activity;
     const half = ctx.measureText(caption).width / 2;
     ctx.fillText(caption, Math.max(half + 1, Math.min(w - half - 1, x)), y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 14 : r + 16));
@@ -105,7 +105,7 @@ export function drawTopology(ctx: CanvasRenderingContext2D, recording: Recording
     if (!recording.isClientActive(i, t)) continue;
     const [x, y] = positions.get(FIRST_CLIENT_ID + i)!, waitTime = recording.waitTime(i, t);
     ctx.beginPath(); ctx.roundRect(x - 5.5, y - 5.5, 11, 11, 3.5); ctx.lineWidth = 1.75;
-    ctx.strokeStyle = ctx.fillStyle = waitTime > recording.slowThresholdMs ? colors.fault : colors.faint;
+    ctx.strokeStyle = ctx.fillStyle = waitTime > recording.slowThresholdMs ? colors.fault : colors.faintText;
     if (waitTime < 0) ctx.fill(); else { ctx.stroke(); }
   }
   return hits;
