@@ -120,7 +120,7 @@ def test_status_watch_appends_tables_when_redirected(config: Path, tmp_path: Pat
 
 
 def test_recovered_and_original_clusters_are_not_merged(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Merging them would discard one cluster's data."""
+    """Merging a recovered cluster with the original would discard the data of one of them."""
     members = [MemberStatus(node, "") for node in (1, 2, 3)]
     recovered = make_status(3, epoch=1, recovery_id="2026-12-22 10:00:00 UTC 5f", members=members[2:])
     statuses = make_statuses(n1=make_status(1, members=members), n3=recovered)

@@ -291,7 +291,7 @@ def test_forced_recovery_is_rejected_while_a_peer_starts(cluster: FakeCluster) -
 
 
 def test_forced_recovery_is_rejected_for_single_member(cluster: FakeCluster) -> None:
-    """This happens when the command is run twice."""
+    """Repeating a forced recovery finds a cluster that already has a single member."""
     cluster.config.write_text(make_config(0, cluster="test"))
     assert "node 1 is the only member" in cluster.invoke("force-new-cluster 1 --yes").stderr
 

@@ -504,7 +504,7 @@ def test_immutable_settings_cover_only_log_affecting_keys(changes: dict[str, str
 
 @pytest.mark.parametrize("prefix", ["", *"!\"%&'*,-?@[]`{|}~"])
 def test_errors_do_not_leak_secret_file_contents(prefix: str, tmp_path: Path) -> None:
-    """Shell completion makes it easy to pass the wrong file."""
+    """A secret file passed as the configuration by mistake must not be quoted in the error."""
     secret = secrets.token_urlsafe(32)
     (tmp_path / "secret").write_text(f"{prefix}{secret}\n")
     with pytest.raises(ConfigError) as node_error:

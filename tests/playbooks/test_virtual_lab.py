@@ -616,7 +616,7 @@ def test_network_resources_are_scoped_to_subnet(run: Run) -> None:
 
 
 def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_path: Path) -> None:
-    """This also installs the broken release for the next test, which saves a deployment."""
+    """Restore onto the broken release, so that the next test needs no deployment of its own."""
     paxosctl = "sudo -i paxosctl --output json"
     before = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/last.backup"))
     backup = tmp_path / "last.backup"

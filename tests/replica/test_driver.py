@@ -206,7 +206,7 @@ def test_reconfiguration_is_piggybacked_on_next_run(commands: int, ms: int, runs
 
 
 def test_admission_stops_at_pending_bytes_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also check that cache entries for runs split by the window are evicted."""
+    """Check the admission limit, and the eviction of cache entries for runs split by the window."""
     cluster, driver, _ = start_cluster(alpha=3)
     size = len(make_command(1)[0])
     monkeypatch.setattr(proposal_queue, "PROPOSED_BYTES_MAX", 100 * size)
@@ -568,7 +568,7 @@ def test_corrupt_snapshot_is_fetched_elsewhere_and_replaced() -> None:
 
 
 def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
-    """Otherwise, a node that installs the snapshot would execute those commands again."""
+    """With stale engine state, a node that installs the snapshot would execute applied commands again."""
     node, bank = MEMBERS[0], Bank()
     cluster = InMemoryCluster()
     host = cluster.hosts[node]

@@ -28,7 +28,7 @@ def count_barriers(alive: tuple[int, ...], new_session_count: int) -> list[int]:
 
 
 def test_consecutive_barriers_are_not_delayed() -> None:
-    """Otherwise, sessions could be created faster than they are evicted."""
+    """If barriers were delayed, sessions could be created faster than they are evicted."""
     assert count_barriers((1, 2, 3), new_session_count=5000) == [1] * 6
 
 

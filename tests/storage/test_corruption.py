@@ -123,7 +123,7 @@ def test_killed_node_recovers_all_records(image: DiskImage) -> None:
 @pytest.mark.parametrize("transaction_index", [0, 1, 20, 40])
 @pytest.mark.parametrize("offset", [4, 8, 16, 20, FRAME_HEADER_BYTES, FRAME_HEADER_BYTES + 2000], ids=str)
 def test_wal_corruption_truncates_log(image: DiskImage, transaction_index: int, offset: int) -> None:
-    """SQLite treats it as a torn write. The log is consistent but shorter, which peers detect."""
+    """SQLite treats WAL corruption as a torn write. The log is consistent but shorter, which peers detect."""
     image.flip(WAL_FILE, (group_by_transaction(image.frames())[transaction_index][0] + offset) * 8)
     recovered = image.recover()
     surviving = min(transaction_index, 20) + max(transaction_index - 21, 0)  # Transaction 20 holds the snapshot.

@@ -211,7 +211,7 @@ def test_store_opens_on_full_disk_with_previous_epoch_rows(tmp_path: Path) -> No
 
 
 def test_learner_snapshot_takes_effect_only_with_transition(tmp_path: Path) -> None:
-    """Otherwise, it could bootstrap a cluster with other new nodes and start from a different state."""
+    """A learner that used its snapshot early could bootstrap with other new nodes from a different state."""
     *chunks, snapshot_record = make_snapshot(9)
     store = create_store(tmp_path / "live")
     store.write(*chunks)

@@ -322,7 +322,7 @@ def fill_disk(disk: Path) -> None:
 
 @pytest.mark.requires("mount", root=True)
 def test_ballast_keeps_log_writable_while_another_process_fills_disk(small_disk: Path) -> None:
-    """This includes starting without a WAL, after a clean shutdown, and with an empty lock file."""
+    """Cover startup without a WAL, after a clean shutdown, and with an empty lock file."""
     data = small_disk / "data"
     store = create_store(data)
     store.write(NodeMetadata(epoch=1))
@@ -456,7 +456,7 @@ def test_disk_failure_is_not_retried(
 
 
 def test_checkpoint_failure_is_fatal(tmp_path: Path) -> None:
-    """SQLite's automatic checkpoints would hide this error."""
+    """SQLite's automatic checkpoints ignore errors, so the store must run its own."""
     faults = FaultInjector()
     store = create_store(tmp_path, connection_factory=faults.connection)
     faults.trigger = "PRAGMA wal_checkpoint"

@@ -250,7 +250,7 @@ def test_cluster_recovers_from_power_loss() -> None:
 
 
 def test_restarted_primary_needs_new_view() -> None:
-    """Otherwise, an earlier request could still add a member that the primary no longer waits for."""
+    """In the old view, an earlier request could still add a member that the primary no longer waits for."""
     cluster = start_cluster()
     view_number = cluster[1].round
     kill_all(cluster)

@@ -170,7 +170,7 @@ def test_up_without_quorum_reports_each_failed_node(local_cluster: LocalCluster)
 
 @pytest.mark.integration
 def test_restart_starts_all_stopped_nodes_together(local_cluster: LocalCluster) -> None:
-    """Starting them one at a time would block, because a single node has no quorum."""
+    """Starting the nodes one at a time would block, because a single node has no quorum."""
     dir_args = ("--dir", local_cluster.directory)
     check_output("paxoscluster", "up", "--detach", *dir_args)
     check_output("paxoscluster", "kill", "all", *dir_args)

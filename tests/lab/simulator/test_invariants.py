@@ -319,7 +319,7 @@ def test_late_observed_view_moves_commit_to_later_view() -> None:
 
 
 def test_backup_may_acknowledge_slots_committed_after_reconfiguration() -> None:
-    """The checker must count these slots as committed, although no node applies them."""
+    """The checker must count slots after the reconfiguration as committed, although no node applies them."""
     invariants = PrimaryBackupInvariants((NODE_1, NODE_2, NODE_3), ReferenceModel(Bank()), SAFE)
     for node in (NODE_1, NODE_2, NODE_3):
         invariants.on_started(node, 1)

@@ -232,7 +232,7 @@ def test_exercise_solution_matches_sheet() -> None:
 
 @pytest.mark.parametrize("engine", sorted(ADAPTERS))
 def test_each_batch_operation_takes_one_slot(engine: str) -> None:
-    """This holds only without faults, since other commands may take a batch's padding slots after a failover."""
+    """Run without faults, because other commands may take a batch's padding slots after a failover."""
     cluster = SimCluster(1, engine=engine)
     cluster.start()
     clients = cluster.add_clients(
