@@ -57,7 +57,7 @@ def benchmark_system(
         measure(system, WARM_UP, min(system.warm_up_s, plan.warm_up_s_max))
         _run_loads(system, plan, results, on_progress, name)
         results.runs.append(SystemRun(system.name, start_s, measure_disk_usage(directory) / 1e6))
-        for kill in range(plan.kills if system.has_writes else 0):
+        for kill in range(plan.kills if system.measures_writes else 0):
             on_progress(f"{name}: kill -9 of the leader")
             leader = system.leader()
             results.outages.append(Outage(system.name, system.measure_outage() * 1e3))
@@ -73,10 +73,10 @@ def _run_loads(system: System, plan: Plan, results: Results, on_progress: Callab
     min_value_bytes = min(load.value_bytes for load in plan.loads)
     for load in plan.loads:
         exemptions = {
-            "has_values": load.value_bytes == min_value_bytes,
-            "has_batches": load.batch == 1,
-            "has_reads": not load.reads,
-            "has_writes": load.reads == 10,
+            "supports_value_sizes": load.value_bytes == min_value_bytes,
+            "supports_batches": load.batch == 1,
+            "supports_reads": not load.reads,
+            "measures_writes": load.reads == 10,
         }
         if not all(is_exempt or getattr(system, capability) for capability, is_exempt in exemptions.items()):
             continue

@@ -61,8 +61,8 @@ class Baseline(DaemonSystem, WireSystem):
 
     name = "floor"
     title = "Twisted, canned replies"
-    has_values = False
-    has_writes = False
+    supports_value_sizes = False
+    measures_writes = False
 
     @classmethod
     def unavailable_reason(cls) -> str | None:

@@ -61,8 +61,8 @@ class PaxosTwisted(WireSystem):
 
     name = "ours"
     title = "Paxos-Twisted"
-    has_values = False
-    has_batches = True
+    supports_value_sizes = False
+    supports_batches = True
     application = "bank"
     session_class: type[PaxosSession] = PaxosSession
     security = "plaintext"
@@ -159,8 +159,8 @@ class PaxosTwistedKv(PaxosTwisted):
 
     name = "ours-kv"
     title = "Paxos-Twisted (kv)"
-    has_values = True
-    has_batches = False
+    supports_value_sizes = True
+    supports_batches = False
     application = "kv"
 
     def settings(self) -> list[str]:
@@ -175,7 +175,7 @@ class PaxosTwistedStaleReads(PaxosTwisted):
 
     name = "ours-stale"
     title = "Paxos-Twisted (stale reads)"
-    has_writes = False
+    measures_writes = False
     session_class = StaleReadSession
 
     def settings(self) -> list[str]:

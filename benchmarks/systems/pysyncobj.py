@@ -34,7 +34,7 @@ CLIENT_NODE = 0
 class PySyncObjSynced(DaemonSystem):
     """A replicated dictionary whose journal is fsynced before acknowledgment, as in the other systems."""
 
-    has_reads = False  # Reads access the local replica directly and send no request.
+    supports_reads = False  # Reads access the local replica directly and send no request.
     name = "pysyncobj"
     title = "PySyncObj (synced)"
     durability: ClassVar[str] = "synced"

@@ -28,13 +28,13 @@ class System(ABC):
     """The name used on the command line."""
     title: ClassVar[str]
     """The name shown in tables."""
-    has_writes: ClassVar[bool] = True
+    measures_writes: ClassVar[bool] = True
     """Whether to measure writes. If False, only read-only workloads run."""
-    has_values: ClassVar[bool] = True
+    supports_value_sizes: ClassVar[bool] = True
     """Whether the value size is configurable."""
-    has_batches: ClassVar[bool] = False
+    supports_batches: ClassVar[bool] = False
     """Whether a request can contain a batch of operations."""
-    has_reads: ClassVar[bool] = True
+    supports_reads: ClassVar[bool] = True
     """Whether the system has read requests."""
     warm_up_s: ClassVar[float] = 2.0
     """Duration of the warm-up load at the start of each run."""

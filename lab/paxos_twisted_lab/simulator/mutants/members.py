@@ -281,9 +281,9 @@ def _epoch_not_durable(patch: Any) -> None:
     enter, cut_power = SimDisk.enter_epoch, SimDisk.cut_power
     old_disks: dict[SimDisk, Any] = {}
 
-    def mutated_enter(self: SimDisk, metadata: NodeMetadata, first: InitialState) -> None:
+    def mutated_enter(self: SimDisk, metadata: NodeMetadata, initial_state: InitialState) -> None:
         old_disks[self] = self.backup(), self.file_id
-        enter(self, metadata, first)
+        enter(self, metadata, initial_state)
 
     def mutated_power_loss(self: SimDisk) -> None:
         cut_power(self)
