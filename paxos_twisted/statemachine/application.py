@@ -129,7 +129,14 @@ class Application(ABC):
         return
 
     def op_name(self, op: Any) -> str:
-        """Return the name of `op` for metrics and histories, such as "deposit"."""
+        """Return the name of `op` for metrics and histories, such as "deposit".
+
+        Args:
+            op: An instance of `op_type`.
+
+        Returns:
+            One of `op_names`. The default is the lowercase class name.
+        """
         return type(op).__name__.lower()
 
     def describe(self, op: Any) -> str:
@@ -197,7 +204,11 @@ class Application(ABC):
         return result
 
     def subscribe_permissions(self, topic: str) -> Sequence[str]:
-        """Return the permissions needed to subscribe to `topic`. The default is `ALL_PERMISSIONS`."""
+        """Return the permissions needed to subscribe to `topic`. The default is `ALL_PERMISSIONS`.
+
+        Args:
+            topic: The topic name.
+        """
         return (ALL_PERMISSIONS,)
 
     # Admission control. Batches are limited by the total cost of their operations.
@@ -218,13 +229,26 @@ class Application(ABC):
     # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
 
     def may_grow_state(self, op: Any) -> bool:
-        """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot."""
+        """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot.
+
+        Args:
+            op: An instance of `op_type`.
+
+        Returns:
+            True by default.
+        """
         return True
 
     def would_grow_state(self, op: Any) -> bool:
         """Return whether `op` would grow the current state.
 
         This is called only when a quota is exhausted. It may read the tables but must not modify them.
+
+        Args:
+            op: An instance of `op_type`.
+
+        Returns:
+            The result of `may_grow_state` by default.
         """
         return self.may_grow_state(op)
 
@@ -272,7 +296,14 @@ class Application(ABC):
         return Footprint(everything=True)
 
     def batch_footprints(self, ops: Any) -> Sequence[Footprint]:
-        """Return footprints that cover all operations of a batch. Override this to avoid unpacking it."""
+        """Return footprints that cover all operations of a batch. Override this to avoid unpacking it.
+
+        Args:
+            ops: The batch, as an instance of `op_batch_type`.
+
+        Returns:
+            One footprint per operation by default.
+        """
         return [self.footprint(op) for op in ops]
 
     # Reads. They can bypass the log (see `paxos_twisted.replica.reads`), and must not write to any table.
@@ -285,7 +316,14 @@ class Application(ABC):
     """
 
     def is_read(self, op: Any) -> bool:
-        """Return whether `op` is read-only."""
+        """Return whether `op` is read-only.
+
+        Args:
+            op: An instance of `op_type`.
+
+        Returns:
+            Whether the type of `op` is in `read_types`.
+        """
         return type(op) in self.read_types
 
     # Time. Applications never read a clock; the proposing node stamps the time into the operation.
@@ -347,7 +385,15 @@ class Application(ABC):
     """The type of events, or None if subscriptions are not supported."""
 
     def affected_topics(self, op: Any, result: Any) -> Sequence[str]:
-        """Return the topics to which `op` appended events when it produced `result`."""
+        """Return the topics to which `op` appended events when it produced `result`.
+
+        Args:
+            op: The applied operation.
+            result: The value that `apply` returned for it.
+
+        Returns:
+            Topic names that `read_events` accepts. The default is empty.
+        """
         return ()
 
     def read_events(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Any]]:
