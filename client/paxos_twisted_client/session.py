@@ -334,10 +334,8 @@ class Session:
             self._fail(request, reply.reason, reply.text)
             return
         request.backoff_count += 1
-        request.reason, request.text = (
-            reply.reason,
-            escape_control_chars(reply.text),
-        )  # Reported if the request times out.
+        # Keep the rejection so that it can be reported if the request times out.
+        request.reason, request.text = reply.reason, escape_control_chars(reply.text)
         self._delayed.append(request)
         if self._backoff_timer is None:
             timeouts = self._timeouts

@@ -220,7 +220,7 @@ def _read_file(file: BinaryIO, history: History[Op, Result], model: CheckerModel
             if raw.isspace():
                 continue
             try:
-                _read_line(_decode(raw), history, model, source, line_number)
+                _add_record(_decode(raw), history, model, source, line_number)
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 if not raw.endswith(b"\n") and not isinstance(error, msgspec.ValidationError):
                     history.warnings.append(f"{name}:{line_number}: skipped truncated last line")
@@ -234,20 +234,20 @@ def _iter_lines(file: BinaryIO) -> Iterable[bytes]:
     return iter(lambda: file.readline(LINE_BYTES_MAX + 1), b"")
 
 
-def _read_line(
-    line: _EventRecord, history: History[Op, Result], model: CheckerModel[Op, Result], source: int, line_number: int
+def _add_record(
+    record: _EventRecord, history: History[Op, Result], model: CheckerModel[Op, Result], source: int, line_number: int
 ) -> None:
-    process, time = line.process, line.time
+    process, time = record.process, record.time
     if time is None:
         if source > 0:
             raise HistoryError('merging several files requires a "time" field on every line')
         time = 0
-    client = process if line.client is None else line.client
-    seq = line.seq or history.last_seq.get(client, 0) + (line.type == "invoke")
-    if line.type == "invoke":
-        if line.op is UNSET:
+    client = process if record.client is None else record.client
+    seq = record.seq or history.last_seq.get(client, 0) + (record.type == "invoke")
+    if record.type == "invoke":
+        if record.op is UNSET:
             raise HistoryError('an "invoke" event requires an "op" field')
-        history.invoke(process, client, seq, model.decode_op(bytes(line.op)), time, source=source, line=line_number)
+        history.invoke(process, client, seq, model.decode_op(bytes(record.op)), time, source=source, line=line_number)
         return
     operation = history.find(client, seq)
     if operation is not None:
@@ -256,19 +256,19 @@ def _read_line(
                 f"request {seq} of client {client} was invoked in {history.sources[operation.source]}:"
                 f"{operation.call_line}; it must complete in the same file"
             )
-        if line.op is not UNSET and model.decode_op(bytes(line.op)) != operation.op:
+        if record.op is not UNSET and model.decode_op(bytes(record.op)) != operation.op:
             raise HistoryError(
                 f"request {seq} of client {client} completes with a different operation than was invoked "
                 f"in line {operation.call_line}"
             )
-    if line.type == "ok":
-        if line.result is UNSET:
+    if record.type == "ok":
+        if record.result is UNSET:
             raise HistoryError('an "ok" event requires a "result" field')
-        history.ok(process, client, seq, model.decode_result(bytes(line.result)), time, line=line_number)
-    elif line.type == "fail":
-        history.fail(process, client, seq, line.reason, time, line=line_number)
+        history.ok(process, client, seq, model.decode_result(bytes(record.result)), time, line=line_number)
+    elif record.type == "fail":
+        history.fail(process, client, seq, record.reason, time, line=line_number)
     else:
-        history.unknown(process, client, seq, line.reason, time, line=line_number)
+        history.unknown(process, client, seq, record.reason, time, line=line_number)
 
 
 def _describe_first_invocation(operation: Operation[Op, Result], source: int) -> str:

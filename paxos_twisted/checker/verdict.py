@@ -55,4 +55,4 @@ class Verdict(NamedTuple, Generic[Op, Result]):
     """Number of model steps used."""
     violation: Violation[Op, Result] | None = None
     findings: tuple[str, ...] = ()
-    """Messages about invalid results, from `paxos_twisted.checker.exactly_once`."""
+    """Messages about invalid results, from `paxos_twisted.checker.result_validation`."""

@@ -105,11 +105,10 @@ class Archiver:
     def run(self) -> None:
         """Archive until interrupted."""
         for name in list_archive_names(self._directory):
-            if (
-                self._directory / f"{name}{BACKUP_SUFFIX}{UNFINISHED_SUFFIX}"
-            ).exists():  # Left by an interrupted backup.
+            partial_backup = self._directory / f"{name}{BACKUP_SUFFIX}{UNFINISHED_SUFFIX}"
+            if partial_backup.exists():  # Clean up after an interrupted backup.
                 self._remove_orphaned_log(self._directory / f"{name}{BACKUP_SUFFIX}")
-                (self._directory / f"{name}{BACKUP_SUFFIX}{UNFINISHED_SUFFIX}").unlink()
+                partial_backup.unlink()
         if self._log is None and (logs := list_logs(self._directory)):
             self._report(f"the end of {logs[-1].name} is corrupt; taking a new backup", corrupt=str(logs[-1]))
         try:
@@ -117,8 +116,8 @@ class Archiver:
                 log = self._log
                 if log is None or not self._poll_log(log):
                     self._take_backup(choose_backup_source(self._refresh_members()))
-                # Prefer the current source, because other nodes may have a different log.
                 elif time.monotonic() - self._last_backup_s >= BACKUP_INTERVAL_S:
+                    # Prefer the current source, because other nodes may have a different log.
                     self._take_backup(self._apis.get(self._source_node) or choose_backup_source(self._apis))
                 time.sleep(POLL_INTERVAL_S)
         finally:
@@ -128,7 +127,7 @@ class Archiver:
     def _poll_log(self, log: ArchiveLogWriter) -> bool:
         """Append new commands to `log`. Return False if the nodes have already compacted them."""
         self._last_poll_s = time.monotonic()
-        name, compacted_count, error_message = log.log_id, 0, ""
+        previous_log_id, compacted_count, error_message = log.log_id, 0, ""
         for api in self._candidate_sources():
             try:
                 while not self._fetch_segment(log, api):
@@ -141,7 +140,7 @@ class Archiver:
             else:
                 self._source_node, self._last_success_s = api.node, self._last_poll_s
                 self._report_error("")
-                if log.log_id != name:
+                if log.log_id != previous_log_id:
                     self._refresh_members()
                 return True
         if compacted_count == len(self._apis) or (
@@ -199,13 +198,13 @@ class Archiver:
         if old_log is not None:
             old_log.close()
         if old_log is not None and (old_log.log_id != header.log_id or old_log.slot < header.slot):
-            end = (
+            gap_end = (
                 f" through slot {header.slot}" if old_log.slot < header.slot else f"; resuming after slot {header.slot}"
             )
             self._report(
                 f"gap in the archive from {format_time(old_log.last_received_ms)} to "
                 f"{format_time(self._log.started_ms)}: commands are "
-                f"missing after slot {old_log.slot}{end}",
+                f"missing after slot {old_log.slot}{gap_end}",
                 missing=[old_log.last_received_ms, self._log.started_ms],
             )
         self._report(
@@ -247,10 +246,10 @@ class Archiver:
 
     def _next_name(self) -> str:
         """Return a timestamp name that sorts after all existing names, even if the clock moved backward."""
-        date_s = _now_ms() // 1000
+        timestamp_s = _now_ms() // 1000
         for name in list_archive_names(self._directory)[-1:]:
-            date_s = max(date_s, calendar.timegm(time.strptime(name, FILE_NAME_TIME_FORMAT)) + 1)
-        return time.strftime(FILE_NAME_TIME_FORMAT, time.gmtime(date_s))
+            timestamp_s = max(timestamp_s, calendar.timegm(time.strptime(name, FILE_NAME_TIME_FORMAT)) + 1)
+        return time.strftime(FILE_NAME_TIME_FORMAT, time.gmtime(timestamp_s))
 
     def _prune(self, now_ms: int) -> None:
         """Delete expired files, keeping the latest backup before the cutoff."""

@@ -10,10 +10,10 @@ import msgspec
 from paxos_twisted.apps.cli_option import ApplicationType
 from paxos_twisted.apps.model import CheckerModel, Op, Result
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.checker.exactly_once import check_results
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError, read_history
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
+from paxos_twisted.checker.result_validation import check_results
 from paxos_twisted.checker.verdict import Outcome, Verdict
 
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4}
@@ -29,7 +29,7 @@ class CheckedHistory(NamedTuple):
     model: CheckerModel[Any, Any]
 
     def explanation(self) -> list[str]:
-        """Return lines of text that explain the verdict, if it needs explaining."""
+        """Return lines of text that explain the verdict, or an empty list if every check passed."""
         return explain(self.verdict, self.history, self.model)
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any, Final, get_args
 
 import msgspec
-from msgspec import inspect as shapes
+from msgspec import inspect as msgspec_inspect
 
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.registry import ENGINES
@@ -20,31 +20,31 @@ Generated from the definitions by `python -m paxos_twisted.cli.docgen`; do not e
 in this order."""
 
 SCALAR_NAMES = {
-    shapes.AnyType: "application-defined",
-    shapes.BoolType: "boolean",
-    shapes.BytesType: "bytes",
-    shapes.IntType: "integer",
-    shapes.NoneType: "nil",
-    shapes.StrType: "string",
+    msgspec_inspect.AnyType: "application-defined",
+    msgspec_inspect.BoolType: "boolean",
+    msgspec_inspect.BytesType: "bytes",
+    msgspec_inspect.IntType: "integer",
+    msgspec_inspect.NoneType: "nil",
+    msgspec_inspect.StrType: "string",
 }
 
 
-def format_type(type_info: shapes.Type) -> str:
+def format_type(type_info: msgspec_inspect.Type) -> str:
     """Return a human-readable name for a field type."""
     match type_info:
-        case shapes.Metadata():
+        case msgspec_inspect.Metadata():
             return format_type(type_info.type)
-        case shapes.UnionType():
+        case msgspec_inspect.UnionType():
             return " or ".join(map(format_type, type_info.types))
-        case shapes.LiteralType():
+        case msgspec_inspect.LiteralType():
             return "one of " + ", ".join(map(str, type_info.values))
-        case shapes.VarTupleType():
+        case msgspec_inspect.VarTupleType():
             return f"list of {format_type(type_info.item_type)}"
-        case shapes.TupleType():
+        case msgspec_inspect.TupleType():
             return f"[{', '.join(map(format_type, type_info.item_types))}]"
-        case shapes.StructType(tag=int()):
+        case msgspec_inspect.StructType(tag=int()):
             return type_info.cls.__name__
-        case shapes.StructType():
+        case msgspec_inspect.StructType():
             return "[" + ", ".join(f"{field.name}: {format_type(field.type)}" for field in type_info.fields) + "]"
     return SCALAR_NAMES[type(type_info)]
 
@@ -77,12 +77,12 @@ def message_groups() -> dict[str, list[type[msgspec.Struct]]]:
 def render_table(messages: list[type[msgspec.Struct]]) -> list[str]:
     """Return the lines of a Markdown table of `messages`, sorted by tag."""
     lines = ["| tag | message | fields | meaning |", "| --- | --- | --- | --- |"]
-    by_tag = {shapes.type_info(message).tag: message for message in messages}  # type: ignore[attr-defined]
+    by_tag = {msgspec_inspect.type_info(message).tag: message for message in messages}  # type: ignore[attr-defined]
     for tag in sorted(by_tag):
         message = by_tag[tag]
         fields = "; ".join(
             f"`{field.name}` {format_type(field.type)}"
-            for field in shapes.type_info(message).fields  # type: ignore[attr-defined]
+            for field in msgspec_inspect.type_info(message).fields  # type: ignore[attr-defined]
         )
         summary = inspect.cleandoc(message.__doc__ or "").split("\n\n")[0].replace("\n", " ")
         lines.append(f"| {tag} | {message.__name__} | {fields} | {summary} |")

@@ -116,16 +116,16 @@ def _check_cluster_unavailable(
         {(member.node, member.http) for member in member_infos if member.node != node_id},
         set[tuple[NodeId, str]](),
     )
-    while others := dict(discovered - queried):
-        queried |= others.items()
-        apis = {node: options.api(config, MemberStatus(node, "", http)) for node, http in others.items()}
+    while unqueried := dict(discovered - queried):
+        queried |= unqueried.items()
+        apis = {node: options.api(config, MemberStatus(node, "", http)) for node, http in unqueried.items()}
         for node, status in sorted(fetch_statuses(apis).items()):
             if isinstance(status, NodeStatus) and status.cluster == config.shared.cluster:
                 if status.ready:
                     advice = f"start node {node_id}, or add it with `paxosctl member apply`"
                     fail(f"node {node} is serving clients, so forced recovery is not needed; {advice}")
-                reported = status.last_known_members or status.members
-                discovered |= {(NodeId(other.node), other.http) for other in reported if other.node != node_id}
+                reported_members = status.last_known_members or status.members
+                discovered |= {(NodeId(other.node), other.http) for other in reported_members if other.node != node_id}
 
 
 def _check_quorum_lost(options: GlobalOptions, config: Config, node_id: NodeId, storage_ids: dict[NodeId, str]) -> None:

@@ -129,8 +129,8 @@ def _run_change(options: GlobalOptions, action: str, nodes: tuple[int, ...], wai
     """Run a membership change or format upgrade, then print the members."""
     config = options.config()
     deadline = time.monotonic() + wait
-    from_config = {"apply": config.members, "add": nodes, "replace": nodes[1:]}.get(action, ())
-    statuses = _discover_statuses(options, config, from_config, deadline - wait / 2)
+    configured_ids = {"apply": config.members, "add": nodes, "replace": nodes[1:]}.get(action, ())
+    statuses = _discover_statuses(options, config, configured_ids, deadline - wait / 2)
     if conflict := _detect_split_cluster(statuses):
         fail(f"{conflict}. Nothing was changed")
     if action == "finalize":
@@ -141,18 +141,18 @@ def _run_change(options: GlobalOptions, action: str, nodes: tuple[int, ...], wai
             config,
             statuses,
             deadline,
-            from_config,
+            configured_ids,
             _target_member_ids(action, nodes, config, _latest_status(statuses)),
         )
     _print_members(options, config, _discover_statuses(options, config), _latest_status(statuses).epoch)
 
 
 def _discover_statuses(
-    options: GlobalOptions, config: Config, from_config: Collection[int] = (), deadline: float = 0.0
+    options: GlobalOptions, config: Config, configured_ids: Collection[int] = (), deadline: float = 0.0
 ) -> Statuses:
     """Fetch the status of the configured nodes and of the members that they report.
 
-    The configuration may be stale, so the cluster's addresses take precedence except for the nodes in `from_config`.
+    The configuration may be stale, so the cluster's addresses take precedence except for nodes in `configured_ids`.
     Waits until `deadline` for nodes that are replaying their logs.
     """
 
@@ -171,7 +171,7 @@ def _discover_statuses(
         for member in _latest_status(statuses).last_known_members or _latest_status(statuses).members
         if member.http
         and (member.node, member.http) not in queried
-        and not (member.node in from_config and member.node in config.members)
+        and not (member.node in configured_ids and member.node in config.members)
     ]:
         queried |= {(NodeId(member.node), member.http) for member in unqueried}
         statuses = {**statuses, **poll({NodeId(member.node): options.api(config, member) for member in unqueried})}
@@ -231,11 +231,19 @@ def _print_members(
     learners = {
         node: status.learner for node, status in statuses.items() if isinstance(status, NodeStatus) and status.learner
     }
-    since_ms = {member.node: _join_time_ms(member, statuses) for member in latest.members}
+    join_times_ms = {member.node: _join_time_ms(member, statuses) for member in latest.members}
     if options.is_json:
-        by_id = sorted(latest.members, key=lambda member: member.node)
+        sorted_members = sorted(latest.members, key=lambda member: member.node)
         change = {} if previous_epoch is None else {"changed": latest.epoch != previous_epoch}
-        print_json({"epoch": latest.epoch, "members": by_id, "since_ms": since_ms, "learners": learners, **change})
+        print_json(
+            {
+                "epoch": latest.epoch,
+                "members": sorted_members,
+                "since_ms": join_times_ms,
+                "learners": learners,
+                **change,
+            }
+        )
         raise SystemExit(EXIT_OK)
     table = Table(box=None, pad_edge=False, header_style="dim")
     for name in ("node", "address", "type", "since", "slots", "up", ""):
@@ -244,14 +252,14 @@ def _print_members(
     for node in sorted({*members, *learners}):
         member, status = members.get(node), statuses.get(node, NodeError("not in this configuration"))
         address = str(config.node(node).address) if member is None else member.address
-        joined_ms = since_ms.get(node)
+        joined_ms = join_times_ms.get(node)
         since = "" if joined_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(joined_ms / 1000))
         if isinstance(status, NodeError):
             table.add_row(str(node), address, "voter", since, "", "", "")
             notes.append(f"node {node}: {status}")
             continue
         member_type, applied, note = "voter", status.applied, status.not_ready
-        # The cluster has not bootstrapped; the note gives the reason.
+        # Members have no storage IDs until the cluster has bootstrapped.
         if not any(member.storage_id for member in latest.members):
             member_type = "new"
         elif status.learner is not None:
@@ -295,12 +303,12 @@ def _print_members(
 
 def _join_time_ms(member: MemberStatus, statuses: Statuses) -> int | None:
     """Return the join time that the member reports, or else the earliest that another node reports."""
-    reported = {
+    join_times_ms = {
         node: status.since_ms[str(member.node)]
         for node, status in statuses.items()
         if isinstance(status, NodeStatus) and member in status.members and str(member.node) in status.since_ms
     }
-    return reported.get(NodeId(member.node), min(reported.values(), default=None))
+    return join_times_ms.get(NodeId(member.node), min(join_times_ms.values(), default=None))
 
 
 def _highest_common_format(latest: NodeStatus, statuses: Statuses) -> int:
@@ -360,12 +368,12 @@ def _apply_membership(
     config: Config,
     statuses: Statuses,
     deadline: float,
-    from_config: Collection[int],
+    configured_ids: Collection[int],
     nodes: list[NodeId],
 ) -> None:
     """Change the membership to `nodes`, in several steps if necessary.
 
-    Nodes in `from_config` join with their configured addresses and current storage IDs. Other members are unchanged.
+    Nodes in `configured_ids` join with their configured addresses and current storage IDs. Other members are unchanged.
     """
     latest = _latest_status(statuses)
     serving = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.leader != NO_NODE]
@@ -379,7 +387,7 @@ def _apply_membership(
     storage_ids = {node: member.storage_id for node, member in members.items()}
     target = []
     for node_id in nodes:
-        if node_id not in from_config or node_id not in config.members:
+        if node_id not in configured_ids or node_id not in config.members:
             target.append(members[node_id])
             continue
         node = config.node(node_id)
@@ -426,13 +434,13 @@ def _apply_membership(
         for member in target
         if member.node in eligible and storage_ids.get(member.node) == member.storage_id
     ]
-    with_data = [member.node for member in latest.members if _is_intact(member, statuses)]
-    reinitialized = [node for node in live_nodes if storage_ids.get(node) and node not in with_data]
+    intact_nodes = [member.node for member in latest.members if _is_intact(member, statuses)]
+    reinitialized = [node for node in live_nodes if storage_ids.get(node) and node not in intact_nodes]
     if len(reinitialized) > len(storage_ids) // 2 and not serving:
         fail(
             f"nodes {', '.join(map(str, reinitialized))} have new data directories, so there is no quorum to "
             "admit them. If their data is permanently lost, stop the node that has data and run on its "
-            f"host: paxosctl force-new-cluster {with_data[0] if with_data else 'NODE'}. Nothing was "
+            f"host: paxosctl force-new-cluster {intact_nodes[0] if intact_nodes else 'NODE'}. Nothing was "
             "changed"
         )
     if not target:
@@ -456,25 +464,25 @@ def _apply_membership(
     step = _next_step(target, staying, live_nodes)
     step_apis = {node: apis[node] for node in live_nodes if node in [member.node for member in step]}
     if step != target:
-        names = ", ".join(map(str, step_apis))
-        click.echo(f"changing the membership to {names} first, so that a majority keeps the data", err=True)
+        step_ids = ", ".join(map(str, step_apis))
+        click.echo(f"changing the membership to {step_ids} first, so that a majority keeps the data", err=True)
     try:
-        leaving = {NodeId(node): options.api(config, members[node]) for node in with_data if node not in step_apis}
+        leaving = {NodeId(node): options.api(config, members[node]) for node in intact_nodes if node not in step_apis}
         _prepare_snapshots(leaving | step_apis, latest, step, deadline)
         _reconfigure(config, options, statuses, step, target, len(step_apis), deadline, latest.format)
         if step != target:
             _apply_membership(
                 options,
                 config,
-                _discover_statuses(options, config, from_config, deadline),
+                _discover_statuses(options, config, configured_ids, deadline),
                 deadline,
-                from_config,
+                configured_ids,
                 nodes,
             )
     except SystemExit:
         if step != target:
             click.echo(
-                f"The change is incomplete, but the step to {names} may have succeeded. Rerun the command to resume",
+                f"The change is incomplete, but the step to {step_ids} may have succeeded. Rerun the command to resume",
                 err=True,
             )
         raise
@@ -483,7 +491,7 @@ def _apply_membership(
 def _next_step(target: list[MemberStatus], staying: Collection[int], live_nodes: Collection[int]) -> list[MemberStatus]:
     """Return the largest step toward `target` in which the staying members remain a majority.
 
-    Growing as 3, 5, 7 means that clients never wait for a new node. The exception is a single member, which cannot be a
+    Clients then never wait for a new node to form a quorum. The exception is a single member, which cannot be a
     majority of a larger cluster and grows to 3.
     """
     nodes, size = [*staying, *(node for node in live_nodes if node not in staying)], max(2 * len(staying) - 1, 3)
@@ -605,7 +613,7 @@ def _prepare_snapshots(
         node for node in select_initial_quorum(old_members, [member.member_info for member in target]) if node in apis
     ]
     # With primary-backup, all of these nodes form the first view.
-    needed = len(first_quorum) if latest.engine == "primary-backup" else len(target) // 2 + 1
+    quorum_size = len(first_quorum) if latest.engine == "primary-backup" else len(target) // 2 + 1
     while True:
         responses = query_all(apis.values(), lambda api: api.post("prepare", request))
         busy = [
@@ -614,7 +622,7 @@ def _prepare_snapshots(
             if member.node in responses and _is_busy(responses[NodeId(member.node)])
         ]
         busy.sort(key=lambda node: node not in first_quorum)
-        quorum_is_ready = len({*first_quorum} - {*busy}) >= needed and latest.leader not in busy
+        quorum_is_ready = len({*first_quorum} - {*busy}) >= quorum_size and latest.leader not in busy
         elapsed_s, remaining_s = time.monotonic() - started_s, deadline - time.monotonic()
         if not busy or (quorum_is_ready and elapsed_s >= remaining_s):
             return
@@ -652,9 +660,9 @@ def _reconfigure(
     `final_target`.
     """
     latest = _latest_status(statuses)
-    busiest = sorted(latest.members, key=lambda member: -_proposer_rank(statuses.get(NodeId(member.node))))
+    ranked_members = sorted(latest.members, key=lambda member: -_proposer_rank(statuses.get(NodeId(member.node))))
     # The leader may be a node that is being removed.
-    old_apis = [options.api(config, member) for member in busiest]
+    old_apis = [options.api(config, member) for member in ranked_members]
     new_apis = {NodeId(member.node): options.api(config, member) for member in target}
     request = {"epoch": latest.epoch, "members": target, "format": format_version}
     submitted_s, errors = float("-inf"), list[str]()
@@ -680,13 +688,13 @@ def _reconfigure(
             submitted_s, errors = now, _submit_reconfiguration(old_apis, request)
             old_apis.reverse()  # Otherwise a partitioned node could accept every attempt.
         if now >= deadline and is_decided:
-            waiting = [
+            not_ready_reasons = [
                 f"node {node}: "
                 f"{status if isinstance(status, NodeError) else status.not_ready or 'not in the new epoch yet'}"
                 for node, status in statuses.items()
                 if not (status in in_new_epoch and isinstance(status, NodeStatus) and status.ready)
             ]
-            fail(f"the membership has changed, but {'; '.join(waiting)}", EXIT_UNKNOWN)
+            fail(f"the membership has changed, but {'; '.join(not_ready_reasons)}", EXIT_UNKNOWN)
         if now >= deadline:
             fail("; ".join(errors), EXIT_UNKNOWN)
         time.sleep(SETTLE_DELAY_S if submitted_s == now else max(POLL_INTERVAL_S, time.monotonic() - polled_s))

@@ -149,8 +149,8 @@ def read_archive(directory: Path, until: RecoveryTarget | None) -> RestoredState
             path,
         )
         for previous in candidates[: candidates.index(path)][-1:]:
-            log, last_slot = deque(read_segments(previous), maxlen=1)[0].segment.end_position
-            if last_slot >= slot > dict(logs)[path].segment.slot and log != dict(logs)[path].segment.log_id:
+            log_id, last_slot = deque(read_segments(previous), maxlen=1)[0].segment.end_position
+            if last_slot >= slot > dict(logs)[path].segment.slot and log_id != dict(logs)[path].segment.log_id:
                 hint = (
                     f"{previous.name} has a different slot {slot}, possibly from before a forced recovery. To "
                     "select it, pass a time to --until"
@@ -192,7 +192,7 @@ def _load_application(name: str) -> App:
 
 
 class ArchiveReplayer:
-    """Replayer of archived commands on top of a base backup."""
+    """A state machine that starts from a base backup and replays archived commands."""
 
     def __init__(self, backup: RestoredState) -> None:
         self.time_ms = backup.header.wall_time_ms

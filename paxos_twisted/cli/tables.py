@@ -47,17 +47,17 @@ Statuses = Mapping[NodeId, NodeStatus | NodeError]
 
 
 def render_cluster_status(
-    name: str, statuses: Statuses, processes: Mapping[NodeId, str] | None = None
+    name: str, statuses: Statuses, process_states: Mapping[NodeId, str] | None = None
 ) -> RenderableType:
     """Render a summary line, the node table and any warnings.
 
     Args:
         name: The cluster name.
         statuses: Each node's status or error.
-        processes: Each node's process state, if the cluster runs on this host.
+        process_states: Each node's process state, if the cluster runs on this host.
     """
     reachable = {node: status for node, status in statuses.items() if isinstance(status, NodeStatus)}
-    states = processes or {}
+    states = process_states or {}
     starting = {
         node
         for node, status in statuses.items()
@@ -128,9 +128,9 @@ def format_elapsed(seconds: float) -> str:
     return f"{seconds:.0f} s"
 
 
-def format_size(count: int) -> str:
+def format_size(size_bytes: int) -> str:
     """Format a byte count with a decimal unit."""
-    value = float(count)
+    value = float(size_bytes)
     for unit in ("B", "kB", "MB", "GB"):
         if value < 1000:
             return f"{value:.0f} {unit}" if value >= 10 or unit == "B" else f"{value:.1f} {unit}"
@@ -155,9 +155,9 @@ def _render_title(name: str, statuses: Statuses, reachable: Mapping[NodeId, Node
         text.append("starting …", "bold yellow")
     else:
         text.append("unavailable" if is_leaderless(reachable.values()) else "no leader", "bold red")
-    missing = len(statuses) - len(reachable) - len(starting)
-    if missing:
-        text.append(f"  {missing} of {len(statuses)} unreachable", "red")
+    unreachable_count = len(statuses) - len(reachable) - len(starting)
+    if unreachable_count:
+        text.append(f"  {unreachable_count} of {len(statuses)} unreachable", "red")
     return text
 
 
@@ -178,11 +178,11 @@ def _render_node_row(status: NodeStatus, max_adu: int, is_diverged: bool) -> dic
     disk_style = "" if status.disk.state == "good" else "bold red"
     disk = format_size(status.disk.bytes) if status.disk.state == "good" else status.disk.state
     digest = status.state_hash.digest[:HASH_DIGITS] or "-"
-    rounds = {"round": Text(str(status.round))} if status.round >= 0 else {}  # Leaderless engines have no rounds.
+    round_cell = {"round": Text(str(status.round))} if status.round >= 0 else {}  # Leaderless engines have no rounds.
     return {
         "node": Text(str(status.node)),
         "role": role,
-        **rounds,
+        **round_cell,
         "slots": _render_slots(status, max_adu),
         "peers": _render_peers(status.peers),
         "disk": Text(disk, disk_style),
@@ -241,9 +241,9 @@ def _render_warnings(statuses: Statuses, reachable: Mapping[NodeId, NodeStatus],
         if isinstance(status, NodeError) and node not in starting:
             warnings.append(Text(f" node {node}: {status}", "red"))
     if _lacks_quorum(statuses, reachable, starting):
-        needed = len(statuses) // 2 + 1
+        quorum_size = len(statuses) // 2 + 1
         warnings.append(
-            Text(f" The cluster is unavailable until {needed} of {len(statuses)} nodes are running.", "yellow")
+            Text(f" The cluster is unavailable until {quorum_size} of {len(statuses)} nodes are running.", "yellow")
         )
     warnings += [Text(f" {text}", "yellow") for text in _describe_link_errors(reachable)]
     for node, status in reachable.items():

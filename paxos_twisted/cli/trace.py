@@ -86,21 +86,23 @@ def trace_request(apis: Mapping[NodeId, AdminClient], request_id: str, *, slowes
     ]
     arrivals: dict[tuple[str, int], list[tuple[int, int]]] = {}
     replies: dict[tuple[str, int], tuple[int, int, int]] = {}
-    for start, segment in segments:
+    for segment_start_us, segment in segments:
         for time_us, client, seq, slot in segment.calls:
             if slot is None:
-                arrivals.setdefault((client, seq), []).append((start + time_us, segment.node))
+                arrivals.setdefault((client, seq), []).append((segment_start_us + time_us, segment.node))
             else:
-                replies[client, seq] = start + time_us, segment.node, slot
+                replies[client, seq] = segment_start_us + time_us, segment.node, slot
     latencies = {
-        request: end - min(arrivals[request])[0] for request, (end, _, _) in replies.items() if request in arrivals
+        request: reply_us - min(arrivals[request])[0]
+        for request, (reply_us, _, _) in replies.items()
+        if request in arrivals
     }
     if request_id:
         candidates = [request for request in latencies if request_id == f"{request[0]}/{request[1]}"]
     else:  # Consider only requests whose messages every node still retains.
         first_message_us = {
-            segment.node: start + int(str(segment.messages[0][0]))
-            for start, segment in reversed(segments)
+            segment.node: segment_start_us + int(str(segment.messages[0][0]))
+            for segment_start_us, segment in reversed(segments)
             if segment.messages
         }
         start_us = max(first_message_us.values(), default=0)
@@ -109,24 +111,24 @@ def trace_request(apis: Mapping[NodeId, AdminClient], request_id: str, *, slowes
         description = f"request {request_id}" if request_id else "client requests"
         raise NodeError(f"no record of {description}; nodes retain only recent requests, and sample them under load")
     request = max(candidates, key=lambda candidate: latencies[candidate] if slowest else replies[candidate][0])
-    end, node, slot = replies[request]
+    reply_us, node, slot = replies[request]
     steps = [
         TraceStep(time_us, str(receiver), f"receives request from client {request[0]}")
         for time_us, receiver in arrivals[request]
     ]
-    steps += [TraceStep(end, str(node), "sends reply")]
+    steps += [TraceStep(reply_us, str(node), "sends reply")]
     if slot != NO_SLOT:
         start_us = min(steps).time_us
         steps += (
             step
-            for start, segment in segments
-            for step in _steps_for_slot(slot, start, segment)
-            if start_us <= step.time_us <= end
+            for segment_start_us, segment in segments
+            for step in _steps_for_slot(slot, segment_start_us, segment)
+            if start_us <= step.time_us <= reply_us
         )
     return RequestTrace(*request, slot, latencies[request], sorted(steps))
 
 
-def _steps_for_slot(slot: int, start: int, segment: RecordingSegment) -> Iterator[TraceStep]:
+def _steps_for_slot(slot: int, segment_start_us: int, segment: RecordingSegment) -> Iterator[TraceStep]:
     """Yield a step for each message about `slot` that a node sent or received."""
     for time_us, peers, kind_index, *values in segment.messages:
         kind = segment.kinds[int(str(kind_index))]
@@ -135,9 +137,11 @@ def _steps_for_slot(slot: int, start: int, segment: RecordingSegment) -> Iterato
             if isinstance(peers, tuple):
                 receivers = " ".join(map(str, peers))
                 text = f"{kind.name}: {format_recorded_message(kind, fields)}"
-                yield TraceStep(start + int(str(time_us)), f"{segment.node} → {receivers}", text)
+                yield TraceStep(segment_start_us + int(str(time_us)), f"{segment.node} → {receivers}", text)
             else:
-                yield TraceStep(start + int(str(time_us)), str(segment.node), f"receives {kind.name} from node {peers}")
+                yield TraceStep(
+                    segment_start_us + int(str(time_us)), str(segment.node), f"receives {kind.name} from node {peers}"
+                )
 
 
 def print_trace(request_trace: RequestTrace) -> None:

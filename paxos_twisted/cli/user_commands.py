@@ -63,15 +63,15 @@ def user_group() -> None:
 @pass_options
 def list_users(options: GlobalOptions) -> None:
     """List users with their permissions and quota usage."""
-    accounts = _send_user_request(list(options.apis(options.config()).values()), {})["users"]
+    users = _send_user_request(list(options.apis(options.config()).values()), {})["users"]
     if options.is_json:
-        print_json(accounts)
+        print_json(users)
         return
     table = Table("user", "permissions", "quota usage", box=box.SIMPLE_HEAD, pad_edge=False)
     table.add_row("operator", "all")
-    for account in accounts:
-        usage = f"{account['bytes'] / 2**20:.0f} of {account['quota_bytes'] / 2**20:.0f} MiB"
-        table.add_row(account["name"], ", ".join(account["permissions"]), usage)
+    for user in users:
+        usage = f"{user['bytes'] / 2**20:.0f} of {user['quota_bytes'] / 2**20:.0f} MiB"
+        table.add_row(user["name"], ", ".join(user["permissions"]), usage)
     Console(markup=False, highlight=False).print(table)
 
 

@@ -173,7 +173,7 @@ def parse_filter(only: str, node: str, slot: str, client: str) -> TraceFilter:
 
 
 class TracePrinter:
-    """Printer of filtered trace lines, as JSON or as wrapped text colored by node."""
+    """A printer that filters trace lines and writes them as JSON or as text colored by node."""
 
     def __init__(
         self,

@@ -24,9 +24,9 @@ from paxos_twisted.apps.kv.state_machine import (
     Value,
 )
 from paxos_twisted.apps.model import PreparableModel
-from paxos_twisted.checker.exactly_once import check_results
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import History
+from paxos_twisted.checker.result_validation import check_results
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_loaded_history
 

@@ -67,8 +67,8 @@ class BenchClient:
         self.in_flight = 0
         self.reads = 0  # Completed reads that bypassed the log.
         self.rejected = 0  # Operations rejected by the application.
-        self.refused = 0
-        self.unknown = 0
+        self.refused = 0  # Requests that failed without being applied.
+        self.unknown = 0  # Requests that may or may not have been applied.
         self._bench = bench
         next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next
         batch = range(bench.plan.batch)

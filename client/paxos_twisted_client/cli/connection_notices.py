@@ -10,7 +10,12 @@ class ConnectionNotices:
     """A reporter that can collapse the many reconnect attempts of a failover into one notice."""
 
     def __init__(self, show: Callable[[str], None], *, coalesce: bool) -> None:
-        """Report through `show`, once per outage if `coalesce` is true and for every reconnect otherwise."""
+        """Initialize the reporter.
+
+        Args:
+            show: Called with the text of each notice.
+            coalesce: Whether to report once per outage instead of once per reconnect attempt.
+        """
         self._show = show
         self._coalesce = coalesce
         self._is_disconnected = False

@@ -23,10 +23,10 @@ class LatencyTable:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         # Rich clamps measurements to the available width, so overflow is only visible with a wider limit.
-        wider = options.update(width=2 * options.max_width)
+        wide_options = options.update(width=2 * options.max_width)
         for digits in range(self._max_decimals + 3, 0, -1):
             table = self._build(digits)
-            if console.measure(table, options=wider).maximum <= options.max_width:
+            if console.measure(table, options=wide_options).maximum <= options.max_width:
                 break
         yield table
 

@@ -155,8 +155,8 @@ class Repl:
     def _print_status(self) -> None:
         pool = self._pool
         self._out.print(f"  {pool.leader or 'not connected'}", highlight=False)
-        counts = {cause.replace("_", " "): count for cause, count in pool.reconnects.items() if count}
-        reconnects = ", ".join(f"{cause} {count}" for cause, count in counts.items()) or "none"
+        reconnects_by_cause = {cause.replace("_", " "): count for cause, count in pool.reconnects.items() if count}
+        reconnects = ", ".join(f"{cause} {count}" for cause, count in reconnects_by_cause.items()) or "none"
         self._out.print(f"  reconnects: {reconnects}", highlight=False)
         if self._rtts_ns:
             summary = summarize(self._rtts_ns)

@@ -387,9 +387,8 @@ class AuctionHouse(Application):
             bucket = hash_bucket(name)
             oldest = end = self.watermarks.get(bucket) or 0
             edition = 1
-        timestamp_ms = max(
-            op.timestamp_ms, 1
-        )  # Avoid 0, which means "open" in `ended`. The previous edition's clock is ignored.
+        # Avoid 0, which means "open" in `ended`. The previous edition's clock is ignored.
+        timestamp_ms = max(op.timestamp_ms, 1)
         auction = Auction(
             edition=edition,
             started=timestamp_ms,

@@ -272,7 +272,7 @@ def _abbreviate(value: bytes) -> str:
 
 
 def _format_entries(entries: Iterable[str]) -> str:
-    listed = list(entries)
-    if not listed:
+    items = list(entries)
+    if not items:
         return "nothing"
-    return ", ".join(listed[:8]) + (f" … ({len(listed)} keys)" if len(listed) > 8 else "")
+    return ", ".join(items[:8]) + (f" … ({len(items)} keys)" if len(items) > 8 else "")

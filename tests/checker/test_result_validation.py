@@ -5,7 +5,7 @@ import pytest
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
 from paxos_twisted.apps.model import Operation
-from paxos_twisted.checker.exactly_once import check_results
+from paxos_twisted.checker.result_validation import check_results
 
 INVALID_RESULTS = [
     ("wrong account", BankOp(BALANCE, 1), BankResult(2, 5), "account 2: the result belongs to a different request"),
