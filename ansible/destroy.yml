@@ -121,7 +121,7 @@
       ansible.builtin.systemd_service:
         daemon_reload: true
 
-- name: Remove the monitoring
+- name: Remove the monitoring services
   hosts: all
   gather_facts: false
   become: true

@@ -182,7 +182,7 @@ ALERTS: Final = (
         for_duration="0s",
         summary=f"No backup of cluster {{{{ $labels.cluster }}}} has been verified for {SECONDS}",
         description=(
-            "The weekly test restore of the latest backup is not succeeding. This alert requires "
+            "The weekly test restore of the latest backup is failing or has not run. This alert requires "
             "node-exporter on the backup host."
         ),
     ),

@@ -334,7 +334,7 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
                 continue
             endpoint = _host_port(address, host_info[kind])
             if endpoint in endpoints:
-                problems.append(f"{host}: {endpoint} is used by {endpoints[endpoint]} too")
+                problems.append(f"{host}: {endpoint} is already used by {endpoints[endpoint]}")
             endpoints[endpoint] = host
     return problems
 

@@ -107,7 +107,7 @@ class Lab:
         if not isinstance(network, ipaddress.IPv4Network) or network.prefixlen != 24 or not network.is_private:
             raise LabError(f"{subnet!r} must be a /24 network of private addresses, like {DEFAULT_SUBNET}")
         if not 1 <= nodes <= NODES_MAX:
-            raise LabError(f"a lab has 1 to {NODES_MAX} nodes, not {nodes}")
+            raise LabError(f"a lab must have 1 to {NODES_MAX} nodes, not {nodes}")
         return cls(network, nodes)
 
     @property

@@ -694,7 +694,10 @@ def _reconfigure(
                 for node, status in statuses.items()
                 if not (status in in_new_epoch and isinstance(status, NodeStatus) and status.ready)
             ]
-            fail(f"the membership has changed, but {'; '.join(not_ready_reasons)}", EXIT_UNKNOWN)
+            fail(
+                f"the membership has changed, but some members are not ready: {'; '.join(not_ready_reasons)}",
+                EXIT_UNKNOWN,
+            )
         if now >= deadline:
             fail("; ".join(errors), EXIT_UNKNOWN)
         time.sleep(SETTLE_DELAY_S if submitted_s == now else max(POLL_INTERVAL_S, time.monotonic() - polled_s))

@@ -123,7 +123,7 @@ def _usable_logs(directory: Path) -> list[tuple[Path, ArchivedSegment]]:
 def _check_files(directory: Path) -> None:
     if problems := "; ".join(find_problems(directory)):
         fail(
-            f"{problems}. Replace the file with a good copy, or move away the files with that timestamp. A "
+            f"{problems}. Replace the file with a good copy, or move the files with that timestamp elsewhere. A "
             ".backup file can be restored by itself"
         )
 
@@ -152,8 +152,8 @@ def read_archive(directory: Path, until: RecoveryTarget | None) -> RestoredState
             log_id, last_slot = deque(read_segments(previous), maxlen=1)[0].segment.end_position
             if last_slot >= slot > dict(logs)[path].segment.slot and log_id != dict(logs)[path].segment.log_id:
                 hint = (
-                    f"{previous.name} has a different slot {slot}, possibly from before a forced recovery. To "
-                    "select it, pass a time to --until"
+                    f"{previous.name} also contains slot {slot}, possibly from before a forced recovery. To "
+                    "restore from that file, pass a time to --until"
                 )
                 click.echo(f"slot {slot} is taken from {path.name}; {hint}", err=True)
     replayer = ArchiveReplayer(read_backup(path.with_suffix(BACKUP_SUFFIX)))
@@ -239,7 +239,7 @@ class ArchiveReplayer:
             fail(str(error))
         if state.reconfiguration is not None:  # Switch epochs, as a node does after a reconfiguration.
             if problem := describe_incompatibility(state.reconfiguration.format):
-                fail(f"from slot {state.applied} on the archive {problem}")
+                fail(f"after slot {state.applied}, the archive {problem}")
             state.finish_epoch(state.reconfiguration)
             state.start_epoch(state.epoch + 1)
             self._header = replace(self._header, epoch=state.epoch, format=state.application.format)

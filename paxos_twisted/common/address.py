@@ -67,7 +67,7 @@ def parse_address(value: object) -> Address:
     if not re.fullmatch("[0-9]{1,9}", port):
         raise ValueError(f"{quote_value(value)}: {quote_value(port)} is not a port number")
     if not 1 <= int(port) <= 65_535:
-        raise ValueError(f"{quote_value(value)}: port {int(port)} is not in 1..65535")
+        raise ValueError(f"{quote_value(value)}: port {int(port)} must be between 1 and 65535")
     return Address(host, int(port))
 
 

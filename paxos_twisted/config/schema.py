@@ -369,7 +369,7 @@ def _parse_int(value: YamlValue, constraints: Meta) -> int:
     minimum, maximum = constraints.ge, constraints.le
     assert minimum is not None and maximum is not None, "integer keys must declare bounds"
     if not minimum <= value <= maximum:
-        raise ValueError(f"{value} is not in {minimum}..{maximum}")
+        raise ValueError(f"{value} must be between {minimum} and {maximum}")
     return value
 
 

@@ -149,7 +149,7 @@ def _check_node_count(nodes: list[NodeSection], engine: str, report: ValidationR
     if count == 0:
         report.error(("nodes",), "the list is empty; specify 1, 3, 5, 7 or 9 nodes (2F+1 nodes tolerate F failures)")
     elif count > NODES_MAX:
-        report.error(("nodes",), f"{count} nodes are too many; the maximum is {NODES_MAX}")
+        report.error(("nodes",), f"too many nodes ({count}); the maximum is {NODES_MAX}")
     elif count % 2 == 0 and engine != "primary-backup":
         report.error(
             ("nodes",),

@@ -156,7 +156,7 @@ class ReplicatedState:
             One entry per command: the result, a `Rejection`, or the encoded results of a batch. It is None for no-ops,
             internal commands and reads that no local client awaits. The list ends early at a reconfiguration.
         """
-        assert slot == self.applied + 1, f"slot {slot} is not the next after {self.applied}"
+        assert slot == self.applied + 1, f"slot {slot} does not follow slot {self.applied}"
         if not self.is_ordered:
             return self._apply_in_generations(commands)
         claim, execute, read_types = self.sessions.claim, self._select_executor(), self.application.read_types
@@ -228,7 +228,7 @@ class ReplicatedState:
             return self.decoder.decode(wrap_in_array(body, count))
         except msgspec.DecodeError as error:
             raise UnsupportedCommandError(
-                f"the commands decided from slot {slot} on cannot be read: this version of {self.application.name} "
+                f"the commands decided from slot {slot} onward cannot be read: this version of {self.application.name} "
                 f"does not support one of them ({error}); {_OTHER_VERSION_HINT}"
             ) from error
 

@@ -158,7 +158,7 @@ def _describe(record: LogRecord) -> str:
             return f"view changes up to {slot}: view {view_number}"
         case InstanceRecord(replica=replica, slot=slot, status=status, bal=bal, vbal=vbal, deps=deps, seq=seq):
             name = ("joined", "pre-accepted", "accepted", "committed")[status]
-            return f"instance {replica}.{slot}, {name}, ballot {bal}, vote of ballot {vbal}, deps {deps}, seq {seq}"
+            return f"instance {replica}.{slot}, {name}, ballot {bal}, voted in ballot {vbal}, deps {deps}, seq {seq}"
         case CommitBatchRecord(commits=commits):
             return f"committed: {', '.join(f'{replica}.{slot}' for replica, slot, *_ in commits)}"
         case DepsPromiseRecord(deps=deps):

@@ -346,7 +346,7 @@ def _describe_loss(header: RecordHeader, snapshot_slot: Slot) -> str:
         return "It contained a view change promise, which is preserved"
     if header.count:
         # EPaxos records also have no round, whether or not their instance is committed.
-        vote = f"a vote of round {header.rnd}" if header.rnd != NO_ROUND else "a decision (or an EPaxos vote)"
+        vote = f"a vote in round {header.rnd}" if header.rnd != NO_ROUND else "a decision (or an EPaxos vote)"
         if header.slot + header.count - 1 <= snapshot_slot:
             return f"It contained {vote} for {format_slots(header)}, which the snapshot of slot {snapshot_slot} covers"
         return f"It contained {vote} for {format_slots(header)}: the node abstains from them until it is repaired"

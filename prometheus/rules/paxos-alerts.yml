@@ -142,7 +142,7 @@ groups:
           severity: warning
         annotations:
           summary: "No backup of cluster {{ $labels.cluster }} has been verified for {{ $value | humanizeDuration }}"
-          description: "The weekly test restore of the latest backup is not succeeding. This alert requires node-exporter on the backup host."
+          description: "The weekly test restore of the latest backup is failing or has not run. This alert requires node-exporter on the backup host."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosbackupunverified"
       - alert: PaxosClockSkew
         expr: |-

@@ -237,9 +237,10 @@ def test_node_failure_during_change_is_reported(cluster: FakeCluster) -> None:
     cluster.add_learner(3)
     cluster.crash_on["members"] = [3]
     result = cluster.invoke("member apply --wait 300ms")
-    assert (result.exit_code, result.stderr.startswith("the membership has changed, but node 3: ")) == (4, True), (
-        result.stderr
-    )
+    assert (
+        result.exit_code,
+        result.stderr.startswith("the membership has changed, but some members are not ready: node 3: "),
+    ) == (4, True), result.stderr
 
 
 def test_archiver_keeps_membership_while_a_node_starts(cluster: FakeCluster, tmp_path: Path) -> None:

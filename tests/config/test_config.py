@@ -156,11 +156,11 @@ INVALID_CONFIGS = [
         HEADER + SINGLE_NODE + "leader_election: stiky\n",
         'cluster.yml:4: leader_election: "stiky" is not a valid choice; did you mean "sticky"?',
     ),
-    ("alpha 0", HEADER + SINGLE_NODE + "alpha: 0\n", f"cluster.yml:4: alpha: 0 is not in 1..{ALPHA_MAX}"),
+    ("alpha 0", HEADER + SINGLE_NODE + "alpha: 0\n", f"cluster.yml:4: alpha: 0 must be between 1 and {ALPHA_MAX}"),
     (
         "alpha too large",
         HEADER + SINGLE_NODE + "alpha: 70000\n",
-        f"cluster.yml:4: alpha: 70000 is not in 1..{ALPHA_MAX}",
+        f"cluster.yml:4: alpha: 70000 must be between 1 and {ALPHA_MAX}",
     ),
     ("alpha as text", HEADER + SINGLE_NODE + "alpha: many\n", 'cluster.yml:4: alpha: "many" is not an integer'),
     ("alpha as a boolean", HEADER + SINGLE_NODE + "alpha: true\n", "cluster.yml:4: alpha: true is not an integer"),
@@ -168,7 +168,7 @@ INVALID_CONFIGS = [
     (
         "snapshots too often",
         HEADER + SINGLE_NODE + "snapshot_interval_slots: 10\n",
-        "cluster.yml:4: snapshot_interval_slots: 10 is not in 100..10000000",
+        "cluster.yml:4: snapshot_interval_slots: 10 must be between 100 and 10000000",
     ),
     (
         "sessions that expire too soon",
@@ -229,12 +229,12 @@ INVALID_CONFIGS = [
     (
         "eleven nodes",
         config_with_nodes(*(f"id: {i}, address: 'h:{i}', data_dir: d{i}" for i in range(1, 12))),
-        "cluster.yml:3: nodes: 11 nodes are too many; the maximum is 9",
+        "cluster.yml:3: nodes: too many nodes (11); the maximum is 9",
     ),
     (
         "node 0",
         config_with_nodes("id: 0, address: 'h:1', data_dir: a"),
-        "cluster.yml:4: nodes[0].id: 0 is not in 1..999",
+        "cluster.yml:4: nodes[0].id: 0 must be between 1 and 999",
     ),
     (
         "one id for two nodes",
@@ -277,12 +277,12 @@ INVALID_CONFIGS = [
     (
         "port 0",
         config_with_nodes("id: 1, address: 'h:0', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "h:0": port 0 is not in 1..65535',
+        'cluster.yml:4: nodes[0].address: "h:0": port 0 must be between 1 and 65535',
     ),
     (
         "port 70000",
         config_with_nodes("id: 1, address: 'h:70000', data_dir: a"),
-        'cluster.yml:4: nodes[0].address: "h:70000": port 70000 is not in 1..65535',
+        'cluster.yml:4: nodes[0].address: "h:70000": port 70000 must be between 1 and 65535',
     ),
     (
         "a non-numeric port",

@@ -85,7 +85,7 @@ def test_valid_inventory_passes() -> None:
             {"node3": make_host("10.0.0.3", 1000)}, "must be a number from 1 to 999", id="an id that is too large"
         ),
         pytest.param(
-            {"node3": make_host("10.0.0.2", 3)}, "node3: 10.0.0.2:7101 is used by node2 too", id="an address twice"
+            {"node3": make_host("10.0.0.2", 3)}, "node3: 10.0.0.2:7101 is already used by node2", id="an address twice"
         ),
         pytest.param({"monitor": make_host("10.0.0.1")}, "use node1 instead of monitor", id="two names for a machine"),
         pytest.param(

@@ -61,7 +61,9 @@ NODE_ARGS = ("--config", "cluster.yml", "--node-id")
         pytest.param(
             [*NODE_ARGS, "2", "--listen", "7101"], '--listen: "7101" has no port; expected host:port', id="listen"
         ),
-        pytest.param([*NODE_ARGS, "2", "--http", "h:0"], '--http: "h:0": port 0 is not in 1..65535', id="http"),
+        pytest.param(
+            [*NODE_ARGS, "2", "--http", "h:0"], '--http: "h:0": port 0 must be between 1 and 65535', id="http"
+        ),
         pytest.param(
             [*NODE_ARGS, "2", "--log-level", "loud"],
             '--log-level: "loud" is not one of debug, info, warn, error, critical',
@@ -92,7 +94,7 @@ def test_promotion_hook_is_rejected_for_leaderless_engine() -> None:
 
 BAD_CONFIG_ERRORS = """\
 bad.yml:2: application: "bnk" is not a valid choice; did you mean "bank"?
-bad.yml:3: alpha: 0 is not in 1..65536
+bad.yml:3: alpha: 0 must be between 1 and 65536
 bad.yml:4: nodes: the list is empty; specify 1, 3, 5, 7 or 9 nodes (2F+1 nodes tolerate F failures)
 """
 

@@ -268,7 +268,7 @@ def test_replay_stops_at_upgrade_to_unknown_format(tmp_path: Path) -> None:
     for args in (["export"], ["archive", "--verify"]):
         result = CliRunner().invoke(main.cli, [*args, str(tmp_path)])
         assert (result.exit_code, result.stdout) == (1, "")
-        assert f"from slot 3 on the archive has format {LATEST_FORMAT + 1}, which is too new" in result.stderr
+        assert f"after slot 3, the archive has format {LATEST_FORMAT + 1}, which is too new" in result.stderr
 
 
 def test_retention_deletes_only_archive_files(archive_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -356,4 +356,4 @@ def test_slot_made_ambiguous_by_forced_recovery_is_reported(
     node.decide(2)
     node.write(log)
     restore_balance(archive_dir, RecoveryTarget(Slot(37)))
-    assert f"{LATEST_NAME}.log has a different slot 37" in capsys.readouterr().err
+    assert f"{LATEST_NAME}.log also contains slot 37" in capsys.readouterr().err

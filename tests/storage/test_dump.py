@@ -78,7 +78,7 @@ def test_tail_option_limits_rows(directory: Path, capsys: pytest.CaptureFixture[
 def test_recoverable_corruption_exits_with_1(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     corrupt_rows(directory, 2)
     assert main([str(directory)]) == 1
-    assert "finding    record 2 has an invalid checksum. It contained a vote of round 3001" in capsys.readouterr().out
+    assert "finding    record 2 has an invalid checksum. It contained a vote in round 3001" in capsys.readouterr().out
 
 
 def test_unrecoverable_log_is_still_listed(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -91,7 +91,7 @@ def test_fully_truncated_log_keeps_last_seq() -> None:
 
 LOST_RECORD_CASES = [
     pytest.param(
-        2, "It contained a vote of round 3001 for slots 0 to 9: the node abstains from them", id="a lost vote"
+        2, "It contained a vote in round 3001 for slots 0 to 9: the node abstains from them", id="a lost vote"
     ),
     pytest.param(1, "It contained the promise for round 3001, which is preserved", id="a lost promise"),
     pytest.param(4, "It contained a hint that is safe to lose", id="a lost adu record"),

@@ -172,7 +172,7 @@ class ChatCli(AppCli):
                     or "no rooms"
                 )
             case Removed(messages=count):
-                return f"removed room and {count} messages"
+                return f"removed the room and its {count} messages"
             case ChatError():
                 return f"rejected: {escape_control_chars(format_chat_error(op, result))}"
 

@@ -156,7 +156,7 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
             case RoomList(rooms=rooms):
                 return f"{len(rooms)} rooms"
             case Removed(messages=count):
-                return f"removed room and {count} messages"
+                return f"removed the room and its {count} messages"
             case ChatError():
                 return f"rejected: {format_chat_error(op, result)}"
 

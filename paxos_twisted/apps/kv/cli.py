@@ -166,7 +166,7 @@ class KvCli(AppCli):
             case Page(pairs):
                 return (
                     "\n".join(f"{escape_control_chars(key)}\t{format_bytes(value)}" for key, value in pairs)
-                    or "no such keys"
+                    or "no matching keys"
                 )
             case InvalidArgument():
                 return f"rejected: {escape_control_chars(format_kv_error(op, result))}"

@@ -110,7 +110,7 @@ def test_invalid_command_is_rejected(line: str, message: str) -> None:
         (CompareAndSet("a", b"1", b""), CompareFailed(False), "not applied: a does not exist", False),
         (Get(""), InvalidArgument("key"), "rejected: key must not be empty", False),
         (List(), Page((("a", b"1"), ("b", b"2")), False), "a\t1\nb\t2", True),
-        (List(), Page((), False), "no such keys", True),
+        (List(), Page((), False), "no matching keys", True),
     ],
 )
 def test_result_formatting(op: KvOp, result: KvResult, output: str, succeeded: bool) -> None:
