@@ -125,7 +125,7 @@ def test_session_rejection_is_distinct_from_application_result() -> None:
 def test_out_of_order_slot_fails_assertion(slot: int) -> None:
     state = make_state()
     state.apply(0, [None])
-    with pytest.raises(AssertionError, match="not the next"):
+    with pytest.raises(AssertionError, match="does not follow slot"):
         state.apply(slot, [None])
 
 
