@@ -177,11 +177,27 @@ class AppCli(ABC):
         return APPLICATIONS[self.application].state_machine().outcome
 
     def is_rejected(self, op: Any, result: Any) -> bool:
-        """Return whether the application rejected `op`. The benchmark counts rejections separately."""
+        """Return whether the application rejected `op`. The benchmark counts rejections separately.
+
+        Args:
+            op: The operation.
+            result: The result that the application returned.
+
+        Returns:
+            By default, True if the outcome of `result` is "rejected".
+        """
         return self._outcome(result) == "rejected"
 
     def succeeded(self, op: Any, result: Any) -> bool:
-        """Return whether `op` succeeded. If it did not, a subcommand exits with code 1."""
+        """Return whether `op` succeeded. If it did not, a subcommand exits with code 1.
+
+        Args:
+            op: The operation.
+            result: The result that the application returned.
+
+        Returns:
+            By default, the opposite of `is_rejected`.
+        """
         return not self.is_rejected(op, result)
 
     @abstractmethod
@@ -197,11 +213,27 @@ class AppCli(ABC):
         """
 
     def format_note(self, op: Any, result: Any) -> str:
-        """Return a supplementary message for stderr, such as how to fetch the next page, or "" for none."""
+        """Format a supplementary message for stderr, such as how to fetch the next page.
+
+        Args:
+            op: The operation.
+            result: The result that the application returned.
+
+        Returns:
+            The message, or "" for none (the default).
+        """
         return ""
 
     def format_raw(self, op: Any, result: Any) -> bytes | None:
-        """Return the exact bytes to write when stdout is not a terminal, or None to use `format_result`."""
+        """Format a result for output to a pipe or file.
+
+        Args:
+            op: The operation.
+            result: The result that the application returned.
+
+        Returns:
+            The exact bytes to write, or None to use `format_result` (the default).
+        """
         return None
 
     @cached_property
@@ -209,11 +241,25 @@ class AppCli(ABC):
         return APPLICATIONS[self.application].make_model()
 
     def op_to_json(self, op: Any) -> dict[str, object]:
-        """Convert an operation to the JSON object used in histories and reports."""
+        """Convert an operation to the JSON object used in histories and reports.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            A JSON-serializable dictionary.
+        """
         return self._model.op_to_json(op)
 
     def result_to_json(self, result: Any) -> dict[str, object]:
-        """Convert a result to the JSON object used in histories and reports."""
+        """Convert a result to the JSON object used in histories and reports.
+
+        Args:
+            result: The result that the application returned.
+
+        Returns:
+            A JSON-serializable dictionary.
+        """
         return self._model.result_to_json(result)
 
     # Options and benchmark
@@ -231,7 +277,14 @@ class AppCli(ABC):
         return command
 
     def add_bench_options(self, command: Function) -> Function:
-        """Decorate the top-level Click callback with application-specific benchmark options."""
+        """Decorate the top-level Click callback with application-specific benchmark options.
+
+        Args:
+            command: The callback to decorate.
+
+        Returns:
+            The decorated callback. The default adds no options.
+        """
         return command
 
     def pop_workload_options(self, params: dict[str, Any]) -> Mapping[str, Any]:
@@ -262,13 +315,24 @@ class AppCli(ABC):
         return GeneratorWorkload(APPLICATIONS[self.application].make_generator(), Random(f"{seed}/{process}"), process)
 
     def describe_workload(self, options: Mapping[str, Any]) -> str:
-        """Summarize the workload options for the title of the benchmark report."""
+        """Summarize the workload options for the title of the benchmark report.
+
+        Args:
+            options: The values of the workload options, by parameter name.
+
+        Returns:
+            One line of text. The default lists each option's name and value.
+        """
         return ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in options.items())
 
     # Prompt
 
     def format_toolbar(self) -> str:
-        """Return the text to show next to the current node in the prompt's toolbar."""
+        """Return the text to show next to the current node in the prompt's toolbar.
+
+        Returns:
+            The text, or "" for none (the default).
+        """
         return ""
 
     # Derived properties

@@ -151,26 +151,70 @@ class CheckerModel(ABC, Generic[Op, Result]):
 
     @abstractmethod
     def keys(self, op: Op, result: Result | None) -> tuple[Hashable, ...]:
-        """Return the distinct keys that `op` reads or writes, as specified by `Model.keys`."""
+        """Return the distinct keys that `op` reads or writes, as specified by `Model.keys`.
+
+        Args:
+            op: The operation.
+            result: The operation's result, or None if its outcome is unknown.
+
+        Returns:
+            The keys, in the order in which `step` receives their values.
+        """
 
     @abstractmethod
     def initial_value(self, key: Hashable) -> Hashable:
-        """Return the value of `key` at the start of the history."""
+        """Return the value of `key` at the start of the history.
+
+        Args:
+            key: A key returned by `keys`.
+
+        Returns:
+            A hashable value, in the representation that `step` uses.
+        """
 
     @abstractmethod
     def step(self, state: State, op: Op, result: Result | None) -> State | None:
-        """Return the state after `op`, or None if `result` is impossible, as specified by `Model.step`."""
+        """Apply an operation to the model, as specified by `Model.step`.
+
+        Args:
+            state: The values of the operation's keys before it runs, in the order of `keys`.
+            op: The operation.
+            result: The operation's result, or None if its outcome is unknown.
+
+        Returns:
+            The values after `op`, or None if `result` is impossible in `state`.
+        """
 
     @abstractmethod
     def is_read(self, op: Op, result: Result | None) -> bool:
-        """Return whether `op` leaves every possible state unchanged, as specified by `Model.is_read`."""
+        """Return whether `op` leaves every possible state unchanged, as specified by `Model.is_read`.
+
+        Args:
+            op: The operation.
+            result: The operation's result, or None if its outcome is unknown.
+
+        Returns:
+            True only if `op` changes no state in which it can return `result`.
+        """
 
     def decompose(self, op: Op, result: Result | None) -> Sequence[tuple[Op, Result | None]] | None:
-        """Project `op` onto its keys, as specified by `Model.decompose`. The default handles single-key operations."""
+        """Project `op` onto its keys, as specified by `Model.decompose`. The default handles single-key operations.
+
+        Args:
+            op: The operation.
+            result: The operation's result, or None if its outcome is unknown.
+
+        Returns:
+            At most one `(operation, result)` pair per key, or None if `op` cannot be decomposed.
+        """
         return ((op, result),) if len(self.keys(op, result)) == 1 else None
 
     def validate_result(self, op: Op, result: Result) -> str | None:
         """Check that `op` can return `result` in at least one state.
+
+        Args:
+            op: The operation.
+            result: The operation's result.
 
         Returns:
             None if it can. Otherwise, an explanation that completes a sentence whose subject is the operation.
@@ -190,6 +234,12 @@ class CheckerModel(ABC, Generic[Op, Result]):
     def decode_op(self, raw: bytes) -> Op:
         """Decode an operation from JSON.
 
+        Args:
+            raw: The JSON text, encoded as UTF-8.
+
+        Returns:
+            The decoded operation.
+
         Raises:
             msgspec.DecodeError: `raw` is not a valid operation.
         """
@@ -199,6 +249,12 @@ class CheckerModel(ABC, Generic[Op, Result]):
     def decode_result(self, raw: bytes) -> Result:
         """Decode a result from JSON.
 
+        Args:
+            raw: The JSON text, encoded as UTF-8.
+
+        Returns:
+            The decoded result.
+
         Raises:
             msgspec.DecodeError: `raw` is not a valid result.
         """
@@ -206,25 +262,62 @@ class CheckerModel(ABC, Generic[Op, Result]):
         return result
 
     def op_to_json(self, op: Op) -> dict[str, object]:
-        """Convert an operation to a JSON object that `decode_op` accepts."""
+        """Convert an operation to a JSON object that `decode_op` accepts.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            A JSON-serializable dictionary.
+        """
         return to_json(op)  # type: ignore[arg-type]
 
     def result_to_json(self, result: Result) -> dict[str, object]:
-        """Convert a result to a JSON object that `decode_result` accepts."""
+        """Convert a result to a JSON object that `decode_result` accepts.
+
+        Args:
+            result: The operation's result.
+
+        Returns:
+            A JSON-serializable dictionary.
+        """
         return to_json(result)  # type: ignore[arg-type]
 
     # Formatting
 
     def format_op(self, op: Op) -> str:
-        """Format an operation in command-line syntax, such as "deposit 17 100"."""
+        """Format an operation in command-line syntax, such as "deposit 17 100".
+
+        Args:
+            op: The operation.
+
+        Returns:
+            Text for reports. The default joins the values of the operation's JSON object.
+        """
         return _join_values(to_json(op))  # type: ignore[arg-type]
 
     def format_result(self, op: Op, result: Result) -> str:
-        """Summarize a result, such as "balance 250"."""
+        """Summarize a result, such as "balance 250".
+
+        Args:
+            op: The operation.
+            result: The operation's result.
+
+        Returns:
+            Text for reports. The default joins the values of the result's JSON object.
+        """
         return _join_values(to_json(result))  # type: ignore[arg-type]
 
     def format_value(self, key: Hashable, value: Hashable) -> str:
-        """Describe a key's value, such as "account 17 has balance 250"."""
+        """Describe a key's value, such as "account 17 has balance 250".
+
+        Args:
+            key: A key returned by `keys`.
+            value: The key's value in the model.
+
+        Returns:
+            Text for reports. The default is "KEY: VALUE".
+        """
         return f"{key}: {value}"
 
 

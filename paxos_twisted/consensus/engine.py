@@ -64,7 +64,14 @@ class DecidedRun(msgspec.Struct, frozen=True, gc=False):
     body: bytes
 
     def split(self, boundary: Slot) -> "tuple[DecidedRun, DecidedRun]":
-        """Split the run in two, with the second part starting at `boundary`."""
+        """Split the run in two.
+
+        Args:
+            boundary: The first slot of the second part.
+
+        Returns:
+            The slots below `boundary` and the remaining slots, as two runs.
+        """
         head_count = boundary - self.slot
         below, above = cut_run(self.body, self.count, head_count)
         return DecidedRun(self.slot, head_count, below), DecidedRun(boundary, self.count - head_count, above)

@@ -48,7 +48,12 @@ class Network(Protocol):
     """Transport to the other nodes. It may lose messages but never corrupts them."""
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Send `message` to each of `receivers`."""
+        """Send `message` to each of `receivers`.
+
+        Args:
+            receivers: The IDs of the destination nodes.
+            message: The peer message, not yet encoded.
+        """
         ...
 
 
@@ -56,11 +61,21 @@ class ReplySink(Protocol):
     """Destination for replies to the clients connected to this node."""
 
     def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
-        """Send results from `ReplicatedState.apply` to the clients that submitted the commands to this node."""
+        """Send results from `ReplicatedState.apply` to the clients that submitted the commands to this node.
+
+        Args:
+            commands: The applied commands and batches, in order. Entries that are None are skipped.
+            results: The result of each entry in `commands`.
+        """
         ...
 
     def reply(self, client: int, reply: Reply) -> None:
-        """Send a reply on the connection that `client` last used, or drop it if there is none."""
+        """Send a reply on the connection that `client` last used, or drop it if there is none.
+
+        Args:
+            client: The client ID of the session.
+            reply: The reply, not yet encoded.
+        """
         ...
 
 
@@ -73,7 +88,12 @@ class EventPublisher(Protocol):
         ...
 
     def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
-        """Mark the topics to which the applied commands added events."""
+        """Mark the topics to which the applied commands added events.
+
+        Args:
+            commands: The applied commands and batches, in order. Entries that are None are skipped.
+            results: The result of each entry in `commands`.
+        """
         ...
 
     def on_installed(self) -> None:
@@ -89,15 +109,27 @@ class LatencyRecorder(Protocol):
     """Recorder of the driver's latency measurements."""
 
     def on_commit(self, seconds: float) -> None:
-        """Record the time from proposing a run to its decision."""
+        """Record the time from proposing a run to its decision.
+
+        Args:
+            seconds: The duration in seconds.
+        """
         ...
 
     def on_apply(self, seconds: float) -> None:
-        """Record the time taken to apply a run."""
+        """Record the time taken to apply a run.
+
+        Args:
+            seconds: The duration in seconds.
+        """
         ...
 
     def on_snapshot(self, seconds: float) -> None:
-        """Record the time from starting a snapshot until it is durable."""
+        """Record the time from starting a snapshot until it is durable.
+
+        Args:
+            seconds: The duration in seconds.
+        """
         ...
 
 
@@ -109,17 +141,33 @@ class DriverHost(Protocol):
         ...
 
     def flush_io(self, *, is_write_awaited: bool) -> None:
-        """Transmit buffered messages now. If `is_write_awaited`, also start the pending disk write."""
+        """Transmit buffered messages now.
+
+        Args:
+            is_write_awaited: Whether a peer is waiting for the pending disk write, which must then start as well.
+        """
         ...
 
     def stop(self, reason: str) -> None:
-        """Stop the node immediately after a fatal error."""
+        """Stop the node immediately after a fatal error.
+
+        Args:
+            reason: A description of the error for the operator.
+        """
         ...
 
     def on_event(self, event: Event) -> None:
-        """Record an event in logs and metrics."""
+        """Record an event in logs and metrics.
+
+        Args:
+            event: The event that the engine or the driver reported.
+        """
         ...
 
     def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
-        """Replace this driver, which applies no further commands, with one for the next epoch."""
+        """Replace this driver, which applies no further commands, with one for the next epoch.
+
+        Args:
+            reconfiguration: The applied command that ends this epoch.
+        """
         ...

@@ -69,7 +69,11 @@ class ShardedTable(Generic[Key, Row]):
         return sum(map(len, self.shards))
 
     def items(self) -> Iterator[tuple[Key, Row]]:
-        """Yield all `(key, row)` pairs, shard by shard and in key order within each shard."""
+        """Iterate over all rows, shard by shard.
+
+        Yields:
+            `(key, row)` pairs, in key order within each shard.
+        """
         for shard in self.shards:
             yield from sorted(shard.items(), key=_get_key)
 
@@ -77,16 +81,26 @@ class ShardedTable(Generic[Key, Row]):
         """Return a lazy iterator over the current rows, encoded in a deterministic order.
 
         Later writes do not affect the iterator: the first write to each shard copies it.
+
+        Returns:
+            An iterator of `(row count, encoded rows)` pairs that `load` accepts.
         """
         self.is_shared = [True] * len(self.shards)
         return _encode_shards(deque(self.shards))
 
     def make_empty(self) -> Self:
-        """Return an empty table with the same type and settings."""
+        """Create an empty table.
+
+        Returns:
+            A table with the same type and settings as this one.
+        """
         raise NotImplementedError
 
     def load(self, rows: EncodedRows) -> None:
         """Append rows in the order in which `freeze` produced them.
+
+        Args:
+            rows: A row count and the encoded rows, as produced by `freeze`.
 
         Raises:
             msgspec.ValidationError: The rows do not match `row_type`.
@@ -95,11 +109,21 @@ class ShardedTable(Generic[Key, Row]):
         raise NotImplementedError
 
     def replace_contents(self, other: Self) -> None:
-        """Take ownership of the contents of `other`, which must not be used afterward."""
+        """Take ownership of the contents of `other`, which must not be used afterward.
+
+        Args:
+            other: A table of the same type, typically built with `make_empty` and `load`.
+        """
         self.shards, self.is_shared = other.shards, other.is_shared
 
     def decode(self, rows: EncodedRows) -> list[tuple[Key, Row]]:
         """Decode rows produced by `freeze`.
+
+        Args:
+            rows: A row count and the encoded rows, as produced by `freeze`.
+
+        Returns:
+            The `(key, row)` pairs in their encoded order.
 
         Raises:
             msgspec.ValidationError: The rows do not match `row_type`.
@@ -148,14 +172,28 @@ class Table(ShardedTable[Key, Row]):
         """Number of rows at which a shard is split."""
 
     def get(self, key: Key) -> Row | None:
-        """Return the row for `key`, or None if there is none. The caller must not modify it."""
+        """Look up a row for reading.
+
+        Args:
+            key: The row's key.
+
+        Returns:
+            The row, which the caller must not modify, or None if the key does not exist.
+        """
         return self.shards[bisect_right(self.bounds, key)].get(key)
 
     def __getitem__(self, key: Key) -> Row:
         return self.shards[bisect_right(self.bounds, key)][key]
 
     def scan(self, key: Key) -> Iterator[tuple[Key, Row]]:
-        """Yield the `(key, row)` pairs from `key` onward in order. The table must not change during iteration."""
+        """Iterate over the rows from `key` onward. The table must not change during iteration.
+
+        Args:
+            key: The inclusive lower bound, which need not exist in the table.
+
+        Yields:
+            `(key, row)` pairs in ascending key order.
+        """
         index = bisect_right(self.bounds, key)
         rows = sorted(self.shards[index].items(), key=_get_key)
         yield from islice(rows, bisect_left(rows, key, key=_get_key), None)
@@ -163,7 +201,14 @@ class Table(ShardedTable[Key, Row]):
             yield from sorted(shard.items(), key=_get_key)
 
     def writable(self, key: Key) -> dict[Key, Row]:
-        """Log the current row and return the shard in which to assign `key`. It is valid until the next write."""
+        """Prepare to write a row, saving its current value in the undo log if there is one.
+
+        Args:
+            key: The row's key.
+
+        Returns:
+            The shard in which to assign `key`. It is valid until the next write.
+        """
         index = bisect_right(self.bounds, key)
         shard = self.copy_shard(index) if self.is_shared[index] else self.shards[index]
         if len(shard) >= self.shard_rows:
@@ -173,13 +218,27 @@ class Table(ShardedTable[Key, Row]):
         return shard
 
     def copy_shard(self, index: int) -> dict[Key, Row]:
-        """Replace a shared shard with a private copy, and return the copy."""
+        """Replace a shared shard with a private copy.
+
+        Args:
+            index: The shard's position in `shards`.
+
+        Returns:
+            The copy, which can be modified without affecting a snapshot in progress.
+        """
         shard = self.shards[index] = self.shards[index].copy()
         self.is_shared[index] = False
         return shard
 
     def get_for_update(self, key: Key) -> Row | None:
-        """Replace a row with a shallow copy that may be modified in place. Return it, or None if there is no row."""
+        """Replace a row with a shallow copy that may be modified in place.
+
+        Args:
+            key: The row's key.
+
+        Returns:
+            The copy, or None if the key does not exist.
+        """
         shard = self.writable(key)
         row = shard.get(key)
         if row is not None:
@@ -187,7 +246,13 @@ class Table(ShardedTable[Key, Row]):
         return row
 
     def pop(self, key: Key) -> Row:
-        """Remove and return the row for `key`.
+        """Remove a row.
+
+        Args:
+            key: The row's key.
+
+        Returns:
+            The removed row.
 
         Raises:
             KeyError: The key does not exist.

@@ -262,7 +262,14 @@ class SqliteStore:
             self._queue.put(None)
 
     def join(self, timeout_s: float) -> bool:
-        """Wait up to `timeout_s` for the writer thread to exit, and return whether it has."""
+        """Block until the writer thread exits.
+
+        Args:
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            True if the thread has exited, or False if the wait timed out.
+        """
         self._thread.join(timeout_s)
         return not self._thread.is_alive()
 
