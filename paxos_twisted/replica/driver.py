@@ -32,7 +32,7 @@ from paxos_twisted.replica.log_tail import LogTail
 from paxos_twisted.replica.periodic_proposals import PeriodicProposer
 from paxos_twisted.replica.progress_reports import ProgressReporter
 from paxos_twisted.replica.proposal_queue import Entry, ProposalQueue
-from paxos_twisted.replica.proposer_time import ProposerTime
+from paxos_twisted.replica.proposer_time import ProposerTimeSource
 from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
 from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.replica.snapshots import SnapshotManager
@@ -111,7 +111,7 @@ class Driver:
         make_nonce: Callable[[], str] = lambda: secrets.token_hex(4),
         metrics: LatencyRecorder | None = None,
         clock: Callable[[], float] = lambda: 0.0,
-        time: ProposerTime | None = None,
+        time: ProposerTimeSource | None = None,
         subscriptions: EventPublisher | None = None,
         on_applied: Callable[[Slot, Sequence[Entry]], None] | None = None,
         limits: Limits = LIMITS,

@@ -443,7 +443,10 @@ class JoinGuard:
 
     @property
     def _can_send(self) -> bool:
-        """Whether this node participates with a durable incarnation. On a full disk, that is the previous one."""
+        """Whether this node participates with a durable incarnation.
+
+        While a full disk keeps the new incarnation from being written, the node uses its previous incarnation.
+        """
         return (
             self.is_participating
             and self._incarnation_version <= self._safe_version

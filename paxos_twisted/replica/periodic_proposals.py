@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.protocol.command import RECOMPUTE_USAGE
-from paxos_twisted.replica.proposer_time import ProposerTime
+from paxos_twisted.replica.proposer_time import ProposerTimeSource
 
 if TYPE_CHECKING:
     from paxos_twisted.replica.driver import Driver
@@ -19,7 +19,7 @@ URGENT_BARRIER_SESSIONS = 32_768
 class PeriodicProposer:
     """Scheduler that proposes due application operations, session barriers and quota usage updates."""
 
-    def __init__(self, driver: "Driver", time: ProposerTime | None) -> None:
+    def __init__(self, driver: "Driver", time: ProposerTimeSource | None) -> None:
         self._driver = driver
         self._poll_due = time.poll_due if time is not None and time.has_deadlines else None
         self._barrier_due_ms: int | None = None

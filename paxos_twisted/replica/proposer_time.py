@@ -28,7 +28,7 @@ Proposal = tuple[bytes, Command[Any]]
 """A command in encoded and decoded form."""
 
 
-class ProposerTime:
+class ProposerTimeSource:
     """Source of timestamps and due operations for one node's application.
 
     Args:

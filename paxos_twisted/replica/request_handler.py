@@ -11,7 +11,7 @@ from paxos_twisted.protocol.command import Command, OpBatch, Run, pad_op_batch, 
 from paxos_twisted.replica.apply_queue import compute_op_batch_cost
 from paxos_twisted.replica.interfaces import Disk
 from paxos_twisted.replica.proposal_queue import Entry
-from paxos_twisted.replica.proposer_time import ProposerTime
+from paxos_twisted.replica.proposer_time import ProposerTimeSource
 from paxos_twisted.statemachine.failures import ApplicationFailed, format_failure
 from paxos_twisted.statemachine.sessions import FAILED
 
@@ -31,7 +31,7 @@ class RequestHandler:
         time: The timestamp source, or None if the application does not use time.
     """
 
-    def __init__(self, driver: "Driver", disk: Disk, time: ProposerTime | None) -> None:
+    def __init__(self, driver: "Driver", disk: Disk, time: ProposerTimeSource | None) -> None:
         self.reject_until_ms = 0
         """Time until which commands are rejected, while disk space is low and a node is taking a snapshot."""
         self._driver = driver

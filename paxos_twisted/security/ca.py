@@ -46,7 +46,7 @@ RENEWAL_THRESHOLD_DAYS: Final = 60
 SHARED_NODE_HOSTNAME: Final = "paxosnode"
 """Host name in every node certificate, which Prometheus and curl can verify regardless of the address."""
 
-BACKDATE: Final = dt.timedelta(days=1)
+CLOCK_SKEW_ALLOWANCE: Final = dt.timedelta(days=1)
 """Amount by which the validity period is backdated, to tolerate clock skew."""
 
 
@@ -177,7 +177,7 @@ def _make_builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(now_ms << SERIAL_RANDOM_BITS | secrets.randbits(SERIAL_RANDOM_BITS))
-        .not_valid_before(now - BACKDATE)
+        .not_valid_before(now - CLOCK_SKEW_ALLOWANCE)
         .not_valid_after(now + dt.timedelta(days=days))
         .add_extension(x509.SubjectAlternativeName(names), False)
     )
@@ -214,8 +214,8 @@ def _write_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
 def _write_atomically(file: Path, data: bytes, mode: int) -> None:
     """Create or replace a file atomically, with the given permissions."""
     temp_file = file.with_name(f".{file.name}.{secrets.token_hex(4)}")
-    with open(os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
-        out.write(data)
+    with open(os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as stream:
+        stream.write(data)
     temp_file.replace(file)
 
 

@@ -22,7 +22,7 @@ from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.interfaces import DriverHost
-from paxos_twisted.replica.proposer_time import ProposerTime
+from paxos_twisted.replica.proposer_time import ProposerTimeSource
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.clients.reply_delay import ReplyDelay
@@ -174,7 +174,7 @@ def assemble(
         bootstrap_blocker=links.bootstrap_blocker,
         metrics=DurationRecorder(metrics, events),
         clock=time.perf_counter,
-        time=ProposerTime(application, cluster_clock, random.Random(os.urandom(16))),
+        time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
         subscriptions=clients.subscriptions,
         on_applied=None if runtime_options.applied_log is None else AppliedLog(runtime_options.applied_log).on_applied,
     )

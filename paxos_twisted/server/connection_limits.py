@@ -68,7 +68,7 @@ class ConnectionLimiter:
         self.operators = ConnectionLru("operators", OPERATOR_CONNECTIONS_MAX)
         self.bytes_since_check = 0
         """Bytes received or sent since the last memory check."""
-        self.external_memory_usage: Callable[[], Iterable[tuple[FrameConnection, int]]] = tuple
+        self.external_memory_usage: Callable[[], Iterable[tuple[FrameConnection, int]]] = lambda: ()
         """Callback that yields (connection, bytes) for queued requests, sessions and subscriptions."""
         self._evict = evict
 

@@ -98,7 +98,10 @@ class FlightRecorder:
 
     def _install_hooks(self, links: PeerManager) -> None:
         """Record sent and received messages. The hooks are on the hot path, so they use only local lookups."""
-        extractors = {kind: _make_extractor(kind, self._rare_message_times.append) for kind in links.message_types}
+        extractors = {
+            message_type: _make_extractor(message_type, self._rare_message_times.append)
+            for message_type in links.message_types
+        }
         record, engine, receive, now_ns = self._messages.append, self._engine, links.receive, time.monotonic_ns
 
         def on_send(receivers: tuple[NodeId, ...], message: Any) -> None:
@@ -214,9 +217,11 @@ class FlightRecorder:
         decided: list[tuple[int, int]] = []
         last_adu = NO_SLOT - 1
         for recorded_ns, peers, entry, adu in rows:
-            kind, *fields = entry if type(entry) is tuple else _make_field_getter(cast(Hashable, type(entry)))(entry)
+            message_type, *fields = (
+                entry if type(entry) is tuple else _make_field_getter(cast(Hashable, type(entry)))(entry)
+            )
             offset_us = (recorded_ns - start_ns) // 1000
-            messages.append((offset_us, peers, kinds.setdefault(kind, len(kinds)), *fields))
+            messages.append((offset_us, peers, kinds.setdefault(message_type, len(kinds)), *fields))
             if adu is not None and adu != last_adu:
                 last_adu = adu
                 decided.append((offset_us, adu))
@@ -226,7 +231,7 @@ class FlightRecorder:
             node=self._node,
             start=(start_ns + wall_offset_ns) // 1000,
             end=(end_ns + wall_offset_ns) // 1000,
-            kinds=[get_message_kind(kind) for kind in kinds],
+            kinds=[get_message_kind(message_type) for message_type in kinds],
             messages=messages,
             roles=self._role_timeline(node_events, start, end),
             decided=decided,
@@ -297,25 +302,27 @@ def _short_client_id(client: int) -> str:
     return f"{client:016x}"[:4]
 
 
-def _make_extractor(kind: type, on_rare_message: Callable[[int], None]) -> Callable[[Any], tuple[Any, ...]] | None:
-    """Return a function that reduces a message of type `kind` to a compact tuple, or None to store it as is.
+def _make_extractor(
+    message_type: type, on_rare_message: Callable[[int], None]
+) -> Callable[[Any], tuple[Any, ...]] | None:
+    """Return a function that reduces a `message_type` message to a compact tuple, or None to store it as is.
 
     The tuple has the type, followed by either the numeric fields (without command payloads) or a description.
     `on_rare_message` is called with the time of each message in `RARE_FAMILIES`.
     """
 
     def extract_description(message: Any) -> tuple[Any, ...]:
-        if MESSAGE_FAMILIES.get(kind) in RARE_FAMILIES:
+        if MESSAGE_FAMILIES.get(message_type) in RARE_FAMILIES:
             on_rare_message(time.monotonic_ns())
-        return kind, _describe_message(message)
+        return message_type, _describe_message(message)
 
-    if kind in UNRECORDED_MESSAGES:
+    if message_type in UNRECORDED_MESSAGES:
         return _ignore
-    if MESSAGE_FAMILIES.get(kind) not in COMPACT_FAMILIES:
+    if MESSAGE_FAMILIES.get(message_type) not in COMPACT_FAMILIES:
         return extract_description
-    payload_fields = {"values", "body"} & set(kind.__struct_fields__)  # type: ignore[attr-defined]
+    payload_fields = {"values", "body"} & set(message_type.__struct_fields__)  # type: ignore[attr-defined]
     return (
-        _make_field_getter(kind) if payload_fields and kind is not Learn else None
+        _make_field_getter(message_type) if payload_fields and message_type is not Learn else None
     )  # A Learn is never sent with its values.
 
 
@@ -324,10 +331,10 @@ def _ignore(_: Any) -> tuple[Any, ...]:
 
 
 @cache
-def _make_field_getter(kind: type) -> Callable[[Any], tuple[Any, ...]]:
+def _make_field_getter(message_type: type) -> Callable[[Any], tuple[Any, ...]]:
     """Return a function that extracts a message's type and numeric fields."""
-    fields = get_recorded_fields(kind).values()
-    return attrgetter("__class__", *fields) if fields else lambda message: (kind,)
+    fields = get_recorded_fields(message_type).values()
+    return attrgetter("__class__", *fields) if fields else lambda message: (message_type,)
 
 
 def _describe_message(message: Any) -> str:

@@ -633,7 +633,7 @@ def _make_metrics(config: Config, node: NodeId, registry: Any, operations: tuple
         engine=shared.engine,
         app=shared.application,
         ops=operations,
-        messages=tuple(kind.__name__ for kind in peer_message_type(config).__args__),
+        messages=tuple(message_type.__name__ for message_type in peer_message_type(config).__args__),
     )
     metrics = Metrics(registry, labels)
     metrics.node.update(

@@ -40,7 +40,7 @@ class StateHasher:
         coverage: Returns the current value for `StateHash.coverage`.
     """
 
-    def __init__(self, clock: Clock, state: ReplicatedState, coverage: Callable[[], str] = str) -> None:
+    def __init__(self, clock: Clock, state: ReplicatedState, coverage: Callable[[], str] = lambda: "") -> None:
         self._clock = clock
         self._state = state
         self._coverage = coverage

@@ -11,7 +11,7 @@ from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica.cluster_clock import ClusterClock
-from paxos_twisted.replica.proposer_time import DUE_POLL_INTERVAL_MS, DUE_RETRY_INTERVAL_MS, ProposerTime
+from paxos_twisted.replica.proposer_time import DUE_POLL_INTERVAL_MS, DUE_RETRY_INTERVAL_MS, ProposerTimeSource
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 _decode = msgspec.msgpack.Decoder(Command[AuctionOp]).decode
@@ -28,7 +28,7 @@ class FakeProposer:
     def __init__(self) -> None:
         self.state = ReplicatedState(AuctionHouse(), 10**6)
         self.wall_ms = 1_000_000
-        self.time = ProposerTime(self.state.application, make_clock(lambda: self.wall_ms), Random(1))
+        self.time = ProposerTimeSource(self.state.application, make_clock(lambda: self.wall_ms), Random(1))
         self.apply(Command(ClientId(1), -1, 1, 1, Start("vase", 1000)))
 
     def apply(self, command: Command[AuctionOp]) -> object:
@@ -52,7 +52,7 @@ def test_stamp_overwrites_client_timestamp() -> None:
 
 
 def test_bank_uses_no_timestamps_or_deadlines() -> None:
-    time = ProposerTime(Bank(), make_clock(int), Random(1))
+    time = ProposerTimeSource(Bank(), make_clock(int), Random(1))
     assert not time.uses_timestamps
     assert not time.has_deadlines
 
@@ -97,7 +97,7 @@ def test_due_operations_share_one_session() -> None:
 
 def test_duplicate_close_from_two_nodes_is_idempotent() -> None:
     proposer = FakeProposer()
-    other = ProposerTime(proposer.state.application, make_clock(lambda: 1_002_000), Random(2))
+    other = ProposerTimeSource(proposer.state.application, make_clock(lambda: 1_002_000), Random(2))
     proposer.wall_ms += 1000
     (local_close,) = proposer.poll_due(0)
     ((_, remote_close),) = other.poll_due(0, proposer.state.applied)

@@ -33,7 +33,7 @@ class SingleNode:
         *,
         node: int = 1,
         snapshot_interval_slots: int = 10**9,
-        clock: Callable[[], float] = float,
+        clock: Callable[[], float] = lambda: 0.0,
         limits: Limits = LIMITS,
     ) -> None:
         node_id = NodeId(node)

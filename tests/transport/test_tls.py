@@ -217,7 +217,7 @@ def test_expired_certificates(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, days_ago: int, is_accepted: bool
 ) -> None:
     issue_certificates(tmp_path, "demo", {2: []})
-    monkeypatch.setattr(ca, "BACKDATE", dt.timedelta(days=100))
+    monkeypatch.setattr(ca, "CLOCK_SKEW_ALLOWANCE", dt.timedelta(days=100))
     assert issue_certificates(tmp_path, "demo", {1: []}, ["old"], days=-days_ago) == ["node-1", "old"]
     _, server, _ = connect_tls(tmp_path / f"{name}.crt", tmp_path / "node-2.crt")
     assert (server.received == SECRET) is is_accepted
@@ -285,7 +285,7 @@ def test_optional_tls_port_accepts_both_modes(certs: Path) -> None:
 
 def test_handshakes_per_turn_are_bounded(certs: Path) -> None:
     scheduled_calls: list[Callable[..., object]] = []
-    clock = SimpleNamespace(callLater=lambda _, call: scheduled_calls.append(call), seconds=float)
+    clock = SimpleNamespace(callLater=lambda _, call: scheduled_calls.append(call), seconds=lambda: 0.0)
     scheduler, node_identity = TlsScheduler(cast(Any, clock)), Identity(certs / "node-1.crt")
     connections, servers = [], []
     for _ in range(4 * HANDSHAKE_STEPS_PER_TURN):
@@ -458,7 +458,7 @@ def encrypt_key(directory: Path) -> None:
 
 
 def issue_expired(directory: Path) -> None:
-    with patch.object(ca, "BACKDATE", dt.timedelta(days=100)):
+    with patch.object(ca, "CLOCK_SKEW_ALLOWANCE", dt.timedelta(days=100)):
         issue_certificates(directory, "demo", {1: []}, force=True, days=-31)
 
 

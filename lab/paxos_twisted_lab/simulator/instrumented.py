@@ -8,7 +8,7 @@ from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica.cluster_clock import ClusterClock
-from paxos_twisted.replica.proposer_time import Proposal, ProposerTime
+from paxos_twisted.replica.proposer_time import Proposal, ProposerTimeSource
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, SnapshotLoader
 from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants
@@ -56,7 +56,7 @@ TIMESTAMP_ERROR_MS_MAX = 30_000
 """The maximum timestamp error that clock drift can explain within one run."""
 
 
-class InstrumentedProposerTime(ProposerTime):
+class InstrumentedProposerTime(ProposerTimeSource):
     """A proposer clock that checks timestamps and registers the node's own proposals as valid requests."""
 
     def __init__(

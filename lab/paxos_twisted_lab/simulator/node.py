@@ -62,7 +62,7 @@ class SimNode:
         self.version = LATEST_FORMAT
         """The newest format version that the installed release supports."""
         self.clock = HostClock(cluster.scheduler, rng.randrange(10**6))
-        self.cluster_time: Callable[[], int] = int
+        self.cluster_time: Callable[[], int] = lambda: 0
         """Returns the cluster's wall-clock time in milliseconds, or 0 if the application does not use time."""
         self.events: EventReporter | None = None
         """The event reporter, if an experiment needs this node's event log."""
@@ -126,7 +126,7 @@ class SimNode:
         self.state.is_serving = True
         application = self.state.application
         time = None
-        self.cluster_time = int
+        self.cluster_time = lambda: 0
         if application.uses_timestamps or application.has_deadlines:
             rng = cluster.make_rng(f"time {self.node} {self.incarnation}")
             self.cluster_time = cluster_time = ClusterClock(

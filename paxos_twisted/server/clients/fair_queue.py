@@ -36,7 +36,7 @@ class QueuedFrame(NamedTuple):
 class FairQueue:
     """Per-connection FIFO queues, scheduled fairly across users.
 
-    A connection with queued frames is read at most once more, which bounds its queue.
+    Each queue is bounded, because a connection that has queued frames is paused after at most one more socket read.
     """
 
     def __init__(self) -> None:

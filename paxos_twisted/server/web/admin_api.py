@@ -277,7 +277,7 @@ class AdminApi:
                 f"node {components.driver.node} is not a member yet and cannot authorize this request"
             )
         links = components.links
-        message_types = [kind.__name__ for kind in links.message_types]
+        message_types = [message_type.__name__ for message_type in links.message_types]
         seed, rules = parse_fault_request(params, links.local_node.members, message_types)
         links.set_faults(FaultLayer(rules, random.Random(seed), links.now_ms()) if rules else None)
         rule_texts = [format_rule(rule) for rule in rules]

@@ -206,8 +206,8 @@ class _LimitedRequest(Request):
 class _HttpConnection(ProtocolWrapper):
     """A single-request connection with absolute deadlines for sending the request and reading the response."""
 
-    stage = 0
-    """Eviction rank: 0 while receiving the request, 1 while sending the response, 2 while processing."""
+    eviction_rank = 0
+    """The rank is 0 while receiving the request, 1 while sending the response, 2 while processing."""
     _timer: DelayedCall | None = None
 
     def connectionMade(self) -> None:
@@ -219,7 +219,7 @@ class _HttpConnection(ProtocolWrapper):
         if self.disconnecting:
             return
         # A frame length prefix: a client or peer has dialed the wrong port.
-        if data.startswith(b"\0") and self.stage == 0:
+        if data.startswith(b"\0") and self.eviction_rank == 0:
             self.write(
                 encode_frame(
                     msgspec.msgpack.encode(HandshakeRejected("port", self._limiting_factory.wrong_port_message))
@@ -234,13 +234,13 @@ class _HttpConnection(ProtocolWrapper):
 
     def on_request(self) -> None:
         """Cancel the request deadline once the request is complete."""
-        self.stage = 2
+        self.eviction_rank = 2
         self._set_timeout(None)
 
     def loseConnection(self) -> None:
         """Close the connection once the response has been read, or abort it at the deadline."""
         if not self.disconnecting:
-            self.stage = 1
+            self.eviction_rank = 1
             self._set_timeout(HTTP_RESPONSE_TIMEOUT_S, "slow", "did not read its response")
         super().loseConnection()
 
@@ -301,9 +301,9 @@ class _LimitingFactory(WrappingFactory):
             victim = min(
                 self.connections,
                 key=lambda connection: (
-                    connection.stage == 2,
+                    connection.eviction_rank == 2,
                     -counts_by_host[self.connections[connection]],
-                    connection.stage,
+                    connection.eviction_rank,
                 ),
             )
             victim.abort("full", f"evicted: HTTP connection limit of {HTTP_CONNECTIONS_MAX} reached")
@@ -434,6 +434,10 @@ class _QuietSite(Site):
         """Discard the access log entry."""
 
 
+def _make_empty_events() -> dict[str, Any]:
+    return {}
+
+
 def make_site(
     reactor: IReactorTime,
     *,
@@ -443,7 +447,7 @@ def make_site(
     admin: Mapping[str, AdminAction],
     title: str = "paxosnode",
     address: str = "another port",
-    events: Callable[[], Any] = dict,
+    events: Callable[[], Any] = _make_empty_events,
     on_rejection: Callable[[str, str], None] = lambda reason, text: None,
     extra_endpoints: Mapping[str, HttpEndpoint] = MappingProxyType({}),
     require_tls: bool = False,
