@@ -134,6 +134,7 @@ def test_bundled_player_matches_sources(tmp_path: Path) -> None:
         stderr = str(getattr(error, "stderr", ""))
         assert "EUSAGE" not in stderr, "the lock file does not match package.json"
         pytest.skip(f"the packages cannot be fetched, or need a newer Node.js: {stderr[:100]}")
+    subprocess.run(["npm", "run", "check"], cwd=copy, check=True, timeout=120)
     subprocess.run(["npm", "run", "build"], cwd=copy, check=True, timeout=240)
     bundle_path = "paxos_twisted/observability/player.html"
     is_same = (tmp_path / bundle_path).read_bytes() == (ROOT / bundle_path).read_bytes()
