@@ -13,7 +13,10 @@ const inlineAssets: Plugin = {
       const text = output.type === "chunk" ? output.code.trim().replaceAll("</", "<\\/") : String(output.source).trim();
       const tag = output.type === "chunk" ? `<script type="module">${text}</script>` : `<style>${text}</style>`;
       html = html.replace(new RegExp(`\\s*<(script|link)[^>]*${name}[^>]*>(</script>)?`), "");
-      html = html.replace(output.type === "chunk" ? "</body>" : "</head>", () => `${tag}</${output.type === "chunk" ? "body" : "head"}>`);
+      html = html.replace(
+        output.type === "chunk" ? "</body>" : "</head>",
+        () => `${tag}</${output.type === "chunk" ? "body" : "head"}>`,
+      );
       delete bundle[name];
     }
     page.source = html;
@@ -23,5 +26,11 @@ const inlineAssets: Plugin = {
 
 export default defineConfig({
   plugins: [inlineAssets],
-  build: { target: "es2022", assetsInlineLimit: 1_000_000, modulePreload: false, outDir: "../paxos_twisted/observability", emptyOutDir: false },
+  build: {
+    target: "es2022",
+    assetsInlineLimit: 1_000_000,
+    modulePreload: false,
+    outDir: "../paxos_twisted/observability",
+    emptyOutDir: false,
+  },
 });

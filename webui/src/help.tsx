@@ -9,37 +9,100 @@ export function toggleHelp(): void {
   requestAnimationFrame(() => document.querySelector(".help")?.scrollIntoView({ block: "nearest" })); // On narrow screens the panel is below the fold.
 }
 
-const CLIENTS = ["Small squares", "Clients. A filled square is idle, a hollow one is waiting for a reply, and a red one has waited longer than usual."] as const;
-const LINES = ["Lines between the nodes", "Messages, with time running to the right. Click a message to see its causes and effects. Dropped messages are red."] as const;
-const KEYS = ["Keys", "Space plays and pauses; Shift+Space plays backward. Left and Right step by one millisecond (more on the timeline), or by one event with Shift. With a message selected, Up and Down move to its cause and effect, and Escape clears the selection."] as const;
+const CLIENTS = [
+  "Small squares",
+  "Clients. A filled square is idle, a hollow one is waiting for a reply, and a red one has waited longer than usual.",
+] as const;
+const LINES = [
+  "Lines between the nodes",
+  "Messages, with time running to the right. Click a message to see its causes and effects. Dropped messages are red.",
+] as const;
+const KEYS = [
+  "Keys",
+  "Space plays and pauses; Shift+Space plays backward. Left and Right step by one millisecond (more on the timeline), or by one event with Shift. With a message selected, Up and Down move to its cause and effect, and Escape clears the selection.",
+] as const;
 
 const MULTI_PAXOS_HELP = [
-  ["Circles", "Each circle is a replica that acts as proposer, acceptor and learner. The filled circle is the leader; the others are followers."], CLIENTS, LINES,
-  ["Prepare and Promise", "Phase 1. A proposer sends Prepare for a new round. Each acceptor promises to reject lower rounds and reports its earlier votes."],
-  ["Accept and Learn", "Phase 2. The leader proposes a command in an Accept. Each acceptor persists its vote and replies with a Learn."],
-  ["Rows of boxes", "The replicated log, with one command per slot. A slot is decided once a quorum (a majority) has voted for the same value in one round."],
-  ["Rounds", "Each attempt to become leader uses a new, higher round number, also called a ballot. A higher round preempts lower ones."], KEYS,
+  [
+    "Circles",
+    "Each circle is a replica that acts as proposer, acceptor and learner. The filled circle is the leader; the others are followers.",
+  ],
+  CLIENTS,
+  LINES,
+  [
+    "Prepare and Promise",
+    "Phase 1. A proposer sends Prepare for a new round. Each acceptor promises to reject lower rounds and reports its earlier votes.",
+  ],
+  [
+    "Accept and Learn",
+    "Phase 2. The leader proposes a command in an Accept. Each acceptor persists its vote and replies with a Learn.",
+  ],
+  [
+    "Rows of boxes",
+    "The replicated log, with one command per slot. A slot is decided once a quorum (a majority) has voted for the same value in one round.",
+  ],
+  [
+    "Rounds",
+    "Each attempt to become leader uses a new, higher round number, also called a ballot. A higher round preempts lower ones.",
+  ],
+  KEYS,
 ] as const;
 const PRIMARY_BACKUP_HELP = [
-  ["Circles", "Each circle is a replica. The filled circle is the primary; the others are backups."], CLIENTS, LINES,
-  ["Update and Ack", "The primary sends each command to its backups, and replies to the client once they have all persisted and acknowledged it."],
+  ["Circles", "Each circle is a replica. The filled circle is the primary; the others are backups."],
+  CLIENTS,
+  LINES,
+  [
+    "Update and Ack",
+    "The primary sends each command to its backups, and replies to the client once they have all persisted and acknowledged it.",
+  ],
   ["Rows of boxes", "The replicated log, with one command per slot."],
-  ["Rounds", "Here a round is a view number. Each new primary starts a higher view, which supersedes the earlier ones."], KEYS,
+  [
+    "Rounds",
+    "Here a round is a view number. Each new primary starts a higher view, which supersedes the earlier ones.",
+  ],
+  KEYS,
 ] as const;
 const EPAXOS_HELP = [
-  ["Circles", "Each circle is a replica. There is no distinguished leader: every filled circle serves clients."], CLIENTS, LINES,
-  ["PreAccept, Accept, Commit", "The replica that receives a command becomes its command leader and collects its dependencies with PreAccept. If a fast quorum agrees, it commits on the fast path. Otherwise it takes the slow path, with an extra Accept round trip."],
-  ["Rows of boxes", "The number of commands that each replica has applied."], KEYS,
+  ["Circles", "Each circle is a replica. There is no distinguished leader: every filled circle serves clients."],
+  CLIENTS,
+  LINES,
+  [
+    "PreAccept, Accept, Commit",
+    "The replica that receives a command becomes its command leader and collects its dependencies with PreAccept. If a fast quorum agrees, it commits on the fast path. Otherwise it takes the slow path, with an extra Accept round trip.",
+  ],
+  ["Rows of boxes", "The number of commands that each replica has applied."],
+  KEYS,
 ] as const;
-const MAELSTROM_HELP = [["Circles", "Each circle is an instance of the program under test, or a service that it uses."], CLIENTS, LINES, ["Bars below", "The requests and replies that demonstrate the violation."], KEYS] as const;
+const MAELSTROM_HELP = [
+  ["Circles", "Each circle is an instance of the program under test, or a service that it uses."],
+  CLIENTS,
+  LINES,
+  ["Bars below", "The requests and replies that demonstrate the violation."],
+  KEYS,
+] as const;
 
 export function Help({ data }: { data: RecordingData }) {
-  const entries = data.verdict ? MAELSTROM_HELP : data.leaderless ? EPAXOS_HELP : data.engine === "primary-backup" ? PRIMARY_BACKUP_HELP : MULTI_PAXOS_HELP;
+  const entries = data.verdict
+    ? MAELSTROM_HELP
+    : data.leaderless
+      ? EPAXOS_HELP
+      : data.engine === "primary-backup"
+        ? PRIMARY_BACKUP_HELP
+        : MULTI_PAXOS_HELP;
   return (
     <section class="help" aria-label="How to read the diagrams">
-      <button class="close" onClick={toggleHelp}>Close</button>
+      <button class="close" onClick={toggleHelp}>
+        Close
+      </button>
       <h2>How to read the diagrams</h2>
-      <dl>{entries.map(([term, text]) => <><dt>{term}</dt><dd>{text}</dd></>)}</dl>
+      <dl>
+        {entries.map(([term, text]) => (
+          <>
+            <dt>{term}</dt>
+            <dd>{text}</dd>
+          </>
+        ))}
+      </dl>
     </section>
   );
 }

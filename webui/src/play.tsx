@@ -7,13 +7,30 @@ import { describeRole } from "./topology";
 import { reducedMotion, selected, recording, seek, playing, speed, t } from "./state";
 
 interface LessonState {
-  recording: RecordingData; title: string; text: string[]; tasks: [instruction: string, explanation: string][]; completed: number;
-  violation: string; node_actions: [node: number, actions: string[]][]; cluster_actions: string[];
+  recording: RecordingData;
+  title: string;
+  text: string[];
+  tasks: [instruction: string, explanation: string][];
+  completed: number;
+  violation: string;
+  node_actions: [node: number, actions: string[]][];
+  cluster_actions: string[];
 }
 
 const ACTION_LABELS: Record<string, string> = {
-  deliver: "Deliver", drop: "Drop", request: "Send request", kill: "Kill", restart: "Restart", pause: "Pause", resume: "Resume", partition: "Partition", heal: "Heal", wipe: "Wipe disk",
-  wait: "Advance time", admit: "Readmit the node", "request all": "Send requests to all nodes",
+  deliver: "Deliver",
+  drop: "Drop",
+  request: "Send request",
+  kill: "Kill",
+  restart: "Restart",
+  pause: "Pause",
+  resume: "Resume",
+  partition: "Partition",
+  heal: "Heal",
+  wipe: "Wipe disk",
+  wait: "Advance time",
+  admit: "Readmit the node",
+  "request all": "Send requests to all nodes",
 };
 const ANIMATION_SECONDS = 2.5; // The maximum duration of the animation after an action.
 
@@ -23,83 +40,197 @@ const previouslyCompleted = signal(0); // Hides a task's explanation until its a
 const errorMessage = signal("");
 let server: ReturnType<typeof connect> | null = null;
 
-const perform = (command: string) => { errorMessage.value = ""; selected.value = null; server!.send({ action: command }); };
+const perform = (command: string) => {
+  errorMessage.value = "";
+  selected.value = null;
+  server!.send({ action: command });
+};
 
 function open(view: string, name?: string): () => void {
-  lessonState.value = null; errorMessage.value = ""; choices.value = [];
+  lessonState.value = null;
+  errorMessage.value = "";
+  choices.value = [];
   server = connect(view, (message) => {
     if (!message) errorMessage.value = "The server has stopped. Start it again with paxoscluster ui.";
     else if (message.error) errorMessage.value = message.error;
-    else if (message.lessons) { choices.value = message.lessons; if (name) server!.send({ start: name }); }
-    else show(message);
+    else if (message.lessons) {
+      choices.value = message.lessons;
+      if (name) server!.send({ start: name });
+    } else show(message);
   });
-  return () => { server!.close(); server = null; };
+  return () => {
+    server!.close();
+    server = null;
+  };
 }
 
 /** Display the new state, and animate the part of the recording that was added. */
 function show(message: LessonState): void {
-  const previousEnd = recording.value?.data.end ?? Infinity, isNew = message.recording.end <= previousEnd;
-  const playFrom = (message.recording.from = isNew ? message.recording.end : previousEnd), updated = new Recording(message.recording);
+  const previousEnd = recording.value?.data.end ?? Infinity,
+    isNew = message.recording.end <= previousEnd;
+  const playFrom = (message.recording.from = isNew ? message.recording.end : previousEnd),
+    updated = new Recording(message.recording);
   previouslyCompleted.value = isNew ? message.completed : lessonState.value!.completed;
-  lessonState.value = message; recording.value = updated;
+  lessonState.value = message;
+  recording.value = updated;
   if (t.value < playFrom || t.value > updated.data.end) t.value = playFrom;
   if (reducedMotion.matches) t.value = updated.data.end;
   speed.value = Math.max(20, (updated.data.end - t.value) / ANIMATION_SECONDS);
   seek(t.value, t.value < updated.data.end);
-  requestAnimationFrame(() => { if (document.activeElement === document.body) document.querySelector<HTMLElement>(".game li button")?.focus(); });
+  requestAnimationFrame(() => {
+    if (document.activeElement === document.body) document.querySelector<HTMLElement>(".game li button")?.focus();
+  });
 }
 
 function Landing(props: { view: string; title: string; text: string }) {
   return (
     <section class="choices">
       <h1>{props.title}</h1>
-      <p>{errorMessage.value ? <span class="fault" role="alert">{errorMessage.value}</span> : props.text}</p>
-      <ol>{choices.value.map(([name, title]) => <li><a href={link(props.view, name)}>{title}</a></li>)}</ol>
+      <p>
+        {errorMessage.value ? (
+          <span class="fault" role="alert">
+            {errorMessage.value}
+          </span>
+        ) : (
+          props.text
+        )}
+      </p>
+      <ol>
+        {choices.value.map(([name, title]) => (
+          <li>
+            <a href={link(props.view, name)}>{title}</a>
+          </li>
+        ))}
+      </ol>
     </section>
   );
 }
 
 function Tasks(props: { completed: number; next: string | null }) {
-  const { completed } = props, { tasks } = lessonState.value!;
+  const { completed } = props,
+    { tasks } = lessonState.value!;
   return (
     <>
-      <ol class="tasks" aria-live="polite">{tasks.slice(0, completed + 1).map(([instruction, explanation], i) => (
-        <li class={i < completed ? "done" : ""}><b>{instruction}</b>{i === completed - 1 && <span>{explanation}</span>}{i === completed && <button onClick={() => server!.send({ solve: true })}>Show me</button>}</li>
-      ))}</ol>
-      {completed === tasks.length && <p><b>Lesson complete.</b> {props.next && <a href={props.next}>Next</a>}</p>}
+      <ol class="tasks" aria-live="polite">
+        {tasks.slice(0, completed + 1).map(([instruction, explanation], i) => (
+          <li class={i < completed ? "done" : ""}>
+            <b>{instruction}</b>
+            {i === completed - 1 && <span>{explanation}</span>}
+            {i === completed && <button onClick={() => server!.send({ solve: true })}>Show me</button>}
+          </li>
+        ))}
+      </ol>
+      {completed === tasks.length && (
+        <p>
+          <b>Lesson complete.</b> {props.next && <a href={props.next}>Next</a>}
+        </p>
+      )}
     </>
   );
 }
 
 function Sidebar(props: { view: string }) {
-  const { recording: { held = [] }, title, text, tasks, violation, node_actions, cluster_actions } = lessonState.value!, rec = recording.value!, now = t.value, completed = playing.value ? previouslyCompleted.value : lessonState.value!.completed;
-  const index = choices.value.findIndex(([name]) => name === route.value[2]), next = choices.value[index + 1];
+  const {
+      recording: { held = [] },
+      title,
+      text,
+      tasks,
+      violation,
+      node_actions,
+      cluster_actions,
+    } = lessonState.value!,
+    rec = recording.value!,
+    now = t.value,
+    completed = playing.value ? previouslyCompleted.value : lessonState.value!.completed;
+  const index = choices.value.findIndex(([name]) => name === route.value[2]),
+    next = choices.value[index + 1];
   return (
     <div class="game">
       <h2>{title}</h2>
       {!completed && text.map((paragraph) => <p>{paragraph}</p>)}
-      {violation && !playing.value && <p class="fault" role="alert"><b>{rec.data.held ? "You won." : "An invariant is violated."}</b> {violation}</p>}
-      {errorMessage.value && <p class="fault" role="alert">{errorMessage.value}</p>}
+      {violation && !playing.value && (
+        <p class="fault" role="alert">
+          <b>{rec.data.held ? "You won." : "An invariant is violated."}</b> {violation}
+        </p>
+      )}
+      {errorMessage.value && (
+        <p class="fault" role="alert">
+          {errorMessage.value}
+        </p>
+      )}
       {!!tasks.length && <Tasks completed={completed} next={next ? link(props.view, next[0]) : null} />}
-      {!violation && <>
-        {rec.data.held && <h3>{held.length ? "Messages in flight" : "No messages in flight"}</h3>}
-        <ol>{held.map(([id, src, dst, kind, description]) => (
-          <li key={id}><span><b class={`n${src}`}>{kind}</b> {src} → {dst}<small>{curlQuotes(description)}</small></span>
-            {["deliver", "drop"].map((action) => <button aria-label={`${ACTION_LABELS[action]} the ${kind} from node ${src} to node ${dst}`} onClick={() => perform(`${action} ${id}`)}>{ACTION_LABELS[action]}</button>)}</li>))}</ol>
-        <h3>Nodes</h3>
-        <ol>{node_actions.map(([node, actions]) => (
-          <li key={`node ${node}`}><span><b class={`n${node}`}>Node {node}</b> {describeRole(rec, node, now)}</span>{actions.map((action) => <button aria-label={`${ACTION_LABELS[action]}: node ${node}`} onClick={() => perform(`${action} ${node}`)}>{ACTION_LABELS[action]}</button>)}</li>))}</ol>
-        {cluster_actions.map((action) => <button class="more" onClick={() => perform(action)}>{ACTION_LABELS[action]}</button>)}
-      </>}
-      <p class="visually-hidden" role="status">{playing.value ? "" : rec.data.events.findLast((event) => event.t >= rec.data.from!)?.text}</p>
-      <button class="more" onClick={() => server!.send({ start: route.value[2] })}>Reset</button>
+      {!violation && (
+        <>
+          {rec.data.held && <h3>{held.length ? "Messages in flight" : "No messages in flight"}</h3>}
+          <ol>
+            {held.map(([id, src, dst, kind, description]) => (
+              <li key={id}>
+                <span>
+                  <b class={`n${src}`}>{kind}</b> {src} → {dst}
+                  <small>{curlQuotes(description)}</small>
+                </span>
+                {["deliver", "drop"].map((action) => (
+                  <button
+                    aria-label={`${ACTION_LABELS[action]} the ${kind} from node ${src} to node ${dst}`}
+                    onClick={() => perform(`${action} ${id}`)}
+                  >
+                    {ACTION_LABELS[action]}
+                  </button>
+                ))}
+              </li>
+            ))}
+          </ol>
+          <h3>Nodes</h3>
+          <ol>
+            {node_actions.map(([node, actions]) => (
+              <li key={`node ${node}`}>
+                <span>
+                  <b class={`n${node}`}>Node {node}</b> {describeRole(rec, node, now)}
+                </span>
+                {actions.map((action) => (
+                  <button
+                    aria-label={`${ACTION_LABELS[action]}: node ${node}`}
+                    onClick={() => perform(`${action} ${node}`)}
+                  >
+                    {ACTION_LABELS[action]}
+                  </button>
+                ))}
+              </li>
+            ))}
+          </ol>
+          {cluster_actions.map((action) => (
+            <button class="more" onClick={() => perform(action)}>
+              {ACTION_LABELS[action]}
+            </button>
+          ))}
+        </>
+      )}
+      <p class="visually-hidden" role="status">
+        {playing.value ? "" : rec.data.events.findLast((event) => event.t >= rec.data.from!)?.text}
+      </p>
+      <button class="more" onClick={() => server!.send({ start: route.value[2] })}>
+        Reset
+      </button>
     </div>
   );
 }
 
 const makeView = (name: string, title: string, heading: string, text: string): View => ({
-  title, open: ([lesson]) => open(name, lesson), Landing: () => <Landing view={name} title={heading} text={text} />, Sidebar: () => <Sidebar view={name} />,
+  title,
+  open: ([lesson]) => open(name, lesson),
+  Landing: () => <Landing view={name} title={heading} text={text} />,
+  Sidebar: () => <Sidebar view={name} />,
 });
 
-export const lessons = makeView("lessons", "Lessons", "Consensus, step by step", "Each lesson takes a few minutes and runs on a small simulated cluster. No prior knowledge of Paxos is needed.");
-export const play = makeView("play", "Play", "You are the network", "You decide which messages are delivered and which are dropped. Choose a rule to disable, then try to violate agreement.");
+export const lessons = makeView(
+  "lessons",
+  "Lessons",
+  "Consensus, step by step",
+  "Each lesson takes a few minutes and runs on a small simulated cluster. No prior knowledge of Paxos is needed.",
+);
+export const play = makeView(
+  "play",
+  "Play",
+  "You are the network",
+  "You decide which messages are delivered and which are dropped. Choose a rule to disable, then try to violate agreement.",
+);

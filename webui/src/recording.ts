@@ -3,23 +3,47 @@
 
 import type { RecordingUpdate } from "./live";
 
-export type MessageKind = [name: string, family: string, template: string, causes?: string[], isVote?: boolean, fields?: ("slot" | "count" | "rnd" | "a")[]];
+export type MessageKind = [
+  name: string,
+  family: string,
+  template: string,
+  causes?: string[],
+  isVote?: boolean,
+  fields?: ("slot" | "count" | "rnd" | "a")[],
+];
 
 export interface RecordingData {
-  title: string; engine: string; application: string;
-  start: number; end: number; nodes: number[]; clients: number; quorum: number;
-  kinds: MessageKind[]; texts: string[]; roles: string[];
-  messages: Record<"sent" | "latency" | "src" | "dst" | "kind" | "slot" | "count" | "rnd" | "a" | "cause" | "lost", number[]>;
-  votes: number[][]; states: number[][];
-  events: Event[]; calls: Call[]; links: [t: number, node: number, peer: number, canReceive: boolean][];
+  title: string;
+  engine: string;
+  application: string;
+  start: number;
+  end: number;
+  nodes: number[];
+  clients: number;
+  quorum: number;
+  kinds: MessageKind[];
+  texts: string[];
+  roles: string[];
+  messages: Record<
+    "sent" | "latency" | "src" | "dst" | "kind" | "slot" | "count" | "rnd" | "a" | "cause" | "lost",
+    number[]
+  >;
+  votes: number[][];
+  states: number[][];
+  events: Event[];
+  calls: Call[];
+  links: [t: number, node: number, peer: number, canReceive: boolean][];
   /** Counterexamples only: the disabled rule, the failing slot and its proposals. */
-  rule?: string; slot?: number; proposals?: [slot: number, rnd: number, value: string][];
+  rule?: string;
+  slot?: number;
+  proposals?: [slot: number, rnd: number, value: string][];
   /** Games only: the time of the player's latest action. */
   from?: number;
   /** Manual delivery only: the messages that await the player. */
   held?: [id: number, src: number, dst: number, kind: string, template: string][];
   /** Maelstrom runs only: the checker's verdict and the requests that support it. Roles are unknown. */
-  verdict?: string; evidence?: EvidenceCall[];
+  verdict?: string;
+  evidence?: EvidenceCall[];
   /** Display names of nodes, services and clients, by ID. */
   names?: Record<number, string>;
   /** Real clusters only: the URL at which to poll each node. */
@@ -34,18 +58,55 @@ export interface RecordingData {
   leaderless?: boolean;
 }
 
-export interface State { t: number; role: string; leader: number; rnd: number }
-export interface Event { t: number; node: number; kind: string; text: string; status?: string }
-export interface Call { t: number; client: number; seq: number; to: number | null; slot: number }
+export interface State {
+  t: number;
+  role: string;
+  leader: number;
+  rnd: number;
+}
+export interface Event {
+  t: number;
+  node: number;
+  kind: string;
+  text: string;
+  status?: string;
+}
+export interface Call {
+  t: number;
+  client: number;
+  seq: number;
+  to: number | null;
+  slot: number;
+}
 /** A request and its reply, shown as evidence for a verdict. */
-export interface EvidenceCall { t: number; to: number | null; node: number; description: string; reply: string }
-interface Vote { t: number; slot: number; count: number; rnd: number; maxSlot: number /* the highest slot of this or any earlier vote */ }
+export interface EvidenceCall {
+  t: number;
+  to: number | null;
+  node: number;
+  description: string;
+  reply: string;
+}
+interface Vote {
+  t: number;
+  slot: number;
+  count: number;
+  rnd: number;
+  maxSlot: number; /* the highest slot of this or any earlier vote */
+}
 
 export interface Message {
   t: number; // Send time.
   arrivedAt: number; // Time of arrival or loss, or Infinity while in flight.
-  src: number; dst: number; kind: MessageKind; slot: number; count: number; rnd: number; a: number | string;
-  isLost: boolean; cause: Message | null; effects: Message[];
+  src: number;
+  dst: number;
+  kind: MessageKind;
+  slot: number;
+  count: number;
+  rnd: number;
+  a: number | string;
+  isLost: boolean;
+  cause: Message | null;
+  effects: Message[];
   stream?: string; // Groups messages that look identical in the sequence diagram.
 }
 
@@ -57,12 +118,20 @@ const VOTES_SCANNED_MAX = 400; // Bounds the search for a slot's votes.
 const EVENTS_MAX = 300; // Applies to live recordings.
 export const CLIENT_IDLE_MS = 3_000; // How long an idle client stays visible in a live recording.
 
-const prefixSums = (deltas: number[]) => { let t = 0; return deltas.map((delta) => (t += delta)); };
+const prefixSums = (deltas: number[]) => {
+  let t = 0;
+  return deltas.map((delta) => (t += delta));
+};
 
 /** Return the index of the last entry at or before t, or -1. */
 export function lastIndexAt(entries: readonly { t: number }[], t: number): number {
-  let low = 0, high = entries.length;
-  while (low < high) { const mid = (low + high) >> 1; if (entries[mid]!.t <= t) low = mid + 1; else high = mid; }
+  let low = 0,
+    high = entries.length;
+  while (low < high) {
+    const mid = (low + high) >> 1;
+    if (entries[mid]!.t <= t) low = mid + 1;
+    else high = mid;
+  }
   return low - 1;
 }
 
@@ -94,18 +163,36 @@ export class Recording {
   constructor(readonly data: RecordingData) {
     const columns = data.messages;
     prefixSums(columns.sent).forEach((t, i) => {
-      const kind = data.kinds[columns.kind[i]!]!, a = columns.a[i]!, latency = columns.latency[i]!;
+      const kind = data.kinds[columns.kind[i]!]!,
+        a = columns.a[i]!,
+        latency = columns.latency[i]!;
       this.send({
-        t, arrivedAt: latency < 0 ? Infinity : t + Math.max(latency, 1), src: columns.src[i]!, dst: columns.dst[i]!, kind, slot: columns.slot[i]!, count: columns.count[i]!, rnd: columns.rnd[i]!,
-        a: kind[2] === "{a}" ? data.texts[a]! : a, isLost: !!columns.lost[i], cause: columns.cause[i] ? this.messages[i - columns.cause[i]!]! : null, effects: [],
+        t,
+        arrivedAt: latency < 0 ? Infinity : t + Math.max(latency, 1),
+        src: columns.src[i]!,
+        dst: columns.dst[i]!,
+        kind,
+        slot: columns.slot[i]!,
+        count: columns.count[i]!,
+        rnd: columns.rnd[i]!,
+        a: kind[2] === "{a}" ? data.texts[a]! : a,
+        isLost: !!columns.lost[i],
+        cause: columns.cause[i] ? this.messages[i - columns.cause[i]!]! : null,
+        effects: [],
       });
       this.maxLatencyMs = Math.max(this.maxLatencyMs, latency);
     });
-    for (const node of data.nodes) { this.votes.set(node, []); this.states.set(node, []); this.progress.set(node, []); }
+    for (const node of data.nodes) {
+      this.votes.set(node, []);
+      this.states.set(node, []);
+      this.progress.set(node, []);
+    }
     const [deltas, nodes, slots, counts, rounds] = data.votes as [number[], number[], number[], number[], number[]];
     prefixSums(deltas).forEach((t, i) => this.vote(nodes[i]!, t, slots[i]!, counts[i]!, rounds[i]!));
-    for (const [t, node, role, leader, rnd, adu] of data.states as [number, number, number, number, number, number][])
-      { this.setState(node, { t, role: data.roles[role]!, leader, rnd }); this.setAdu(node, t, adu); }
+    for (const [t, node, role, leader, rnd, adu] of data.states as [number, number, number, number, number, number][]) {
+      this.setState(node, { t, role: data.roles[role]!, leader, rnd });
+      this.setAdu(node, t, adu);
+    }
     for (const [t, node, peer, canReceive] of data.links) this.link(node, peer, t, canReceive);
     for (const call of data.calls) this.call(call);
     this.updateSlowThreshold();
@@ -121,12 +208,15 @@ export class Recording {
 
   vote(node: number, t: number, slot: number, count: number, rnd: number): void {
     const history = this.votes.get(node)!;
-    for (let i = insertSorted(history, { t, slot, count, rnd, maxSlot: slot + count - 1 }); i < history.length; i++) history[i]!.maxSlot = Math.max(history[i]!.maxSlot, history[i - 1]?.maxSlot ?? -1);
+    for (let i = insertSorted(history, { t, slot, count, rnd, maxSlot: slot + count - 1 }); i < history.length; i++)
+      history[i]!.maxSlot = Math.max(history[i]!.maxSlot, history[i - 1]?.maxSlot ?? -1);
   }
 
   setState(node: number, state: State): void {
-    const history = this.states.get(node)!, previous = history[lastIndexAt(history, state.t)];
-    if (previous?.role !== state.role || previous.leader !== state.leader || previous.rnd !== state.rnd) insertSorted(history, state);
+    const history = this.states.get(node)!,
+      previous = history[lastIndexAt(history, state.t)];
+    if (previous?.role !== state.role || previous.leader !== state.leader || previous.rnd !== state.rnd)
+      insertSorted(history, state);
     if (state.role === "leader") this.leaders.set(state.rnd, node);
   }
 
@@ -142,19 +232,33 @@ export class Recording {
     insertSorted(this.links.get(key) ?? this.links.set(key, []).get(key)!, { t, canReceive });
   }
 
-  call(call: Call): void { insertSorted((this.byClient[call.client] ??= []), call); }
-  addGap(node: number, t: number, to: number): void { insertSorted(this.gaps, { t, to, node }); }
-  addEvent(event: Event): void { insertSorted(this.data.events, event); }
+  call(call: Call): void {
+    insertSorted((this.byClient[call.client] ??= []), call);
+  }
+  addGap(node: number, t: number, to: number): void {
+    insertSorted(this.gaps, { t, to, node });
+  }
+  addEvent(event: Event): void {
+    insertSorted(this.data.events, event);
+  }
 
   updateSlowThreshold(): void {
-    const latencies = this.byClient.flatMap((calls) => calls.slice(-100)).filter((call) => call.to !== null).map((call) => call.to! - call.t).sort((a, b) => a - b);
+    const latencies = this.byClient
+      .flatMap((calls) => calls.slice(-100))
+      .filter((call) => call.to !== null)
+      .map((call) => call.to! - call.t)
+      .sort((a, b) => a - b);
     const median = latencies[latencies.length >> 1] ?? 10;
-    this.slowThresholdMs = this.data.live ? Math.max(20, 3 * median) : Math.max(this.data.from === undefined ? 10 : 60, 1.8 * median); // Real latencies vary more.
+    this.slowThresholdMs = this.data.live
+      ? Math.max(20, 3 * median)
+      : Math.max(this.data.from === undefined ? 10 : 60, 1.8 * median); // Real latencies vary more.
   }
 
   /** Discard everything before t, and messages, requests and votes before `detailsUntil`. */
   prune(t: number, detailsUntil: number): void {
-    const drop = (lists: Iterable<{ t: number }[]>, until: number, retained: 0 | 1) => { for (const list of lists) list.splice(0, lastIndexAt(list, until) + 1 - retained); };
+    const drop = (lists: Iterable<{ t: number }[]>, until: number, retained: 0 | 1) => {
+      for (const list of lists) list.splice(0, lastIndexAt(list, until) + 1 - retained);
+    };
     drop([this.messages, ...this.byClient], detailsUntil, 0);
     drop([...this.votes.values(), ...this.progress.values()], detailsUntil, 1);
     drop([this.replies], t, 0);
@@ -186,7 +290,9 @@ export class Recording {
   /** Return whether a running node receives from no peer, and at least one peer has lost contact with it. */
   isPartitioned(node: number, t: number): boolean {
     const peers = this.peers(node, t);
-    return peers.every((peer) => !this.canReceive(node, peer, t)) && peers.some((peer) => !this.canReceive(peer, node, t));
+    return (
+      peers.every((peer) => !this.canReceive(node, peer, t)) && peers.some((peer) => !this.canReceive(peer, node, t))
+    );
   }
 
   adu(node: number, t: number): number {
@@ -200,7 +306,8 @@ export class Recording {
     let finished = 0; // Requests can be pipelined, so scan past some completed ones.
     for (let i = lastIndexAt(calls, to); i >= 0 && finished < 64; i--) {
       const call = calls[i]!;
-      if (call.to === null || call.to > from) yield call; else finished++;
+      if (call.to === null || call.to > from) yield call;
+      else finished++;
     }
   }
 
@@ -213,7 +320,8 @@ export class Recording {
 
   /** Return whether a client has a pending or recent request. */
   isClientActive(client: number, t: number): boolean {
-    const calls = this.byClient[client] ?? [], call = calls[lastIndexAt(calls, t)];
+    const calls = this.byClient[client] ?? [],
+      call = calls[lastIndexAt(calls, t)];
     return !this.data.live || (!!call && (call.to ?? Infinity) > t - CLIENT_IDLE_MS);
   }
 
@@ -231,7 +339,11 @@ export class Recording {
 
   /** Yield the messages that were in flight during an interval. */
   *between(from: number, to: number): Generator<Message> {
-    for (let i = lastIndexAt(this.messages, from - this.maxLatencyMs - 1) + 1; i < this.messages.length && this.messages[i]!.t <= to; i++) {
+    for (
+      let i = lastIndexAt(this.messages, from - this.maxLatencyMs - 1) + 1;
+      i < this.messages.length && this.messages[i]!.t <= to;
+      i++
+    ) {
       const message = this.messages[i]!;
       if (message.arrivedAt >= from && message.arrivedAt < Infinity) yield message;
     }
@@ -240,7 +352,12 @@ export class Recording {
   /** Return the message that proposed a request's command. */
   findProposal(call: Call): Message | undefined {
     for (const message of this.between(call.t, call.to ?? call.t))
-      if ((message.kind[4] ?? (message.kind[1] === "phase 2" && !this.data.leaderless)) && message.slot <= call.slot && call.slot < message.slot + message.count) return message;
+      if (
+        (message.kind[4] ?? (message.kind[1] === "phase 2" && !this.data.leaderless)) &&
+        message.slot <= call.slot &&
+        call.slot < message.slot + message.count
+      )
+        return message;
     return undefined;
   }
 
@@ -255,15 +372,21 @@ export class Recording {
   /** Return the lowest round with a quorum of votes for a slot, else the highest round with a vote, else -1. */
   decidedIn(slot: number, t: number): number {
     const rounds = new Map<number, Set<number>>();
-    for (const node of this.data.nodes) for (const vote of this.votesFor(node, slot, t)) (rounds.get(vote.rnd) ?? rounds.set(vote.rnd, new Set()).get(vote.rnd)!).add(node);
+    for (const node of this.data.nodes)
+      for (const vote of this.votesFor(node, slot, t))
+        (rounds.get(vote.rnd) ?? rounds.set(vote.rnd, new Set()).get(vote.rnd)!).add(node);
     const sortedRounds = [...rounds.keys()].sort((a, b) => a - b);
     return sortedRounds.find((rnd) => rounds.get(rnd)!.size >= this.data.quorum) ?? sortedRounds.at(-1) ?? -1;
   }
 
-  name(end: number): string { return this.data.names?.[end] ?? (end >= FIRST_CLIENT_ID ? `client ${end - FIRST_CLIENT_ID + 1}` : `node ${end}`); }
+  name(end: number): string {
+    return this.data.names?.[end] ?? (end >= FIRST_CLIENT_ID ? `client ${end - FIRST_CLIENT_ID + 1}` : `node ${end}`);
+  }
 
   /** Return the node to which a round belongs. */
-  proposer(rnd: number): number { return rnd < 0 ? 0 : this.leaders.get(rnd) ?? rnd % ROUND_STRIDE; }
+  proposer(rnd: number): number {
+    return rnd < 0 ? 0 : (this.leaders.get(rnd) ?? rnd % ROUND_STRIDE);
+  }
 }
 
 /** Return whether a node in this role cannot take part in a quorum. */
@@ -274,7 +397,12 @@ export function causalChain(message: Message): Set<Message> {
   const related = new Set<Message>();
   for (let other: Message | null = message; other; other = other.cause) related.add(other);
   const stack = [message];
-  while (stack.length) for (const other of stack.pop()!.effects) if (!related.has(other)) { related.add(other); stack.push(other); }
+  while (stack.length)
+    for (const other of stack.pop()!.effects)
+      if (!related.has(other)) {
+        related.add(other);
+        stack.push(other);
+      }
   return related;
 }
 
@@ -282,7 +410,11 @@ export const curlQuotes = (text: string) => text.replace(/"([^"]*)"/g, "“$1”
 
 export function describeMessage({ kind, slot, count, rnd, a }: Message): string {
   const fields: Record<string, unknown> = {
-    slot, rnd, a, commands: count > 1 ? `${count} commands` : "a command", slots: count > 1 ? `slots ${slot} to ${slot + count - 1}` : `slot ${slot}`,
+    slot,
+    rnd,
+    a,
+    commands: count > 1 ? `${count} commands` : "a command",
+    slots: count > 1 ? `slots ${slot} to ${slot + count - 1}` : `slot ${slot}`,
   };
   return kind[2].replace(/\{(\w+)\}/g, (_, name: string) => `${fields[name]}`).replace(/"([^"]*)"/g, "‘$1’");
 }

@@ -22,12 +22,19 @@ export function showLive(recorder: LiveRecorder): void {
   followLive();
 }
 
-export function followLive(): void { backwards.value = false; isFollowingLive.value = playing.value = true; speed.value = 1000; selected.value = null; }
+export function followLive(): void {
+  backwards.value = false;
+  isFollowingLive.value = playing.value = true;
+  speed.value = 1000;
+  selected.value = null;
+}
 
 /** Jump to a time and stop following the live recording. */
 export function seek(time: number, isPlaying = false): void {
   if (isFollowingLive.value) speed.value = 20;
-  isFollowingLive.value = backwards.value = false; playing.value = isPlaying; t.value = time;
+  isFollowingLive.value = backwards.value = false;
+  playing.value = isPlaying;
+  t.value = time;
 }
 
 export const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");

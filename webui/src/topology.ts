@@ -2,11 +2,20 @@
 import { FIRST_CLIENT_ID, isUnavailable, type Recording, type Message } from "./recording";
 import { palette } from "./colors";
 
-const ROLE_DESCRIPTIONS: Record<string, string> = { down: "is down", paused: "is unresponsive", "fenced": "is fenced", unknown: "has no data", leader: "is a stale leader", candidate: "is a candidate" };
+const ROLE_DESCRIPTIONS: Record<string, string> = {
+  down: "is down",
+  paused: "is unresponsive",
+  fenced: "is fenced",
+  unknown: "has no data",
+  leader: "is a stale leader",
+  candidate: "is a candidate",
+};
 
 /** Describe a node's role at time t as a verb phrase. */
 export function describeRole(recording: Recording, node: number, t: number): string {
-  const { role } = recording.state(node, t), { verdict, leaderless } = recording.data, leader = recording.leader(t);
+  const { role } = recording.state(node, t),
+    { verdict, leaderless } = recording.data,
+    leader = recording.leader(t);
   if (recording.isPartitioned(node, t) && (role !== "leader" || leaderless || node === leader)) return "is partitioned";
   if (role === "leader" && (leaderless || node === leader)) return leaderless ? "serves" : "leads";
   return ROLE_DESCRIPTIONS[role] ?? (verdict ? "runs" : leader && !leaderless ? "follows" : "waits");
@@ -15,98 +24,199 @@ export function describeRole(recording: Recording, node: number, t: number): str
 type Point = [x: number, y: number];
 const FONT = "'Inter Variable', system-ui, sans-serif";
 
-export function drawTopology(ctx: CanvasRenderingContext2D, recording: Recording, t: number, w: number, h: number, selected: Set<Message> | null, hiddenFamilies: Set<string>, minTransitMs: number): { message: Message; x: number; y: number }[] {
-  const colors = palette(), { nodes, clients } = recording.data;
+export function drawTopology(
+  ctx: CanvasRenderingContext2D,
+  recording: Recording,
+  t: number,
+  w: number,
+  h: number,
+  selected: Set<Message> | null,
+  hiddenFamilies: Set<string>,
+  minTransitMs: number,
+): { message: Message; x: number; y: number }[] {
+  const colors = palette(),
+    { nodes, clients } = recording.data;
   ctx.clearRect(0, 0, w, h);
-  const r = Math.min(w, h) * 0.06 + 12, isTriangle = nodes.length === 3;
-  const ring = Math.min((w / 2 - Math.max(r + 6, 54)) / (isTriangle ? 0.87 : 1), (h / 2 - r - 22) / (isTriangle ? 0.78 : 1)), cx = w / 2, cy = h / 2 + (isTriangle ? ring * 0.22 : 0);
+  const r = Math.min(w, h) * 0.06 + 12,
+    isTriangle = nodes.length === 3;
+  const ring = Math.min(
+      (w / 2 - Math.max(r + 6, 54)) / (isTriangle ? 0.87 : 1),
+      (h / 2 - r - 22) / (isTriangle ? 0.78 : 1),
+    ),
+    cx = w / 2,
+    cy = h / 2 + (isTriangle ? ring * 0.22 : 0);
   const positions = new Map<number, Point>();
   nodes.forEach((node, i) => {
     const angle = -Math.PI / 2 + (i * 2 * Math.PI) / nodes.length;
     positions.set(node, [cx + ring * Math.cos(angle), cy + ring * Math.sin(angle)]);
   });
-  const columns = clients === 4 ? 2 : Math.ceil(Math.sqrt(clients * 1.6)), rows = Math.ceil(clients / columns);
-  for (let i = 0; i < clients; i++) positions.set(FIRST_CLIENT_ID + i, [cx + ((i % columns) - (Math.min(columns, clients - i + (i % columns)) - 1) / 2) * 22, cy + (Math.floor(i / columns) - (rows - 1) / 2) * 22]);
+  const columns = clients === 4 ? 2 : Math.ceil(Math.sqrt(clients * 1.6)),
+    rows = Math.ceil(clients / columns);
+  for (let i = 0; i < clients; i++)
+    positions.set(FIRST_CLIENT_ID + i, [
+      cx + ((i % columns) - (Math.min(columns, clients - i + (i % columns)) - 1) / 2) * 22,
+      cy + (Math.floor(i / columns) - (rows - 1) / 2) * 22,
+    ]);
 
   // Links are solid if healthy, dashed if an endpoint is unavailable, and red if partitioned.
   ctx.lineWidth = 1;
-  for (const a of nodes) for (const b of nodes) if (a < b) {
-    const up = !isUnavailable(recording.state(a, t).role) && !isUnavailable(recording.state(b, t).role);
-    const isLinkCut = up && !(recording.canReceive(a, b, t) && recording.canReceive(b, a, t));
-    ctx.strokeStyle = isLinkCut ? colors.fault : colors.line; ctx.setLineDash(up && !isLinkCut ? [] : [2, 5]);
-    ctx.beginPath(); ctx.moveTo(...positions.get(a)!); ctx.lineTo(...positions.get(b)!); ctx.stroke();
-  }
+  for (const a of nodes)
+    for (const b of nodes)
+      if (a < b) {
+        const up = !isUnavailable(recording.state(a, t).role) && !isUnavailable(recording.state(b, t).role);
+        const isLinkCut = up && !(recording.canReceive(a, b, t) && recording.canReceive(b, a, t));
+        ctx.strokeStyle = isLinkCut ? colors.fault : colors.line;
+        ctx.setLineDash(up && !isLinkCut ? [] : [2, 5]);
+        ctx.beginPath();
+        ctx.moveTo(...positions.get(a)!);
+        ctx.lineTo(...positions.get(b)!);
+        ctx.stroke();
+      }
   ctx.setLineDash([]);
 
-  const hits: { message: Message; x: number; y: number }[] = [], labels = new Map<string, Point & { n?: number }>();
+  const hits: { message: Message; x: number; y: number }[] = [],
+    labels = new Map<string, Point & { n?: number }>();
   const newest = new Map<string, number>();
   for (const message of recording.between(t - minTransitMs, t)) {
-    const { src, dst, isLost, kind: [kind, family] } = message;
+    const {
+      src,
+      dst,
+      isLost,
+      kind: [kind, family],
+    } = message;
     if (hiddenFamilies.has(family) && !selected?.has(message)) continue;
-    const end = Math.max(message.arrivedAt, message.t + minTransitMs), stream = `${src} ${dst} ${kind}`;
+    const end = Math.max(message.arrivedAt, message.t + minTransitMs),
+      stream = `${src} ${dst} ${kind}`;
     if (end < t || message.t < (newest.get(stream) ?? -Infinity) + minTransitMs / 5) continue; // Thin out dense streams.
     newest.set(stream, message.t);
-    const from = positions.get(src)!, to = positions.get(dst)!, progress = (t - message.t) / (end - message.t), isHeartbeat = family === "heartbeat";
+    const from = positions.get(src)!,
+      to = positions.get(dst)!,
+      progress = (t - message.t) / (end - message.t),
+      isHeartbeat = family === "heartbeat";
     // Offset the two directions of a link from each other.
-    const dx = to[0] - from[0], dy = to[1] - from[1], length = Math.hypot(dx, dy), nx = -dy / length, ny = dx / length;
-    const e = (r + 4) / length, span = 1 - 2 * e;
-    const pointAt = (s: number): Point => { const p = e + s * span; return [from[0] + dx * p + nx * 5, from[1] + dy * p + ny * 5]; };
-    const [x, y] = pointAt(progress), [bx, by] = pointAt(Math.max(0, progress - 0.22));
+    const dx = to[0] - from[0],
+      dy = to[1] - from[1],
+      length = Math.hypot(dx, dy),
+      nx = -dy / length,
+      ny = dx / length;
+    const e = (r + 4) / length,
+      span = 1 - 2 * e;
+    const pointAt = (s: number): Point => {
+      const p = e + s * span;
+      return [from[0] + dx * p + nx * 5, from[1] + dy * p + ny * 5];
+    };
+    const [x, y] = pointAt(progress),
+      [bx, by] = pointAt(Math.max(0, progress - 0.22));
     const color = colors.nodes[src]!;
-    ctx.globalAlpha = selected && !selected.has(message) ? 0.12 : isHeartbeat ? 0.35 : isLost && progress > 0.6 ? 1 - (progress - 0.6) * 2.4 : 1;
+    ctx.globalAlpha =
+      selected && !selected.has(message)
+        ? 0.12
+        : isHeartbeat
+          ? 0.35
+          : isLost && progress > 0.6
+            ? 1 - (progress - 0.6) * 2.4
+            : 1;
     if (!isHeartbeat) {
       const tail = ctx.createLinearGradient(bx, by, x, y);
-      tail.addColorStop(0, color + "00"); tail.addColorStop(1, color + "aa");
-      ctx.strokeStyle = tail; ctx.lineWidth = 2.5; ctx.lineCap = "round";
-      ctx.beginPath(); ctx.moveTo(bx, by); ctx.lineTo(x, y); ctx.stroke();
+      tail.addColorStop(0, color + "00");
+      tail.addColorStop(1, color + "aa");
+      ctx.strokeStyle = tail;
+      ctx.lineWidth = 2.5;
+      ctx.lineCap = "round";
+      ctx.beginPath();
+      ctx.moveTo(bx, by);
+      ctx.lineTo(x, y);
+      ctx.stroke();
     }
     ctx.fillStyle = isLost ? colors.fault : color;
-    ctx.beginPath(); ctx.arc(x, y, isHeartbeat ? 1.8 : 4.5, 0, 7); ctx.fill();
+    ctx.beginPath();
+    ctx.arc(x, y, isHeartbeat ? 1.8 : 4.5, 0, 7);
+    ctx.fill();
     hits.push({ message, x, y });
     if (!isHeartbeat && progress > 0.15 && progress < 0.85) labels.set(stream, [x, y]);
   }
   ctx.globalAlpha = 1;
   const queueLengths = new Map<string, number>(); // Draw held messages as a queue on each link, with the oldest in front.
-  if (t >= recording.data.end) for (const [, src, dst, kind] of recording.data.held ?? []) {
-    const stream = `${src} ${dst}`, queueIndex = queueLengths.get(stream) ?? 0, from = positions.get(src)!, to = positions.get(dst)!;
-    queueLengths.set(stream, queueIndex + 1);
-    const dx = to[0] - from[0], dy = to[1] - from[1], length = Math.hypot(dx, dy), progress = Math.max(r / length + 0.05, 0.45 - queueIndex * 0.09);
-    const x = from[0] + dx * progress - (dy / length) * 5, y = from[1] + dy * progress + (dx / length) * 5;
-    ctx.fillStyle = colors.nodes[src]!; ctx.beginPath(); ctx.arc(x, y, 4.5, 0, 7); ctx.fill();
-    if (!queueIndex) labels.set(`${src} ${dst} ${kind}`, [x, y]);
-  }
+  if (t >= recording.data.end)
+    for (const [, src, dst, kind] of recording.data.held ?? []) {
+      const stream = `${src} ${dst}`,
+        queueIndex = queueLengths.get(stream) ?? 0,
+        from = positions.get(src)!,
+        to = positions.get(dst)!;
+      queueLengths.set(stream, queueIndex + 1);
+      const dx = to[0] - from[0],
+        dy = to[1] - from[1],
+        length = Math.hypot(dx, dy),
+        progress = Math.max(r / length + 0.05, 0.45 - queueIndex * 0.09);
+      const x = from[0] + dx * progress - (dy / length) * 5,
+        y = from[1] + dy * progress + (dx / length) * 5;
+      ctx.fillStyle = colors.nodes[src]!;
+      ctx.beginPath();
+      ctx.arc(x, y, 4.5, 0, 7);
+      ctx.fill();
+      if (!queueIndex) labels.set(`${src} ${dst} ${kind}`, [x, y]);
+    }
   if (labels.size <= 8 && minTransitMs < 100) {
-    ctx.font = `500 11px ${FONT}`; ctx.textBaseline = "middle"; ctx.fillStyle = colors.mutedText;
+    ctx.font = `500 11px ${FONT}`;
+    ctx.textBaseline = "middle";
+    ctx.fillStyle = colors.mutedText;
     for (const [key, [x, y]] of labels) {
-      const [src, dst, kind] = key.split(" "), [from, to] = [positions.get(Number(src))!, positions.get(Number(dst))!], right = x >= cx;
+      const [src, dst, kind] = key.split(" "),
+        [from, to] = [positions.get(Number(src))!, positions.get(Number(dst))!],
+        right = x >= cx;
       const isFlat = Math.abs(from[1] - to[1]) < 20; // On horizontal links, put the label above or below.
       ctx.textAlign = isFlat ? "center" : right ? "left" : "right";
       ctx.fillText(kind!, x + (isFlat ? 0 : right ? 10 : -10), y + (isFlat ? (from[0] < to[0] ? 15 : -14) : 0));
     }
   }
 
-  const { leaderless } = recording.data, leader = recording.leader(t);
+  const { leaderless } = recording.data,
+    leader = recording.leader(t);
   for (const node of nodes) {
-    const [x, y] = positions.get(node)!, state = recording.state(node, t), color = colors.nodes[node]!, down = isUnavailable(state.role), isFilled = leaderless ? state.role === "leader" : node === leader;
-    ctx.beginPath(); ctx.arc(x, y, r, 0, 7);
-    ctx.fillStyle = isFilled ? color : colors.card; ctx.fill();
-    ctx.lineWidth = 2.5; ctx.strokeStyle = down ? colors.fault : color; ctx.setLineDash(down ? [3, 5] : []); ctx.stroke(); ctx.setLineDash([]);
+    const [x, y] = positions.get(node)!,
+      state = recording.state(node, t),
+      color = colors.nodes[node]!,
+      down = isUnavailable(state.role),
+      isFilled = leaderless ? state.role === "leader" : node === leader;
+    ctx.beginPath();
+    ctx.arc(x, y, r, 0, 7);
+    ctx.fillStyle = isFilled ? color : colors.card;
+    ctx.fill();
+    ctx.lineWidth = 2.5;
+    ctx.strokeStyle = down ? colors.fault : color;
+    ctx.setLineDash(down ? [3, 5] : []);
+    ctx.stroke();
+    ctx.setLineDash([]);
     ctx.fillStyle = isFilled ? colors.card : down ? colors.fault : color;
     const label = recording.data.names?.[node] ?? `${node}`;
-    ctx.font = `600 ${Math.round(r * (label.length > 2 ? 0.45 : 0.8))}px ${FONT}`; ctx.textAlign = "center"; ctx.textBaseline = "middle";
+    ctx.font = `600 ${Math.round(r * (label.length > 2 ? 0.45 : 0.8))}px ${FONT}`;
+    ctx.textAlign = "center";
+    ctx.textBaseline = "middle";
     ctx.fillText(label, x, y + 1);
-    ctx.font = `500 12px ${FONT}`; ctx.fillStyle = down || recording.isPartitioned(node, t) ? colors.fault : colors.mutedText;
-    const activity = describeRole(recording, node, t), caption = activity === "leads" && w >= 320 ? `leads in round ${state.rnd}` : activity;
+    ctx.font = `500 12px ${FONT}`;
+    ctx.fillStyle = down || recording.isPartitioned(node, t) ? colors.fault : colors.mutedText;
+    const activity = describeRole(recording, node, t),
+      caption = activity === "leads" && w >= 320 ? `leads in round ${state.rnd}` : activity;
     const half = ctx.measureText(caption).width / 2;
-    ctx.fillText(caption, Math.max(half + 1, Math.min(w - half - 1, x)), y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 14 : r + 16));
+    ctx.fillText(
+      caption,
+      Math.max(half + 1, Math.min(w - half - 1, x)),
+      y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 14 : r + 16),
+    );
   }
   // A client is filled while idle, hollow while waiting, and red when its request is slow.
   for (let i = 0; i < clients; i++) {
     if (!recording.isClientActive(i, t)) continue;
-    const [x, y] = positions.get(FIRST_CLIENT_ID + i)!, waitTime = recording.waitTime(i, t);
-    ctx.beginPath(); ctx.roundRect(x - 5.5, y - 5.5, 11, 11, 3.5); ctx.lineWidth = 1.75;
+    const [x, y] = positions.get(FIRST_CLIENT_ID + i)!,
+      waitTime = recording.waitTime(i, t);
+    ctx.beginPath();
+    ctx.roundRect(x - 5.5, y - 5.5, 11, 11, 3.5);
+    ctx.lineWidth = 1.75;
     ctx.strokeStyle = ctx.fillStyle = waitTime > recording.slowThresholdMs ? colors.fault : colors.faintText;
-    if (waitTime < 0) ctx.fill(); else { ctx.stroke(); }
+    if (waitTime < 0) ctx.fill();
+    else {
+      ctx.stroke();
+    }
   }
   return hits;
 }
