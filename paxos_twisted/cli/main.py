@@ -194,14 +194,14 @@ def events(options: GlobalOptions) -> None:
     Timestamps from all nodes are converted to this host's clock.
     """
     config = options.config()
-    collected = collect_events(options.apis(config))
+    event_logs = collect_events(options.apis(config))
     if options.is_json:
-        print_json(collected)
+        print_json(event_logs)
     else:
-        Console(markup=False, highlight=False).print(render_events_table(merge_events(collected), collected))
-        for node, error in collected.errors.items():
+        Console(markup=False, highlight=False).print(render_events_table(merge_events(event_logs), event_logs))
+        for node, error in event_logs.errors.items():
             click.echo(f"node {node}: {error}", err=True)
-    raise SystemExit(EXIT_UNKNOWN if collected.errors else EXIT_OK)
+    raise SystemExit(EXIT_UNKNOWN if event_logs.errors else EXIT_OK)
 
 
 @cli.command()

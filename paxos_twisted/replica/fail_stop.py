@@ -105,7 +105,7 @@ class FailStopDriver:
         try:
             self.driver.flush()
         except Exception:
-            self._fail("at the end of a turn")
+            self._fail("flushing output at the end of a reactor turn")
 
     def _fail(self, activity: str) -> None:
         self.is_stopped = True

@@ -52,7 +52,7 @@ def _roll_back_disk(harness: Harness, *, keep_file_id: bool) -> tuple[SimCluster
     return cluster, isolated, witness, rolled_back
 
 
-@scenario(76, "stale-copy-without-witness", "no progress until the witness returns, agreement")
+@scenario(76, "stale-copy-without-witness", "no progress until the up-to-date peer returns, agreement")
 def stale_copy_without_witness(harness: Harness) -> None:
     """Start a node from an old copy while the only running peer is unable to detect the rollback."""
     cluster, isolated, witness, rolled_back = _roll_back_disk(harness, keep_file_id=False)
@@ -66,7 +66,7 @@ def stale_copy_without_witness(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(77, "fencing-survives-restart", "no progress without the witness, agreement")
+@scenario(77, "fencing-survives-restart", "no progress until the up-to-date peer returns, agreement")
 def fencing_survives_restart(harness: Harness) -> None:
     """Fence a node after a block-level rollback, then restart it while the witness is down."""
     cluster, isolated, witness, rolled_back = _roll_back_disk(harness, keep_file_id=True)
