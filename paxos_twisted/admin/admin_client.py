@@ -65,6 +65,8 @@ class PeerStatus(msgspec.Struct, frozen=True):
     dropped: int = 0
     error: str = ""
     """The reason the peer is disconnected, or ""."""
+    connection_refused: bool = False
+    """Whether `error` reports that the peer's port has no listener."""
 
 
 class DiskStatus(msgspec.Struct, frozen=True):
@@ -135,10 +137,6 @@ class MemberStatus(msgspec.Struct, frozen=True):
         return MemberInfo(NodeId(self.node), self.address, self.http, self.storage_id)
 
 
-NO_SOURCE_ERROR: Final = "no known node is serving clients"
-"""The value of `LearnerStatus.error` when a learner has no node to replicate from."""
-
-
 class LearnerStatus(msgspec.Struct, frozen=True):
     """The catch-up progress of a non-voting node."""
 
@@ -146,6 +144,8 @@ class LearnerStatus(msgspec.Struct, frozen=True):
     is_caught_up: bool = False
     error: str = ""
     """The reason the learner is not making progress, or ""."""
+    needs_source: bool = False
+    """Whether the learner knows of no node to replicate from."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):

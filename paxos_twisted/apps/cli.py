@@ -99,6 +99,10 @@ class GeneratorWorkload:
         return self._generator.generate(self._rand, self._profile, self._client)
 
 
+class BenchOption(click.Option):
+    """An option that is valid only with `--bench`. Pass it to `click.option` as `cls`."""
+
+
 class AppCli(ABC):
     """The application-specific part of a command-line client.
 
@@ -277,7 +281,7 @@ class AppCli(ABC):
         return command
 
     def add_bench_options(self, command: Function) -> Function:
-        """Decorate the top-level Click callback with application-specific benchmark options.
+        """Decorate the top-level Click callback with application-specific options of class `BenchOption`.
 
         Args:
             command: The callback to decorate.

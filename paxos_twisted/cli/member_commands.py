@@ -10,7 +10,6 @@ from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.admin.admin_client import (
-    NO_SOURCE_ERROR,
     TIMEOUT_S,
     AdminClient,
     LearnerStatus,
@@ -565,19 +564,25 @@ def _wait_for_learners(apis: dict[NodeId, AdminClient], latest: NodeStatus, dead
     """Wait for learners to catch up, sending the membership to those with a stale configuration."""
     request = {"epoch": latest.epoch, "members": latest.members}
     while True:
-        blockers = {
-            node: blocker for node, status in fetch_statuses(apis).items() if (blocker := _join_blocker(status))
-        }
+        statuses = fetch_statuses(apis)
+        blockers = {node: blocker for node, status in statuses.items() if (blocker := _join_blocker(status))}
         if not blockers:
             return
         query_all(
-            [apis[node] for node in blockers if blockers[node] == NO_SOURCE_ERROR],
+            [apis[node] for node in blockers if _needs_source(statuses[node])],
             lambda api: api.post("prepare", request),
         )
         reasons = [f"node {node}: {blocker}" for node, blocker in blockers.items()]
         if time.monotonic() >= deadline:
             fail(f"{'; '.join(reasons)}. Nothing was changed; retry, possibly with a longer --wait", EXIT_UNKNOWN)
         time.sleep(POLL_INTERVAL_S)
+
+
+def _needs_source(status: NodeStatus | NodeError) -> bool:
+    """Return whether a learner is waiting only for the address of a node to replicate from."""
+    if isinstance(status, NodeError) or status.is_starting or status.learner is None:
+        return False
+    return status.learner.needs_source and len(status.members) != 1 and status.disk.state != "full"
 
 
 def _join_blocker(status: NodeStatus | NodeError) -> str:

@@ -10,7 +10,6 @@ from rich.text import Text
 
 from paxos_twisted.admin.admin_client import NodeError, NodeNotListeningError, NodeStatus, PeerStatus, find_leader
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Verdict, is_available, is_leaderless
-from paxos_twisted.common.address import CONNECTION_REFUSED
 from paxos_twisted.common.types import NodeId
 
 HASH_DIGITS: Final = 8
@@ -260,7 +259,7 @@ def _describe_link_errors(reachable: Mapping[NodeId, NodeStatus]) -> list[str]:
     nodes_by_error: dict[str, list[str]] = {}
     for node, status in reachable.items():
         for peer, peer_status in status.peers.items():
-            is_dead = peer_status.error == CONNECTION_REFUSED and NodeId(int(peer)) not in reachable
+            is_dead = peer_status.connection_refused and NodeId(int(peer)) not in reachable
             if peer_status.error and not is_dead:
                 nodes_by_error.setdefault(f"cannot reach node {peer}: {peer_status.error}", []).append(str(node))
     return [f"node{'s' * (len(nodes) > 1)} {', '.join(nodes)} {text}" for text, nodes in nodes_by_error.items()]

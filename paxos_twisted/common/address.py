@@ -85,10 +85,6 @@ def _is_ip(host: str, version: int) -> bool:
     return True
 
 
-CONNECTION_REFUSED: Final = "connection refused"
-"""Error text for a port that has no listener."""
-
-
 class NameResolutionError(OSError):
     """A host name could not be resolved, or the lookup timed out."""
 

@@ -37,7 +37,7 @@ from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
 from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.replica.snapshots import SnapshotManager
 from paxos_twisted.replica.writes import WriteQueue
-from paxos_twisted.statemachine.failures import ApplicationFailed, format_failure
+from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, UnsupportedCommandError
 from paxos_twisted.statemachine.users import UserChangeOutcome
 
@@ -360,7 +360,7 @@ class Driver:
         try:
             function(*args)
         except Exception as error:
-            self.host.on_event(ApplicationFailed(phase, format_failure(error, args)))
+            self.host.on_event(ApplicationFailed.from_exception(phase, error, args))
 
     def begin_snapshot(self, callback: Callable[[SnapshotBuilder], None]) -> None:
         """Pass `callback` a snapshot builder, including engine state, once the queued commands are applied."""

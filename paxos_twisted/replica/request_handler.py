@@ -12,7 +12,7 @@ from paxos_twisted.replica.apply_queue import compute_op_batch_cost
 from paxos_twisted.replica.interfaces import Disk
 from paxos_twisted.replica.proposal_queue import Entry
 from paxos_twisted.replica.proposer_time import ProposerTimeSource
-from paxos_twisted.statemachine.failures import ApplicationFailed, format_failure
+from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.sessions import FAILED
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class RequestHandler:
             try:
                 raw, command = self._stamp(command)
             except Exception as error:
-                driver.host.on_event(ApplicationFailed("propose", format_failure(error, command)))
+                driver.host.on_event(ApplicationFailed.from_exception("propose", error, command))
                 driver.clients.reply(command.client, make_reply(command, FAILED))
                 return
         driver.proposal_queue.add(raw, (command,))
@@ -156,7 +156,7 @@ class RequestHandler:
         try:
             return driver.state.application.may_grow_state(op)
         except Exception as error:
-            driver.host.on_event(ApplicationFailed("propose", format_failure(error, op)))
+            driver.host.on_event(ApplicationFailed.from_exception("propose", error, op))
             return True
 
     def _reject_disk_full(self, command: Command[Any] | OpBatch[Any]) -> None:

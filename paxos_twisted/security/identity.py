@@ -378,7 +378,7 @@ def load_credentials(file: Path) -> Credentials:
         for context in client_context, server_context:
             context.load_cert_chain(file, key, password=b"")  # The empty password prevents an interactive prompt.
     except ssl.SSLError as error:
-        is_mismatch = "KEY_VALUES_MISMATCH" in str(error)
+        is_mismatch = error.reason == "KEY_VALUES_MISMATCH"
         message = f"{key} does not match {file}" if is_mismatch else f"{file} or {key} is corrupt or has a passphrase"
         raise IdentityError(message) from error
     except OSError as error:  # The file may be in the middle of being replaced.

@@ -24,7 +24,6 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
 from paxos_twisted.admin.admin_client import (
-    NO_SOURCE_ERROR,
     TIMEOUT_S,
     AdminClient,
     LearnerStatus,
@@ -406,9 +405,10 @@ class ReconfigurationService(Service):
                 )
                 return self._discover_from_config(apis, latest_metadata, storage_id, position) or discovery
             if not metadata.initial_members and (discovery is None or discovery.state is None):
-                has_source = any(status.ready for status in statuses)
-                if not has_source or learner.status.error == NO_SOURCE_ERROR:
-                    learner.status = LearnerStatus(error="" if has_source else NO_SOURCE_ERROR)
+                if not any(status.ready for status in statuses):
+                    learner.status = LearnerStatus(error="no known node is serving clients", needs_source=True)
+                elif learner.status.needs_source:
+                    learner.status = LearnerStatus()
                 learner.fetch_state(statuses, storage_id)
             return discovery
         if (outcome := learner.catch_up(storage_id)) is None:

@@ -1,6 +1,7 @@
 """Reports of exceptions raised by an application."""
 
 import traceback
+from typing import Self
 
 import msgspec
 
@@ -16,6 +17,13 @@ class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
     """
     text: str
     """The offending command and the traceback."""
+    error_type: str
+    """The name of the exception's class."""
+
+    @classmethod
+    def from_exception(cls, phase: str, error: BaseException, context: object) -> Self:
+        """Describe an exception that was raised while processing `context`."""
+        return cls(phase, format_failure(error, context), type(error).__name__)
 
 
 def format_failure(error: BaseException, context: object) -> str:

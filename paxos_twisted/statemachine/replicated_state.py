@@ -23,7 +23,7 @@ from paxos_twisted.protocol.command import (
     wrap_in_array,
 )
 from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.failures import ApplicationFailed, format_failure
+from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.permissions import PermissionFilter
 from paxos_twisted.statemachine.quotas import QuotaTracker
 from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, SessionManager
@@ -249,7 +249,7 @@ class ReplicatedState:
             if self._undo_log:
                 roll_back(self._undo_log)
                 self.application.rebuild_indexes()
-            self.failures.append(ApplicationFailed("read", format_failure(error, op)))
+            self.failures.append(ApplicationFailed.from_exception("read", error, op))
             return FAILED
 
     def _apply_slow_path(self, position: Slot, command: Command[Any]) -> Any:
@@ -348,7 +348,7 @@ class ReplicatedState:
         except Exception as error:
             _reraise_if_nondeterministic(error)
             if not self.failures:
-                self.failures.append(ApplicationFailed("apply", format_failure(error, "computing the state size")))
+                self.failures.append(ApplicationFailed.from_exception("apply", error, "computing the state size"))
             return self.is_full
 
     def _handle_failure(self, slot: Slot, command: Command[Any] | OpBatch[Any], error: Exception) -> int:
@@ -360,7 +360,7 @@ class ReplicatedState:
         _reraise_if_nondeterministic(error)
         roll_back(self._undo_log)
         self.application.rebuild_indexes()
-        self.failures.append(ApplicationFailed("apply", format_failure(error, command)))
+        self.failures.append(ApplicationFailed.from_exception("apply", error, command))
         return 0
 
     def _strip_timestamp(self, op: Any) -> Any:

@@ -96,6 +96,8 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
     """The extent of the log. Internal to the store."""
     transition: EpochTransitionRecord | None = None
     """If `snapshot` is from the previous epoch, the commands that lead from it to the start of this log."""
+    torn_record_count: int = 0
+    """The number of records discarded because their write was torn and never acknowledged."""
 
     @property
     def floor(self) -> Slot:
@@ -194,6 +196,7 @@ def recover(stored: StoredRows, codec: ChecksumCodec, limits: Limits = LIMITS) -
         truncation_index=scanner.truncation_index,
         end_marker=end_marker,
         transition=transition,
+        torn_record_count=scanner.torn_record_count,
     )
 
 
@@ -207,6 +210,7 @@ class _LogScanner:
         self.records: list[LogRecord] = []
         self.lost_headers: list[RecordHeader] = []
         self.findings: list[str] = []
+        self.torn_record_count = 0
         self.fatal_errors: list[str] = []
         self.truncation_index = TruncationIndex(end_marker.first_seq, limits.truncate_rows)
         # All records below `_next_seq` have been scanned. If the last one was unreadable, `_pending_error` holds the
@@ -245,6 +249,7 @@ class _LogScanner:
                 f"{self.end_marker.seq}, although writes are atomic: the log end marker is stale"
             )
         elif torn_seqs:
+            self.torn_record_count = len(torn_seqs)
             self.findings.append(
                 f"discarded {_format_records(torn_seqs[0], torn_seqs[-1])}: torn write that was never acknowledged"
             )

@@ -21,7 +21,7 @@ from twisted.internet.error import (
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.address import CONNECTION_REFUSED, Address, LookupResult, NameResolutionError, resolve_async
+from paxos_twisted.common.address import Address, LookupResult, NameResolutionError, resolve_async
 from paxos_twisted.transport.interfaces import DelayedCall, Reactor
 
 ATTEMPT_DELAY_S: Final = 0.25
@@ -155,7 +155,7 @@ def describe_connect_failure(failure: Failure) -> str:
     """Return a short, human-readable description of a connection failure."""
     error = failure.value
     if isinstance(error, ConnectionRefusedError):
-        return CONNECTION_REFUSED
+        return "connection refused"
     if isinstance(error, ConnectionLost):
         return "connection lost"
     if isinstance(error, TimeoutError | TCPTimedOutError):

@@ -127,7 +127,7 @@ def test_abnormal_conditions_are_displayed(statuses: Statuses, texts: list[str])
 
 
 def test_dead_node_is_reported_only_once() -> None:
-    refused = {"3": PeerStatus(error="connection refused")}
+    refused = {"3": PeerStatus(error="connection refused", connection_refused=True)}
     survivors = {"n1": make_status(1, peers=refused), "n2": make_status(2, peers=refused)}
     assert "cannot reach" not in to_text(render_cluster_status("test", make_statuses(**survivors, n3=UNREACHABLE)))
     assert "nodes 1, 2 cannot reach node 3: connection refused" in to_text(

@@ -24,7 +24,7 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred, DeferredList
 
 from paxos_twisted import __version__
-from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, InputError
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import monotonic_reactor
@@ -66,7 +66,7 @@ Exit codes:
 """
 
 BENCH_HELP_PREFIX: Final = "Bench: "
-"""The help text prefix that marks an option as benchmark-only."""
+"""The label of benchmark options in the CLI reference. `--help` omits it, because it has a section for them."""
 
 SHARED_OPTION_NAMES: Final = (
     "endpoints", "config", "cluster", "identity", "plaintext", "user", "output", "timeout", "dial_timeout",
@@ -102,12 +102,16 @@ class ClientGroup(click.Group):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.format_commands(ctx, formatter)
-        records = [record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))]
-        bench_records = [
-            (name, text.removeprefix(BENCH_HELP_PREFIX)) for name, text in records if text.startswith(BENCH_HELP_PREFIX)
-        ]
+        records, bench_records = [], []
+        for option in self.get_params(ctx):
+            if (record := option.get_help_record(ctx)) is None:
+                continue
+            if isinstance(option, BenchOption):
+                bench_records.append((record[0], record[1].removeprefix(BENCH_HELP_PREFIX)))
+            else:
+                records.append(record)
         for heading, rows in (
-            ("Options", [record for record in records if not record[1].startswith(BENCH_HELP_PREFIX)]),
+            ("Options", records),
             ("Benchmark options", [(name, text[0].upper() + text[1:]) for name, text in bench_records]),
         ):
             with formatter.section(heading):
@@ -153,7 +157,7 @@ def build_cli(app_cli: AppCli, manual_factory: ManualModeFactory | None = None) 
 def _reject_bench_options(ctx: click.Context) -> None:
     """Raise a usage error if a benchmark-only option was passed, instead of silently ignoring it."""
     for option in ctx.command.params:
-        is_for_bench = isinstance(option, click.Option) and (option.help or "").startswith(BENCH_HELP_PREFIX)
+        is_for_bench = isinstance(option, BenchOption)
         if is_for_bench and ctx.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE:
             raise click.UsageError(f"{option.opts[0]} requires --bench")
 
@@ -177,6 +181,7 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
             type=click.IntRange(1, BENCH_REQUESTS_MAX),
             default=500,
             show_default=True,
+            cls=BenchOption,
             help=f"Bench: {units} per client.",
         ),
         click.option(
@@ -184,6 +189,7 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
             type=click.IntRange(1, BENCH_CLIENTS_MAX),
             default=1,
             show_default=True,
+            cls=BenchOption,
             help="Bench: number of concurrent clients.",
         ),
         click.option(
@@ -191,6 +197,7 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
             type=click.IntRange(1, OUTSTANDING_MAX),
             default=1,
             show_default=True,
+            cls=BenchOption,
             help=f"Bench: {units} in flight per client.",
         ),
         *(
@@ -200,6 +207,7 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
                     type=click.IntRange(1, OP_BATCH_MAX),
                     default=1,
                     show_default=True,
+                    cls=BenchOption,
                     help=f"Bench: {units} in each request; -n, --outstanding and --rate then count requests.",
                 )
             ]
@@ -209,26 +217,34 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
         click.option(
             "--rate",
             type=click.FloatRange(0, min_open=True),
+            cls=BenchOption,
             help=f"Bench: {units} per second across all clients, sent without waiting for replies (open loop).",
         ),
-        click.option("--shared-connection", is_flag=True, help="Bench: all clients share one connection."),
+        click.option(
+            "--shared-connection", is_flag=True, cls=BenchOption, help="Bench: all clients share one connection."
+        ),
         click.option(
             "--target",
             type=click.Choice(SELECTION_STRATEGIES),
             default=FIRST,
             show_default=True,
+            cls=BenchOption,
             help="Bench: the node to contact: the first listed, each in turn, or the nearest. Followers "
             "redirect clients to the leader.",
         ),
-        click.option("--seed", type=int, envvar="PAXOS_SEED", help=f"Bench: seed for the random {units}."),
+        click.option(
+            "--seed", type=int, envvar="PAXOS_SEED", cls=BenchOption, help=f"Bench: seed for the random {units}."
+        ),
         click.option(
             "--history",
             type=click.Path(dir_okay=False, path_type=Path),
+            cls=BenchOption,
             help="Bench: record all requests and replies in this file.",
         ),
         click.option(
             "--progress/--no-progress",
             default=None,
+            cls=BenchOption,
             help="Bench: show a progress bar. Default: on a terminal.",
         ),
         click.option(
@@ -237,6 +253,7 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
             type=click.IntRange(0),
             multiple=True,
             metavar="K",
+            cls=BenchOption,
             help=f"Bench: after K {units}, start the --run command. Both may be repeated.",
         ),
         click.option(
@@ -244,14 +261,19 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
             "trigger_commands",
             multiple=True,
             metavar="COMMAND",
+            cls=BenchOption,
             help="Bench: the shell command for --at.",
         ),
         click.option(
-            "--metrics-port", type=click.IntRange(1, 65535), help="Bench: serve metrics for Prometheus on this port."
+            "--metrics-port",
+            type=click.IntRange(1, 65535),
+            cls=BenchOption,
+            help="Bench: serve metrics for Prometheus on this port.",
         ),
         click.option(
             "--metrics-file",
             type=click.Path(dir_okay=False, path_type=Path),
+            cls=BenchOption,
             help="Bench: write the metrics to this file, for node-exporter.",
         ),
     ]

@@ -10,7 +10,6 @@ from paxos_twisted.checker.failover.model import Event, OutageContext
 from paxos_twisted_lab.faults import InjectedFault
 from paxos_twisted_lab.report.model import (
     DOWN,
-    HEALED_LABEL,
     PAUSED,
     Annotation,
     PlotData,
@@ -84,7 +83,9 @@ def analyze(observations: Observations, scenario: ScenarioResult) -> None:
             Annotation((injected.done_ns - origin_ns) / NS_PER_S, f"{injected.fault.kind} {nodes}")
         )
         if injected.healed_ns is not None:
-            plot_data.annotations.append(Annotation((injected.healed_ns - origin_ns) / NS_PER_S, HEALED_LABEL))
+            plot_data.annotations.append(
+                Annotation((injected.healed_ns - origin_ns) / NS_PER_S, "healed", ends_fault=True)
+            )
     stop_s = max((reply.time_s for reply in plot_data.replies), default=0.0)
     start_s = min((reply.time_s for reply in plot_data.replies), default=0.0)
     if observations.is_leaderless:

@@ -36,9 +36,6 @@ PHASE_COLORS = {
 DOWN, PAUSED = -2, -3
 """Sentinel values of `Span.leader` for a node that is down or paused."""
 
-HEALED_LABEL = "healed"
-"""The text of the annotation that marks the end of a fault."""
-
 
 @dataclass
 class FaultImpact:
@@ -76,6 +73,7 @@ class Annotation:
 
     time_s: float
     text: str
+    ends_fault: bool = False
 
 
 @dataclass

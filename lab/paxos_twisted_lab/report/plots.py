@@ -12,7 +12,6 @@ from matplotlib.ticker import FuncFormatter, NullLocator
 from paxos_twisted.checker.failover.breakdown import BEFORE_FAULT, ELECT, PHASE_LABELS, FailoverBreakdown
 from paxos_twisted_lab.report.model import (
     DOWN,
-    HEALED_LABEL,
     PAUSED,
     PHASE_COLORS,
     PlotData,
@@ -162,7 +161,7 @@ def plot_leadership(scenario: ScenarioResult) -> str:
                     annotation.time_s,
                     color=FAULT_COLOR,
                     lw=1.0,
-                    ls="-" if annotation.text != HEALED_LABEL else (0, (3, 2)),
+                    ls=(0, (3, 2)) if annotation.ends_fault else "-",
                     zorder=5,
                 )
             axes.set_xlim(spans[0].start_s, spans[-1].stop_s)
@@ -239,7 +238,7 @@ def _set_latency_axis(axes: Any, replies: Sequence[ReplySample]) -> None:
 
 def _draw_annotations(axes: Any, plot_data: PlotData) -> None:
     for annotation in plot_data.annotations:
-        is_healed = annotation.text == HEALED_LABEL
+        is_healed = annotation.ends_fault
         axes.axvline(
             annotation.time_s,
             color=MUTED_COLOR if is_healed else FAULT_COLOR,

@@ -14,10 +14,12 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.application import Application
 
-INJECTED_ERROR_MESSAGE: Final = "injected application error"
-
 NEXT_FORMAT: Final = LATEST_FORMAT + 1
 """The format version of a hypothetical next release, used to simulate upgrades."""
+
+
+class InjectedError(Exception):
+    """An application failure that the simulator caused deliberately."""
 
 
 class NextVersionBank(Bank):
@@ -41,7 +43,7 @@ class FaultyStore(KeyValueStore):
     def apply(self, op: KvOp, client: int) -> KvResult:
         result = super().apply(op, client)
         if isinstance(op, Put | CompareAndSet) and op.value == b"3" and op.key.endswith(("0", "5")):
-            raise ValueError(INJECTED_ERROR_MESSAGE)
+            raise InjectedError
         return result
 
 

@@ -13,6 +13,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError
 from paxos_twisted.consensus.events import Event, NodeFenced, PeerRejected
 from paxos_twisted.consensus.node_metadata import JoinHandshake
+from paxos_twisted.consensus.records import RecordHeader
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.trace_types import Transition
@@ -27,7 +28,7 @@ from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.storage.directory import make_initial_state
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import RecoveryResult
-from paxos_twisted_lab.simulator.applications import INJECTED_ERROR_MESSAGE
+from paxos_twisted_lab.simulator.applications import InjectedError
 from paxos_twisted_lab.simulator.disk import SimDisk
 from paxos_twisted_lab.simulator.epochs import SimEpochManager
 from paxos_twisted_lab.simulator.instrumented import InstrumentedProposerTime, InstrumentedState
@@ -66,8 +67,10 @@ class SimNode:
         """Returns the cluster's wall-clock time in milliseconds, or 0 if the application does not use time."""
         self.events: EventReporter | None = None
         """The event reporter, if an experiment needs this node's event log."""
-        self.findings: list[str] = []
-        """The problems that crash recovery has reported across all starts."""
+        self.lost_headers: list[RecordHeader] = []
+        """The headers of the records that crash recovery could not read at the last start."""
+        self.torn_record_count = 0
+        """The number of torn records that crash recovery discarded at the last start."""
         self.invariants = cluster.invariants
         """The invariant checker for this node's epoch."""
         self.epoch = 0
@@ -113,7 +116,7 @@ class SimNode:
             cluster.log(lambda: f"node {self.node} fails to start: {self.start_error}")
             return False
         self.start_error = ""
-        self.findings.extend(recovered.findings)
+        self.lost_headers, self.torn_record_count = list(recovered.lost_headers), recovered.torn_record_count
         self.incarnation += 1
         self.started_ms = self._scheduler.now_ms
         self.is_running = True
@@ -409,7 +412,7 @@ class SimNode:
         An application exception that was not injected is a violation. This includes failed simulator checks that the
         driver caught while it was calling the application.
         """
-        if isinstance(event, ApplicationFailed) and INJECTED_ERROR_MESSAGE not in event.text:
+        if isinstance(event, ApplicationFailed) and event.error_type != InjectedError.__name__:
             raise InvariantError(f"an exception in the application ({event.phase}): {event.text}")
         # Omit the traceback, whose paths and line numbers would make the trace digest unstable.
         summary = event.phase if isinstance(event, ApplicationFailed) else event

@@ -60,7 +60,7 @@ class Recorder:
         self._include_heartbeats = include_heartbeats
         self._cluster: SimCluster
         self._recording: Recording
-        self._last_fault_ms = 0
+        self._refused_links: set[tuple[int, int]] = set()
         self._pending_text = ""  # Description of the message that is being sent.
         # Maps (node, type, slot) to the index of the latest message received.
         self._last_received: dict[tuple[int, type, int], int] = {}
@@ -90,12 +90,13 @@ class Recorder:
 
     def _is_repeat(self, line: TraceLine) -> bool:
         """Return whether the line repeats a refused connection attempt since the last fault."""
-        recent_texts = [
-            event.text for event in self._recording.events if event.kind == line.kind and event.t > self._last_fault_ms
-        ]
         if line.kind == FAULT:
-            self._last_fault_ms = self._now
-        return line.kind == "link_refused" and f"Node {line.node} {line.text}." in recent_texts
+            self._refused_links.clear()
+        elif line.kind == "link_refused":
+            if (line.node, line.peer) in self._refused_links:
+                return True
+            self._refused_links.add((line.node, line.peer))
+        return False
 
     # Network
 

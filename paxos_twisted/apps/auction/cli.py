@@ -29,7 +29,7 @@ from paxos_twisted.apps.auction.state_machine import (
     Start,
     Status,
 )
-from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, Function, is_inherited_from_env
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function, is_inherited_from_env
 from paxos_twisted.apps.names import is_valid_name
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -263,6 +263,7 @@ class AuctionCli(AppCli):
             type=click.FloatRange(0, 100),
             default=20,
             show_default=True,
+            cls=BenchOption,
             help="Bench: percentage of status queries; the rest are bids.",
         )
         return self.add_identity_options(share_option(command))

@@ -30,7 +30,7 @@ from paxos_twisted.apps.chat.state_machine import (
     RoomList,
     Rooms,
 )
-from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, Function, is_inherited_from_env
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function, is_inherited_from_env
 from paxos_twisted.apps.names import is_valid_name
 from paxos_twisted.common.sanitize import escape_control_chars
 
@@ -226,6 +226,7 @@ class ChatCli(AppCli):
                 type=click.IntRange(1, 1000),
                 default=1,
                 show_default=True,
+                cls=BenchOption,
                 help="Bench: number of rooms.",
             ),
             click.option(
@@ -234,6 +235,7 @@ class ChatCli(AppCli):
                 type=click.IntRange(1, 100),
                 default=6,
                 show_default=True,
+                cls=BenchOption,
                 help="Bench: words per message.",
             ),
         ]

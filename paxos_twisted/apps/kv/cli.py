@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand, Function, InputError
+from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function, InputError
 from paxos_twisted.apps.kv.error_messages import format_kv_error
 from paxos_twisted.apps.kv.json import format_bytes
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX
@@ -192,11 +192,17 @@ class KvCli(AppCli):
     def add_bench_options(self, command: Function) -> Function:
         percent = click.FloatRange(0, 100)
         options = [
-            click.option("--reads", type=percent, help="Bench: percentage of gets; the rest are puts.  [default: 50]"),
+            click.option(
+                "--reads",
+                type=percent,
+                cls=BenchOption,
+                help="Bench: percentage of gets; the rest are puts.  [default: 50]",
+            ),
             click.option(
                 "--mix",
                 type=OperationMixType(),
                 metavar="KIND=PERCENT,…",
+                cls=BenchOption,
                 help=f"Bench: percentages of {', '.join(KINDS)}; an alternative to --reads.",
             ),
             click.option(
@@ -204,21 +210,25 @@ class KvCli(AppCli):
                 type=click.IntRange(1, BENCH_KEYS_MAX),
                 default=1000,
                 show_default=True,
+                cls=BenchOption,
                 help="Bench: number of keys (per client with --conflicts).",
             ),
             click.option(
                 "--distribution",
                 type=click.Choice(DISTRIBUTIONS),
+                cls=BenchOption,
                 help="Bench: key popularity distribution.  [default: uniform]",
             ),
             click.option(
                 "--skew",
                 type=click.FloatRange(0, 5),
+                cls=BenchOption,
                 help="Bench: Zipf exponent; key i is chosen in proportion to 1 / i**SKEW.  [default: 0.99]",
             ),
             click.option(
                 "--conflicts",
                 type=percent,
+                cls=BenchOption,
                 help="Bench: percentage of operations on a single shared key; the rest use per-client keys.",
             ),
             click.option(
@@ -226,6 +236,7 @@ class KvCli(AppCli):
                 type=click.IntRange(0, KV_VALUE_BYTES_MAX),
                 default=100,
                 show_default=True,
+                cls=BenchOption,
                 help="Bench: value size in bytes.",
             ),
         ]

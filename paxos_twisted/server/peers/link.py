@@ -94,6 +94,8 @@ class PeerLink:
         """The code of the last rejection. It is empty after a successful handshake or a failed dial."""
         self.connect_error = ""
         """The reason the peer is unreachable, or an empty string."""
+        self.is_refused = False
+        """Whether `connect_error` reports that the peer's port has no listener."""
         self._closed_stream_bytes = 0
         self._local_node = local_node
         self._sockets = sockets
@@ -194,8 +196,9 @@ class PeerLink:
         self._connector, self.rejection_code = None, ""
         if self.phase is LinkPhase.STOPPED:
             return
-        self._record_connect_error(describe_connect_failure(reason))
-        if isinstance(reason.value, ConnectionRefusedError) and self._reported_state is LinkState.LOST:
+        is_refused = isinstance(reason.value, ConnectionRefusedError)
+        self._record_connect_error(describe_connect_failure(reason), is_refused=is_refused)
+        if is_refused and self._reported_state is LinkState.LOST:
             self._report_state(LinkState.REFUSED)
         self._schedule_redial()
 
@@ -224,7 +227,7 @@ class PeerLink:
         self._retry_immediately = False
         self.connect_count += 1
         self._up_since = self._connections.clock.seconds()
-        self.connect_error = ""
+        self.connect_error, self.is_refused = "", False
         if self.rejection:
             self.rejection = ""
             _log.info("handshake with node {peer} succeeded after an earlier rejection", peer=self.peer)
@@ -285,10 +288,11 @@ class PeerLink:
         self._connections.record_rejection("peer", "timeout")
         self._close()
 
-    def _record_connect_error(self, detail: str) -> None:
+    def _record_connect_error(self, detail: str, *, is_refused: bool = False) -> None:
         """Record why the peer is unreachable, and log the reason if it has changed."""
         if self.phase is LinkPhase.HANDSHAKING:
             self.rejection = ""  # The earlier rejection no longer describes this endpoint.
+        self.is_refused = is_refused
         if detail != self.connect_error:
             self.connect_error = detail
             _log.info(
@@ -306,7 +310,7 @@ class PeerLink:
             _log.error(
                 "no link to node {peer} at {address}: {text}", peer=self.peer, address=str(self.address), text=detail
             )
-        self.connect_error = ""
+        self.connect_error, self.is_refused = "", False
         self._attempts = 10  # Use the maximum backoff, since a rejection usually needs operator action.
 
     def _close_with_error(self, reason: str, detail: str) -> None:

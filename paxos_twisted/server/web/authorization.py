@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 from twisted.logger import Logger
 
-from paxos_twisted.common.principal import NODE, OPERATOR, AuthenticationError, Principal
+from paxos_twisted.common.principal import NODE, OPERATOR, USER, AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.security.identity import ANONYMOUS, PROMETHEUS_USER
@@ -121,11 +121,12 @@ class Authorizer:
         description = " ".join(
             (action, *(f"{name}={msgspec.json.encode(logged_params[name]).decode()}" for name in logged_params))
         )
-        name = (
-            token.partition(":")[0]
-            if principal is ANONYMOUS and token
-            else str(principal or "anonymous").removeprefix("user ")
-        )
+        if principal is ANONYMOUS and token:
+            name = token.partition(":")[0]
+        elif principal is not None and principal.kind == USER:
+            name = principal.name
+        else:
+            name = str(principal or "anonymous")
         description, name = escape_control_chars(description), escape_control_chars(name)[:64]
         summary = (
             description if len(description) <= AUDIT_TEXT_LENGTH_MAX else f"{description[: AUDIT_TEXT_LENGTH_MAX - 1]}…"

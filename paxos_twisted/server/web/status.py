@@ -7,7 +7,6 @@ import msgspec
 
 import paxos_twisted
 from paxos_twisted.admin.admin_client import MemberStatus
-from paxos_twisted.common.address import CONNECTION_REFUSED
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.nonblocking_output import count_dropped_lines
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT
@@ -50,8 +49,11 @@ def not_ready_reason(components: NodeComponents | None) -> str | None:
 
 def _format_link_errors(links: PeerManager) -> str:
     """Format link errors as a parenthesized suffix. Refused connections are omitted as normal during startup."""
-    reasons = {peer: link.rejection or link.connect_error for peer, link in links.links.items()}
-    errors = {peer: reason for peer, reason in reasons.items() if reason not in ("", CONNECTION_REFUSED)}
+    errors = {
+        peer: link.rejection or link.connect_error
+        for peer, link in links.links.items()
+        if link.rejection or (link.connect_error and not link.is_refused)
+    }
     descriptions = [f"node {peer}: {error}" for peer, error in errors.items()]
     return f" ({'; '.join(descriptions)})" if descriptions else ""
 
@@ -81,6 +83,7 @@ def _build_status(state_hash: StateHash, node: "NodeService", components: NodeCo
             "rtt_ms": link.rtt_ms(),
             "dropped": sum(link.dropped.values()),
             "error": link.connect_error,
+            "connection_refused": link.is_refused,
         }
         for peer, link in links.links.items()
     }

@@ -90,6 +90,7 @@ def test_refused_redial_is_reported_once() -> None:
     harness.advance(REDIAL_MAX_S)
     harness.fail(ConnectionRefusedError())
     assert harness.reported_states == [UP, LOST, REFUSED]
+    assert harness.link.is_refused
 
 
 def test_connect_error_is_logged_only_when_it_changes() -> None:
@@ -113,6 +114,7 @@ def test_connect_error_is_logged_only_when_it_changes() -> None:
         "cannot connect to node 2 at 127.0.0.1:7102: timed out",
     ]
     assert harness.link.connect_error == "timed out"
+    assert not harness.link.is_refused
     harness.bring_up()
     assert harness.link.connect_error == ""
 

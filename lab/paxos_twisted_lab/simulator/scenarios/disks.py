@@ -58,11 +58,9 @@ def torn_last(harness: Harness) -> None:
         cluster.cut_power(node)
         cluster.run(20)
         cluster.restart(node)
-        if any("torn write" in finding for finding in cluster.nodes[node].findings):
+        if cluster.nodes[node].torn_record_count > 0:
             break
-    harness.check(
-        any("torn write" in finding for finding in cluster.nodes[node].findings), "recovery truncates a torn write"
-    )
+    harness.check(cluster.nodes[node].torn_record_count > 0, "recovery truncates a torn write")
     cluster.finish()
 
 
@@ -82,10 +80,11 @@ def corruption(harness: Harness) -> None:
         cluster.kill(node)
         votes = _read_votes(cluster, node)
         seq, slot = votes[min(int(position * len(votes)), len(votes) - 1)]
+        header = dict(cluster.disk(node).read_log())[seq].header
         cluster.disk(node).corrupt(harness.rng, seq)
         cluster.restart(node)
         harness.check(
-            any(f"record {seq} " in finding for finding in cluster.nodes[node].findings),
+            header in cluster.nodes[node].lost_headers,
             "recovery reports the corrupt record",
         )
         cluster.run_until(
@@ -118,8 +117,8 @@ def corruption_all(harness: Harness) -> None:
     applied = max(cluster.adu(node) for node in cluster.ids)
     harness.check(applied < slot, f"no node decides slot {slot} again")
     for node in cluster.ids:
-        findings = cluster.nodes[node].findings
-        harness.check(any("abstain" in finding for finding in findings), f"node {node} reports that it abstains")
+        lost_slots = {header.slot for header in cluster.nodes[node].lost_headers}
+        harness.check(slot in lost_slots, f"node {node} reports the lost vote")
 
 
 @scenario(47, "fsync-error-once", "the node stops; promise-integrity")
