@@ -103,8 +103,8 @@ def _run_bankclient(system: PaxosTwisted, transactions: int, args: Sequence[str]
     command = [sys.executable, "-c", BANKCLIENT, *config, "-n", str(requests), *args]
     result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=True, timeout=600)
     report = json.loads(result.stdout)
-    count = report["together"]["answered"] * batch
-    rtt = report["together"]["rtt_ms"]
+    count = report["totals"]["answered"] * batch
+    rtt = report["totals"]["rtt_ms"]
     client_us, leader_us = report["cpu_s"] / count * 1e6, (read_cpu_us(leader) - before) / count
     servers_us = (read_usage(system.pids()).cpu_s - servers_before) / count * 1e6
     return ClientMeasurement(

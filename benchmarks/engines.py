@@ -145,7 +145,7 @@ def measure_conflicts(cluster: LocalCluster, rate: int, requests: int) -> RunRes
     )  # fmt: skip
     after = [sum_metric(cluster, pattern) for pattern in (PEER_MESSAGES, SLOW_PATH_COMMITS, FAST_PATH_COMMITS)]
     messages, slow, fast = (end - start for start, end in zip(before, after, strict=True))
-    totals = results["together"]
+    totals = results["totals"]
     return RunResult(
         results["throughput_per_s"],
         totals["rtt_ms"]["median"],
@@ -223,7 +223,7 @@ def run_wan_benchmark(directory: Path, variant: Variant, rounds: int, requests: 
                     "--reads", "0", "--conflicts", "0", "--value-size", "16", "--read-timeout", "5s",
                 )  # fmt: skip
                 leader_rtt_ms = round_trip_ms(SITES[site], SITES[leader]) if variant.engine == "multipaxos" else 0
-                medians[site].append(results["together"]["rtt_ms"]["median"] + leader_rtt_ms)
+                medians[site].append(results["totals"]["rtt_ms"]["median"] + leader_rtt_ms)
     return leader, [summarize(site_medians) for site_medians in medians]
 
 

@@ -49,7 +49,7 @@ LABEL_COLORS: Final = {
         "no_leader$": WARN,
         "(unknown|timeout|preempted)$": "#8c8c8c",
         "overloaded$": "#f0e442",
-        "refused$": "#8f6fc2",
+        "failed$": "#8f6fc2",
         "disk_full$": "#cc79a7",
         "error$": BAD,
     },

@@ -17,7 +17,7 @@ from paxos_twisted_client.idempotency import IdempotencyRecord, IdempotencyStore
 from paxos_twisted_client.limits import OUTSTANDING_MAX
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.runners import Runner, runner_method
-from paxos_twisted_client.session import OK, REFUSED, Request, Session, WindowFullError
+from paxos_twisted_client.session import FAILED, OK, Request, Session, WindowFullError
 
 OpMatcher = Callable[[Any], bool]
 
@@ -66,7 +66,7 @@ class RequestExecutor:
         async with self._concurrency_limit:
             session = self._session
             request = await self._call(session, op)
-            if request.outcome == REFUSED and session.is_expired:  # Not applied, so a new session can safely retry.
+            if request.outcome == FAILED and session.is_expired:  # Not applied, so a new session can safely retry.
                 if session is self._session:
                     self._session = self.pool.renew(session)
                 request = await self._call(self._session, op)
@@ -124,14 +124,14 @@ class RequestExecutor:
             request = await session.call(op)
         finally:
             session.close()
-        if is_new and request.outcome == REFUSED and session.is_expired:
+        if is_new and request.outcome == FAILED and session.is_expired:
             # The session took its start slot from a handshake older than the session TTL. `Pool.renew` reconnects.
             self.idempotency_store.delete(record.key)
             self.pool.renew(session).close()
             return await self._execute_record(await self._create_record(record.key, op), get_rejection, is_new=True)
         if request.outcome == OK:
             rejection = get_rejection(op, request.result)
-        elif request.reason in DEFINITIVE_REJECTIONS or (is_new and request.outcome == REFUSED):
+        elif request.reason in DEFINITIVE_REJECTIONS or (is_new and request.outcome == FAILED):
             rejection = make_rejection(request.reason, request.text)
         else:
             raise OutcomeUnknownError(request.text)
@@ -179,7 +179,7 @@ class RequestExecutor:
     def _unwrap_result(self, request: Request, is_read: bool) -> Any:
         if request.outcome == OK:
             return request.result
-        if request.outcome == REFUSED or is_read:
+        if request.outcome == FAILED or is_read:
             raise make_rejection(request.reason, request.text)
         raise OutcomeUnknownError(request.text)
 

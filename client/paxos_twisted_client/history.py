@@ -13,7 +13,7 @@ from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted_client.limits import HISTORY_BUFFER_BYTES
 from paxos_twisted_client.pool import DiscoveryStep
-from paxos_twisted_client.session import OK, REFUSED, Request
+from paxos_twisted_client.session import FAILED, OK, Request
 
 _encode = msgspec.json.Encoder().encode
 
@@ -102,7 +102,7 @@ class HistoryWriter:
         sent = request.sent_ns if request.attempts and (steps or request.attempts > 1) else None
         attempts = max(request.attempts, 1)
         time_ns, client = request.finished_ns, request.client
-        entry_type = FailEntry if request.outcome == REFUSED else UnknownEntry
+        entry_type = FailEntry if request.outcome == FAILED else UnknownEntry
         for seq, op, result in _iter_operations(request):
             if request.outcome == OK:
                 result_json = self._result_to_json(result)

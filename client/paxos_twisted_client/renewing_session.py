@@ -9,7 +9,7 @@ from twisted.logger import Logger
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted_client.connection import NS_PER_S
 from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.session import OK, REFUSED, Request
+from paxos_twisted_client.session import FAILED, OK, Request
 
 _log = Logger()
 
@@ -29,7 +29,7 @@ class RenewingSession:
         request = await self._session.call(op)
         if self._session.is_expired:
             self._session = self._pool.renew(self._session)
-            if request.outcome == REFUSED:  # Not applied, so the new session can safely retry.
+            if request.outcome == FAILED:  # Not applied, so the new session can safely retry.
                 request = await self._session.call(op)
         return request
 
@@ -46,7 +46,7 @@ def get_exit_code(app_cli: AppCli, request: Request) -> int:
     """Return the process exit code for a completed request."""
     if request.outcome == OK:
         return EXIT_OK if app_cli.succeeded(request.op, request.result) else EXIT_FAILED
-    if request.outcome == REFUSED and request.reason not in {"timeout", "overloaded", "disk-full"}:
+    if request.outcome == FAILED and request.reason not in {"timeout", "overloaded", "disk-full"}:
         return EXIT_FAILED
     return EXIT_UNKNOWN
 
@@ -55,7 +55,7 @@ def format_outcome(app_cli: AppCli, request: Request) -> str:
     """Return a human-readable description of a completed request's outcome."""
     if request.outcome == OK:
         return app_cli.format_result(request.op, request.result)
-    if request.outcome == REFUSED:
+    if request.outcome == FAILED:
         return f"not applied: {request.text}"
     return f"unknown: the request may or may not have been applied; {request.text}"
 

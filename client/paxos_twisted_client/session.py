@@ -3,12 +3,12 @@
 Every request completes with exactly one outcome:
 
 - `OK`: a node returned a result, which may itself be an application error such as insufficient funds.
-- `REFUSED`: the request was not applied and never will be.
+- `FAILED`: the request was not applied and never will be.
 - `UNKNOWN`: the request may have been applied, or may still be.
 
 A request is *in doubt* once any attempt is unaccounted for, because its connection was lost or the node reported an
 unknown outcome. An attempt answered by `Redirect`, `NoLeader` or a rejection was not applied. On timeout, a request
-that was never in doubt and has no attempt in flight is therefore `REFUSED`.
+that was never in doubt and has no attempt in flight is therefore `FAILED`.
 """
 
 from bisect import insort
@@ -40,9 +40,9 @@ from paxos_twisted_client.limits import OUTSTANDING_MAX, RESEND_FACTOR
 if TYPE_CHECKING:
     from paxos_twisted_client.pool import Pool
 
-Outcome = Literal["ok", "refused", "unknown"]
+Outcome = Literal["ok", "failed", "unknown"]
 OK: Final = "ok"
-REFUSED: Final = "refused"
+FAILED: Final = "failed"
 UNKNOWN: Final = "unknown"
 
 _log = Logger()
@@ -238,7 +238,7 @@ class Session:
             self._requeue(request)
 
     def fail_all(self, reason: str, text: str) -> None:
-        """Complete every pending request as `REFUSED`, or as `UNKNOWN` if it may have been applied."""
+        """Complete every pending request as `FAILED`, or as `UNKNOWN` if it may have been applied."""
         for timer in (self._backoff_timer, self._timeout_timer):
             if timer is not None:
                 timer.cancel()
@@ -394,4 +394,4 @@ class Session:
             return
         request.reason, request.text = reason, escape_control_chars(text)
         may_be_applied = request.command is not None and (request.in_doubt or request.connection is not None)
-        self.end(request.seq, None, UNKNOWN if may_be_applied else REFUSED)
+        self.end(request.seq, None, UNKNOWN if may_be_applied else FAILED)

@@ -22,7 +22,7 @@ from paxos_twisted_client.cli.statistics import GapMeter, summarize
 from paxos_twisted_client.connection import RECONNECT_CAUSES
 from paxos_twisted_client.node_selection import FIRST, ROUND_ROBIN, make_address_orders
 from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.session import OK, REFUSED, Request
+from paxos_twisted_client.session import FAILED, OK, Request
 from paxos_twisted_client.timeouts import Timeouts
 from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.windowed_checker import AnyHistory, AnyOperation, append_operations
@@ -322,7 +322,7 @@ class _Client:
                 self.max_gap_ns = max(self.max_gap_ns, waited_ns)
         else:
             self.gap.on_failure(request.finished_ns)
-            if request.outcome == REFUSED:
+            if request.outcome == FAILED:
                 load.rejected += 1
             else:
                 load.unknown += 1
@@ -346,7 +346,7 @@ class _Client:
         is_ok = request.outcome == OK
         if is_ok:
             history.ok(*key, request.result, now_ns)
-        elif request.outcome == REFUSED:
+        elif request.outcome == FAILED:
             history.fail(*key, request.reason, now_ns)
         else:
             history.unknown(*key, request.reason, now_ns)

@@ -104,7 +104,7 @@ def check_loaded_history(
     if findings:
         verdict = verdict._replace(findings=findings)
         if verdict.outcome is not Outcome.VIOLATION:
-            verdict = verdict._replace(outcome=Outcome.VIOLATION, stage="answers")
+            verdict = verdict._replace(outcome=Outcome.VIOLATION, stage="results")
     return verdict
 
 

@@ -195,7 +195,7 @@ class EventReporter:
                     peer=event.node,
                     slot=event.slot,
                     adu=event.adu,
-                    event="line_diverged",
+                    event="split_brain",
                 )
             case ApplicationFailed():
                 metrics.application_failures[event.phase] += 1
@@ -210,7 +210,7 @@ class EventReporter:
             case Joined():
                 log.info("joined the cluster; all peers confirmed this node", event="joined")
             case PeerRejected():
-                log.error("{reason}", reason=event.reason, peer=event.node, event="refused")
+                log.error("{reason}", reason=event.reason, peer=event.node, event="peer_fenced")
             case NodeFenced():
                 log.critical("{reason}", reason=event.reason, event="fenced")
             case RecordRepaired():

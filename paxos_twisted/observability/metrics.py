@@ -46,7 +46,7 @@ ALERT_THRESHOLDS_S: Final = (0.01, 0.1, 1.0)
 """The latency thresholds that alerts use, in seconds."""
 
 OUTCOMES: Final = (
-    "ok", "rejected", "duplicate", "redirected", "no_leader", "overloaded", "disk_full", "refused", "unknown", "error",
+    "ok", "rejected", "duplicate", "redirected", "no_leader", "overloaded", "disk_full", "failed", "unknown", "error",
 )  # fmt: skip
 LEADER_CAUSES: Final = ("start", "suspect", "restore", "handover", "round", "quorum")
 REJECTION_REASONS: Final = (

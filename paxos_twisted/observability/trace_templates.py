@@ -174,7 +174,7 @@ EVENT_TEMPLATES: Final = {
     "view": "enters view {rnd} with node {peer} as primary",
     "joined": "joins the cluster, confirmed by all peers",
     "reconfigured": "enters the next epoch after a reconfiguration",
-    "refused": "rejects node {peer}, which has lost durable state",
+    "peer_fenced": "rejects node {peer}, which has lost durable state",
     "fenced": "is fenced because it has lost durable state",
     "diverged": "detects a STATE MISMATCH with node {peer}",
 }

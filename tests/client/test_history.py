@@ -81,7 +81,7 @@ REQUEST_FIELDS = {"process": 2, "client": 2**62 + 1, "seq": 3}
             id="application error",
         ),
         pytest.param(
-            make_request(BankOp(DEPOSIT, 17, 100), "refused", reason="window"),
+            make_request(BankOp(DEPOSIT, 17, 100), "failed", reason="window"),
             {"type": "fail", "time": 250, **REQUEST_FIELDS, "op": DEPOSIT_JSON, "reason": "window"},
             id="not applied",
         ),
@@ -136,7 +136,7 @@ def test_discovery_steps_are_recorded() -> None:
 
 
 def test_unsent_request_has_no_send_time() -> None:
-    sample = make_request(BankOp(DEPOSIT, 17, 100), "refused", reason="rejected")
+    sample = make_request(BankOp(DEPOSIT, 17, 100), "failed", reason="rejected")
     entry = capture_entry(lambda writer: writer.record_completion(2, sample, [DiscoveryStep(110, "pause")]))
     assert "sent" not in entry
     assert len(entry["steps"]) == 1

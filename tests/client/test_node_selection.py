@@ -75,7 +75,7 @@ def test_round_robin_uses_one_session_per_node() -> None:
     report = build_json_report(bench)
     assert report["plan"]["target"] == "round-robin"
     assert len(set(report["clients"][0]["sessions"])) == 3
-    assert report["together"]["answered"] == 30
+    assert report["totals"]["answered"] == 30
 
 
 def test_session_fails_over_to_next_node() -> None:

@@ -159,7 +159,7 @@ def test_close_during_dial_leaks_nothing(accepted: bool) -> None:
     if accepted:
         harness.nodes[0].accept()
     harness.end()
-    assert (request.outcome, request.reason) == ("refused", "closed")
+    assert (request.outcome, request.reason) == ("failed", "closed")
 
 
 def test_batch_waits_for_earlier_requests() -> None:

@@ -254,9 +254,9 @@ def report_unknown_once(harness: ClientHarness) -> None:
 @pytest.mark.parametrize(
     ("respond", "outcome", "reason"),
     [
-        pytest.param(refuse_dials, "refused", "timeout", id="unreachable"),
-        pytest.param(redirect_in_cycle, "refused", "timeout", id="redirect loop"),
-        pytest.param(reject_requests, "refused", "disk-full", id="retryable rejections"),
+        pytest.param(refuse_dials, "failed", "timeout", id="unreachable"),
+        pytest.param(redirect_in_cycle, "failed", "timeout", id="redirect loop"),
+        pytest.param(reject_requests, "failed", "disk-full", id="retryable rejections"),
         pytest.param(ignore_requests, "unknown", "timeout", id="no reply"),
         pytest.param(reset_once, "unknown", "timeout", id="reset after sending"),
         pytest.param(report_unknown_once, "unknown", "timeout", id="leader deposed"),
@@ -378,7 +378,7 @@ def test_only_retryable_rejections_are_resent(harness: ClientHarness, reason: st
         assert request.outcome == "ok"
     else:
         assert first.read_commands() == []
-        assert (request.outcome, request.reason) == ("refused", reason)
+        assert (request.outcome, request.reason) == ("failed", reason)
     assert session.is_expired is (reason == "expired")
     assert count_reconnects(harness) == {}
 
@@ -414,7 +414,7 @@ def test_request_fails_immediately_if_all_nodes_reject_handshake(harness: Client
     request = harness.submit(harness.pool.open_session(), OP)
     for node in harness.nodes:
         node.accept().send(HandshakeRejected("cluster", f"node {node.node} belongs to cluster x"))
-    assert (request.outcome, request.reason) == ("refused", "rejected")
+    assert (request.outcome, request.reason) == ("failed", "rejected")
     assert "node 3 belongs to cluster x" in request.text
     assert harness.clock.seconds() == 0
 
@@ -456,7 +456,7 @@ def test_unsendable_request_does_not_affect_others(harness: ClientHarness, amoun
     requests = [session.submit(op, lambda _: None) for op in (OP, BankOp(DEPOSIT, 17, amount), OP, OP)]
     sent = harness.nodes[0].welcome().read_commands()
     assert [command.seq for command in sent] == [1, 3, 4]
-    assert [request.outcome for request in requests] == [None, "refused", None, None]
+    assert [request.outcome for request in requests] == [None, "failed", None, None]
     assert requests[1].reason == "invalid"
     assert text in requests[1].text
 

@@ -151,7 +151,7 @@ def test_every_request_completes_once_with_correct_outcome(rng: Random, steps: i
         times = cluster.times_applied.get((request.client, request.seq), 0)
         assert times <= 1
         assert (request.outcome == "ok") <= (times == 1)
-        assert (request.outcome == "refused") <= (times == 0)
+        assert (request.outcome == "failed") <= (times == 0)
     for session in cluster.sessions:
         assert session.outstanding == 0
     for connection in cluster.harness.pool._connections.values():

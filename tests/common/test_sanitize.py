@@ -39,7 +39,7 @@ from paxos_twisted.server.web.http import json_response as json_page
 from paxos_twisted.server.web.http import text_response as http_sentence
 from paxos_twisted_client.cli.auction_screen import Countdown
 from paxos_twisted_client.renewing_session import format_outcome
-from paxos_twisted_client.session import REFUSED, Request
+from paxos_twisted_client.session import FAILED, Request
 
 ROOT = Path(__file__).parents[2]
 
@@ -135,7 +135,7 @@ def test_client_output_is_escaped(app_cli: AppCli) -> None:
             for text in texts:
                 assert_escaped(text, keep="\n\t")
         request = Request(1, 1, op, 0, lambda _: None)
-        request.outcome = REFUSED
+        request.outcome = FAILED
         request.text = escape_control_chars(HOSTILE)  # The session escapes the text on receipt.
         assert_escaped(format_outcome(app_cli, request))
     assert formatted_count >= len(union_members(application.result_type))

@@ -69,8 +69,8 @@ def test_2_leader_crash_during_500_transactions(cluster: LocalCluster) -> None:
     process = cluster.process(leader)
     assert process is not None
     report = run_benchmark(cluster, "-n", 500, "--at", 250, "--run", f"kill -9 {process.pid}")
-    assert report["together"]["answered"] == 500
-    assert report["marks"][0]["time_ns"]
+    assert report["totals"]["answered"] == 500
+    assert report["triggers"][0]["time_ns"]
     successor = cluster.leader(TIMEOUT_S, other_than=leader)
     for status in wait_for_convergence(cluster).values():
         assert status.commands.applied == 500
@@ -86,7 +86,7 @@ def test_2_leader_crash_during_500_transactions(cluster: LocalCluster) -> None:
 
 def test_3_three_clients_use_exactly_1500_slots(cluster: LocalCluster) -> None:
     report = run_benchmark(cluster, "-n", 500, "--clients", 3)
-    assert report["together"]["answered"] == 1500
+    assert report["totals"]["answered"] == 1500
     for status in wait_for_convergence(cluster).values():
         assert status.adu + 1 == 1500
         assert status.commands.applied == 1500

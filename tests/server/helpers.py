@@ -197,7 +197,7 @@ class FakeMetrics:
     def __init__(self) -> None:
         self.client_requests: dict[tuple[str, str], int] = {}
         names = [name for app in APPLICATIONS.values() for name in operation_labels(app.state_machine())]
-        outcomes = ("ok", "rejected", "redirected", "no_leader", "overloaded", "disk_full", "refused", "unknown")
+        outcomes = ("ok", "rejected", "redirected", "no_leader", "overloaded", "disk_full", "failed", "unknown")
         self.client_requests.update({(name, outcome): 0 for name in names for outcome in outcomes})
         self.client_redirects = {"connect": 0, "request": 0}
         self.application_failures = {"reply": 0}

@@ -15,7 +15,7 @@ from paxos_twisted_client.cli.statistics import GapMeter
 from paxos_twisted_client.connection import NS_PER_S
 from paxos_twisted_client.history import HistoryWriter
 from paxos_twisted_client.pool import DiscoveryStep, Pool
-from paxos_twisted_client.session import OK, REFUSED, Request, WindowFullError
+from paxos_twisted_client.session import FAILED, OK, Request, WindowFullError
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class BenchClient:
         self.in_flight = 0
         self.reads = 0  # Completed reads that bypassed the log.
         self.rejected = 0  # Operations rejected by the application.
-        self.refused = 0  # Requests that failed without being applied.
+        self.failed = 0  # Requests that failed without being applied.
         self.unknown = 0  # Requests that may or may not have been applied.
         self._bench = bench
         next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next
@@ -159,8 +159,8 @@ class BenchClient:
 
     def _on_failure(self, request: Request) -> None:
         self.gap.on_failure(request.finished_ns)
-        if request.outcome == REFUSED:
-            self.refused += 1
+        if request.outcome == FAILED:
+            self.failed += 1
         elif not self._bench.stopped_ns:  # Requests interrupted by `Bench.stop` are not failures.
             self.unknown += 1
         # Replace the session if it has expired.

@@ -23,7 +23,7 @@ class BidAttempt(NamedTuple):
     bidder: str
     amount: int
     outcome: str
-    """The auction's verdict ("success", "fail" or "exception"), or "unknown" or "refused" if there was no result."""
+    """The auction's verdict ("success", "fail" or "exception"), or "unknown" or "failed" if there was no result."""
 
 
 class Bidder:
@@ -98,7 +98,7 @@ def build_report(final: AuctionStatus, bidders: Iterable[Bidder]) -> dict[str, A
         "bidders": len(all_bidders),
         "bids": len(attempts),
         **{outcome: sum(bid.outcome == outcome for bid in attempts) for outcome in ("success", "fail", "exception")},
-        "unknown": sum(bid.outcome in {"unknown", "refused"} for bid in attempts),
+        "unknown": sum(bid.outcome in {"unknown", "failed"} for bid in attempts),
         "reconnects": sum(sum(bidder.pool.reconnects.values()) for bidder in all_bidders),
         "findings": findings,
         "acknowledged": [[bid.amount, bid.bidder] for bid in successful],

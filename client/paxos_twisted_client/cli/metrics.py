@@ -39,7 +39,7 @@ from paxos_twisted.observability.registry import new_registry
 from paxos_twisted_client.cli.statistics import GapMeter
 from paxos_twisted_client.connection import NS_PER_S, RECONNECT_CAUSES
 from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.session import OK, REFUSED, Request
+from paxos_twisted_client.session import FAILED, OK, Request
 
 FILE_PERIOD_S: Final = 1.0
 """The interval between writes of the metrics file, matching the scrape interval."""
@@ -66,9 +66,9 @@ class BenchMetrics(MetricGroup):
 
     requests: dict[str, int] = counter(
         "bankclient_requests_total",
-        "Total completed requests by outcome: ok, rejected by the application, refused (not applied) or unknown.",
+        "Total completed requests by outcome: ok, rejected by the application, failed (not applied) or unknown.",
         app=APP,
-        outcome=("ok", "rejected", "refused", "unknown"),
+        outcome=("ok", "rejected", "failed", "unknown"),
     )
     request_duration: Histogram = histogram(
         "bankclient_request_duration_seconds",
@@ -125,7 +125,7 @@ class BenchMetrics(MetricGroup):
         gap_ns = client.gap.last_ns
         self.gap.observe(gap_ns / NS_PER_S)
         if request.outcome != OK:
-            self.requests["refused" if request.outcome == REFUSED else "unknown"] += 1
+            self.requests["failed" if request.outcome == FAILED else "unknown"] += 1
         else:
             self.requests["rejected" if self._is_rejected(request.op, request.result) else "ok"] += 1
             self.request_duration.observe((request.finished_ns - request.started_ns) / NS_PER_S)

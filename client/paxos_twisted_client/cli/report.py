@@ -64,11 +64,11 @@ def build_json_report(bench: Bench) -> dict[str, Any]:
         "throughput_per_s": round(answered * plan.batch / bench.seconds, 1) if bench.seconds else 0.0,
         "cpu_s": round(bench.cpu_s, 3),
         "clients": [_client_to_json(bench, client) for client in bench.clients],
-        "together": _count_outcomes(bench, bench.clients)
+        "totals": _count_outcomes(bench, bench.clients)
         | {"rtt_ms": _summary_to_ms(summarize(_collect_rtts(bench)))}
         | {"longest_gap": _summarize_longest_gap(bench)},
         "reconnects": _count_reconnects(bench.pools),
-        "moves": [
+        "reconnect_events": [
             {
                 "time_ns": event.time_ns,
                 "address": str(event.address),
@@ -79,7 +79,7 @@ def build_json_report(bench: Bench) -> dict[str, Any]:
             for pool in bench.pools
             for event in pool.reconnect_events
         ],
-        "marks": [
+        "triggers": [
             {
                 "at": trigger.threshold,
                 "command": trigger.command,
@@ -106,7 +106,7 @@ def get_bench_exit_code(bench: Bench) -> int:
     unfinished = bench.total - bench.completed
     if unfinished or any(client.unknown for client in bench.clients):
         return EXIT_UNKNOWN
-    return EXIT_FAILED if any(client.refused for client in bench.clients) else EXIT_OK
+    return EXIT_FAILED if any(client.failed for client in bench.clients) else EXIT_OK
 
 
 def print_json(bench: Bench, console: Console) -> None:
@@ -147,7 +147,7 @@ def _print_summary(bench: Bench, console: Console, completed: int) -> None:
     if declined := sum(client.rejected for client in bench.clients):
         outcome += f", including {declined:,} {app_cli.rejected_label}"
     grid.add_row("completed", outcome)
-    failed = sum(client.refused for client in bench.clients)
+    failed = sum(client.failed for client in bench.clients)
     unknown = sum(client.unknown for client in bench.clients)
     grid.add_row("failed", Text(f"{failed:,} (not executed)", "red") if failed else "0")
     grid.add_row("outcome unknown", Text(f"{unknown:,} (may have been executed)", "red") if unknown else "0")
@@ -204,7 +204,7 @@ def _count_outcomes(bench: Bench, clients: list[BenchClient]) -> dict[str, int]:
         "answered": sum(client.answered for client in clients),
         "reads_without_slots": sum(client.reads for client in clients),
         bench.app_cli.rejected_key: sum(client.rejected for client in clients),
-        "refused": sum(client.refused for client in clients),
+        "failed": sum(client.failed for client in clients),
         "unknown": sum(client.unknown for client in clients),
     }
 

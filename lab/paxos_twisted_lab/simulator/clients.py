@@ -16,7 +16,7 @@ from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.protocol.frames import FrameReader
 from paxos_twisted_client.connection import REDIRECT
 from paxos_twisted_client.pool import Pool, ReconnectEvent
-from paxos_twisted_client.session import OK, REFUSED, Request
+from paxos_twisted_client.session import FAILED, OK, Request
 from paxos_twisted_client.timeouts import Timeouts
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.sockets import SimEndpoint
@@ -150,7 +150,7 @@ class SimClient:
             result = self._to_model_result(request)
             self.replies.append((client, seq, result))
             cluster.history.ok(client, client, seq, result, end_ns)
-        elif request.outcome == REFUSED:
+        elif request.outcome == FAILED:
             cluster.history.fail(client, client, seq, request.reason, end_ns)
         else:
             cluster.history.unknown(client, client, seq, request.reason, end_ns)

@@ -29,7 +29,7 @@ RETRIES_SHOWN_MAX: Final = 3
 USER_CHANGES_MAX: Final = 10
 """The number of most recent user changes to show."""
 
-CONTEXT_KINDS: Final = (FAULT, CHANGE, "refused", "fenced", "SnapshotOffer")
+CONTEXT_KINDS: Final = (FAULT, CHANGE, "peer_fenced", "fenced", "SnapshotOffer")
 """Line kinds that are relevant to any violation."""
 
 NOISE_KINDS: Final = ("link_up", "link_lost", "link_refused", "joined", "promised")
@@ -184,7 +184,7 @@ def _merge_removals(lines: Sequence[TraceLine]) -> Iterator[TraceLine]:
     """Replace the fencing of a removed member, which would suggest a lost disk, with a single line."""
     removed = {line.node for line in lines if line.transition is Transition.REMOVED}
     for line in lines:
-        fenced_node = {"fenced": line.node, "refused": line.peer}.get(line.kind)
+        fenced_node = {"fenced": line.node, "peer_fenced": line.peer}.get(line.kind)
         if line.transition is Transition.REMOVED:
             yield replace(line, text="stops because it is no longer a member")
         elif fenced_node not in removed:
@@ -270,7 +270,7 @@ def _drop_repeats(lines: Iterable[TraceLine], *, by_round: bool) -> Iterator[Tra
             continue
         last_text[line.node] = line.text
         key = (line.kind, line.rnd) if by_round and line.kind in ("Accept", "Learn") else (line.to, line.text)
-        scope = 0 if line.kind == "refused" else line.node  # One peer's rejection stands for all.
+        scope = 0 if line.kind == "peer_fenced" else line.node  # One peer's rejection stands for all.
         if line.transition is Transition.STARTED:
             seen[scope].clear()
         if line.kind in (FAULT, CHANGE) or key not in seen[scope]:

@@ -597,7 +597,7 @@ def _classify_error(reply: Reply) -> str:
         case RequestRejected(reason="disk-full"):
             return "disk_full"
         case RequestRejected():
-            return "refused"
+            return "failed"
         case Redirect():
             return "redirected"
         case NoLeader():

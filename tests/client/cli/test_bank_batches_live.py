@@ -41,7 +41,7 @@ def test_batches_are_linearizable_across_failover(cluster: LocalCluster, tmp_pat
     assert process is not None
     args = ["--batch", "4", "--clients", "2", "--outstanding", "2", "-n", "60", "--history", str(file), "--seed", "1"]
     report = run_bench(cluster, *args, "--at", "30", "--run", f"kill -9 {process.pid}")
-    assert report["together"]["answered"] == 120  # type: ignore[index]
+    assert report["totals"]["answered"] == 120  # type: ignore[index]
     checked = check_files([file], "bank", 10**7, fresh=True)
     assert checked.verdict.outcome is Outcome.OK
     assert checked.history.count("ok") == 480
@@ -53,6 +53,6 @@ def test_maximum_batch_uses_one_slot_per_transaction(cluster: LocalCluster) -> N
     before = wait_for_convergence(cluster)[cluster.leader()].applied
     report = run_bench(cluster, "--batch", str(OP_BATCH_MAX), "-n", "5", "--outstanding", "2")
     assert report["plan"]["batch"] == OP_BATCH_MAX  # type: ignore[index]
-    assert report["together"]["answered"] == 5  # type: ignore[index]
+    assert report["totals"]["answered"] == 5  # type: ignore[index]
     after = wait_for_convergence(cluster)[cluster.leader()].applied
     assert after - before == 5 * OP_BATCH_MAX

@@ -252,7 +252,7 @@ def test_bench_fails_over(server: ServerProcess, tmp_path: Path, mode: str, caus
     server.send_commands("2 lead", f"1 {mode}")
     code, report = run_bench(tmp_path, "-n", "50", "--endpoints", server.endpoints())
     assert code == 0
-    assert report["together"]["answered"] == 50
+    assert report["totals"]["answered"] == 50
     assert {cause for cause, count in report["reconnects"].items() if count} == causes
     assert sum(report["reconnects"].values()) == 1
     totals = server.stop_and_get_totals()
@@ -265,8 +265,8 @@ def test_bench_leaves_unresponsive_node(server: ServerProcess, tmp_path: Path, m
     """Only the first reconnect is checked, because the next node may also time out on a busy host."""
     server.send_commands("2 lead", f"1 {mode}")
     code, report = run_bench(tmp_path, "-n", "50", "--endpoints", server.endpoints(), f"--{timeout_kind}-timeout=200ms")
-    assert (code, report["together"]["answered"], server.stop_and_get_totals()["commands"]) == (0, 50, 50)
-    assert (report["moves"][0]["address"], report["moves"][0]["cause"]) == (
+    assert (code, report["totals"]["answered"], server.stop_and_get_totals()["commands"]) == (0, 50, 50)
+    assert (report["reconnect_events"][0]["address"], report["reconnect_events"][0]["cause"]) == (
         server.address(1),
         f"timeout_{timeout_kind}",
     )
@@ -326,8 +326,11 @@ def test_dial_timeout_triggers_failover(server: ServerProcess, tmp_path: Path) -
         for filler in fillers:
             filler.close()
     assert code == 0
-    assert (report["moves"][0]["address"], report["moves"][0]["cause"]) == (address, "timeout_dial")
-    assert report["moves"][0]["waited_s"] == pytest.approx(0.2)
+    assert (report["reconnect_events"][0]["address"], report["reconnect_events"][0]["cause"]) == (
+        address,
+        "timeout_dial",
+    )
+    assert report["reconnect_events"][0]["waited_s"] == pytest.approx(0.2)
 
 
 @pytest.mark.parametrize(
@@ -350,10 +353,10 @@ def test_commands_apply_exactly_once_across_leader_crash(
         "--at", str(total // 2), "--run", f"printf '2 lead\\n1 down\\n' > {server.control}",
     )  # fmt: skip
     assert code == 0
-    assert report["together"]["answered"] == total
+    assert report["totals"]["answered"] == total
     # The cause depends on whether the redirect or the disconnect arrives first.
     assert sum(report["reconnects"][cause] for cause in ("error", "closed", "redirect")) >= 1
-    (trigger,) = report["marks"]
+    (trigger,) = report["triggers"]
     assert trigger["exit_code"] == 0
     assert 0 < trigger["seconds"] < report["seconds"]
     totals = server.stop_and_get_totals()
@@ -384,7 +387,7 @@ def test_interrupted_bench_prints_partial_report(server: ServerProcess, tmp_path
         process.send_signal(signum)
         out, err = process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == 130, err
-    assert 0 < json.loads(out)["together"]["answered"] < 10_000_000
+    assert 0 < json.loads(out)["totals"]["answered"] < 10_000_000
 
 
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
@@ -425,7 +428,7 @@ def test_history_write_error_stops_bench(server: ServerProcess, tmp_path: Path, 
     assert (result.returncode, result.stderr) == (5, "--history /dev/full: No space left on device\n")
     report = json.loads(result.stdout)
     assert report["exit_code"] == 5
-    assert 0 < report["together"]["answered"] <= 4 * requests
+    assert 0 < report["totals"]["answered"] <= 4 * requests
 
 
 def test_report_goes_to_stdout_and_progress_to_stderr(server: ServerProcess, tmp_path: Path) -> None:

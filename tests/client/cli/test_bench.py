@@ -79,8 +79,8 @@ def test_each_client_sends_requests_sequentially() -> None:
     assert scenario.peak_in_flight == 3
     assert get_bench_exit_code(scenario.bench) == 0
     report = build_json_report(scenario.bench)
-    assert report["together"]["answered"] == 60
-    assert report["together"]["rejected_by_bank"] == 12
+    assert report["totals"]["answered"] == 60
+    assert report["totals"]["rejected_by_bank"] == 12
     assert report["clients"][0]["rtt_ms"]["median"] == 2.0
     assert report["clients"][0]["rtt_ms"]["count"] == 20
     scenario.harness.end()
@@ -123,8 +123,8 @@ def test_open_loop_keeps_rate_despite_slow_replies() -> None:
     assert scenario.peak_in_flight > 40
     assert 0.148 < scenario.bench.seconds < 0.153
     report = build_json_report(scenario.bench)
-    assert report["together"]["rtt_ms"]["min"] >= 50
-    assert report["together"]["rtt_ms"]["max"] < 53
+    assert report["totals"]["rtt_ms"]["min"] >= 50
+    assert report["totals"]["rtt_ms"]["max"] < 53
     scenario.harness.end()
 
 
@@ -152,7 +152,7 @@ def test_triggers_fire_at_exact_counts() -> None:
     ]
     scenario = BenchScenario(BenchPlan(requests=20, clients=2, outstanding=7), triggers=triggers).run()
     assert scenario.triggered == [(0, "first"), (25, "second"), (25, "third"), (40, "fourth")]
-    reported = build_json_report(scenario.bench)["marks"]
+    reported = build_json_report(scenario.bench)["triggers"]
     assert [(trigger["at"], trigger["command"], trigger["exit_code"]) for trigger in reported] == [
         (0, "first", 0),
         (25, "second", 0),
@@ -180,7 +180,7 @@ def test_failed_trigger_is_reported() -> None:
         "exit 3 (failed: exit code 3)",
         "kill -9 $$ (failed: killed by signal 9)",
     ]
-    assert [trigger["exit_code"] for trigger in build_json_report(scenario.bench)["marks"]] == [0, 3, -9]
+    assert [trigger["exit_code"] for trigger in build_json_report(scenario.bench)["triggers"]] == [0, 3, -9]
     scenario.harness.end()
 
 
@@ -217,14 +217,14 @@ class LostReplyScenario(BenchScenario):
     ("scenario_class", "code", "outcome"),
     [
         pytest.param(BenchScenario, 0, "answered", id="success"),
-        pytest.param(RejectionScenario, 1, "refused", id="rejection"),
+        pytest.param(RejectionScenario, 1, "failed", id="rejection"),
         pytest.param(LostReplyScenario, 4, "unknown", id="lost reply"),
     ],
 )
 def test_exit_code(scenario_class: type[BenchScenario], code: int, outcome: str) -> None:
     scenario = scenario_class(BenchPlan(requests=5)).run()
     assert get_bench_exit_code(scenario.bench) == code
-    totals = build_json_report(scenario.bench)["together"]
+    totals = build_json_report(scenario.bench)["totals"]
     assert totals["answered"] == 5 - (outcome != "answered")
     assert totals[outcome] >= 1
     scenario.harness.end()
@@ -252,7 +252,7 @@ def test_expired_session_is_replaced() -> None:
                 scenario.reply(node, command)
     client = scenario.bench.clients[0]
     assert scenario.bench.completed == 9
-    assert (client.answered, client.refused + client.unknown) == (6, 3)
+    assert (client.answered, client.failed + client.unknown) == (6, 3)
     assert len({command.client for command in scenario.received}) == 2
     scenario.harness.end()
 
@@ -262,7 +262,7 @@ def test_stopped_bench_reports_partial_results() -> None:
     scenario.harness.clock.callLater(0.1, scenario.bench.stop)
     scenario.run()
     report = build_json_report(scenario.bench)
-    assert 0 < report["together"]["answered"] < 100
+    assert 0 < report["totals"]["answered"] < 100
     assert report["exit_code"] == 4
     scenario.harness.end()
 
@@ -277,7 +277,7 @@ def test_history_write_error_stops_bench() -> None:
     scenario = BenchScenario(plan, history=history).run()
     report = build_json_report(scenario.bench)
     assert history.failure == "No space left on device"
-    assert 0 < report["together"]["answered"] < 20_000
+    assert 0 < report["totals"]["answered"] < 20_000
     scenario.harness.end()
 
 
@@ -292,7 +292,7 @@ def test_longest_gap_reports_timeout_share() -> None:
     for _ in range(2):
         (command,) = second.read_commands()
         scenario.reply(second, command)
-    gap = build_json_report(scenario.bench)["together"]["longest_gap"]
+    gap = build_json_report(scenario.bench)["totals"]["longest_gap"]
     assert gap["ms"] == pytest.approx(1100, abs=1)
     assert gap["timeout_share"] == pytest.approx(1 / 1.1, abs=0.01)
     assert build_json_report(scenario.bench)["reconnects"]["timeout_read"] == 1
@@ -311,7 +311,7 @@ def test_table_fits_80_columns_and_json_parses() -> None:
     assert "sample (n-1)" in text
     raw = Console(file=io.StringIO())
     print_json(scenario.bench, raw)
-    assert json.loads(raw.file.getvalue())["together"]["answered"] == 120  # type: ignore[attr-defined]
+    assert json.loads(raw.file.getvalue())["totals"]["answered"] == 120  # type: ignore[attr-defined]
     scenario.harness.end()
 
 

@@ -118,10 +118,10 @@ def test_bench_is_linearizable_across_failover(cluster: LocalCluster, tmp_path: 
     assert result.returncode == 0, result.stderr
     report = json.loads(result.stdout)
     assert report["program"] == "kvclient"
-    assert report["together"]["answered"] == 600
+    assert report["totals"]["answered"] == 600
     assert report["plan"]["target"] == target
     assert report["plan"]["workload"]["mix"]["list"] == 2
-    assert report["marks"][0]["exit_code"] == 0
+    assert report["triggers"][0]["exit_code"] == 0
     assert sum(report["reconnects"].values()) > 0
     assert check_history([history], "kv", fresh=False).outcome is Outcome.OK
     cluster.start(leader)
@@ -134,7 +134,7 @@ def test_many_outstanding_requests_with_large_values(cluster: LocalCluster) -> N
     assert run_kvclient(cluster, "--bench", "-n", 20, "--reads", 0, *size).returncode == 0
     result = run_kvclient(cluster, "--bench", "-n", 600, "--outstanding", 256, "--reads", 100, *size)
     report = json.loads(result.stdout)
-    assert report["together"]["answered"] == 600
+    assert report["totals"]["answered"] == 600
     assert report["reconnects"]["error"] == report["reconnects"]["closed"] == 0
 
 
@@ -197,7 +197,7 @@ def test_epaxos_clients_fail_over_from_crashed_node(epaxos_cluster: LocalCluster
     result = run_kvclient(epaxos_cluster, *args, *crash, *extra_args)
     assert result.returncode == 0, result.stderr
     report = json.loads(result.stdout)
-    assert report["together"]["answered"] == 1200
+    assert report["totals"]["answered"] == 1200
     assert sum(report["reconnects"].values()) > 0
     assert check_history([history], "kv", fresh=False).outcome is Outcome.OK
     epaxos_cluster.start(victim)

@@ -48,7 +48,7 @@ def test_game_solution_fails_with_rule_enabled(name: str) -> None:
 
 
 def test_recording_shows_fenced_and_partitioned_nodes() -> None:
-    disk, backup = LessonAttempt(ALL_LESSONS["08-disk"]), LessonAttempt(ALL_LESSONS["09-backup"])
+    disk, backup = LessonAttempt(ALL_LESSONS["08-stable-storage"]), LessonAttempt(ALL_LESSONS["09-split-brain"])
     disk.solve_task()
     backup.solve_task()
     assert "fenced" in {state.node: state.role for state in disk.recording.states}.values()
@@ -94,7 +94,7 @@ def test_least_recently_active_game_is_evicted() -> None:
     view, outboxes = make_lesson_view(ALL_LESSONS), [list[Any]() for _ in range(GAMES_MAX + 1)]
     sessions = [view(outbox.append) for outbox in outboxes]
     for session in sessions:
-        session.on_message({"start": "01-majority"})
+        session.on_message({"start": "01-quorum"})
     with pytest.raises(ValueError, match="too many games are open"):
         sessions[0].on_message({"action": "request leader"})
     sessions[1].on_message({"action": "request leader"})

@@ -67,7 +67,7 @@ def test_lesson_and_game_can_be_completed_in_browser(url: str, tmp_path: Path) -
         page.run("""document.querySelector('[aria-label="Play backwards"]').click()""")
         page.wait("page.t.value < page.recording.value.data.end")
 
-        page.open(f"{url}/play/1-one-promise")
+        page.open(f"{url}/play/1-no-quorum")
         page.wait("document.querySelector('h2')?.innerText === 'Phase 1 without a quorum'")
         press(
             "Send request: node 3", "Deliver the Accept from node 3 to node 1", "Kill: node 3", "Send request: node 2"

@@ -342,7 +342,7 @@ def test_closing_old_connection_keeps_migrated_session() -> None:
         pytest.param(NoLeader(CLIENT_ID, 1, 20, ""), "no_leader", id="no leader"),
         pytest.param(RequestRejected(CLIENT_ID, 1, "overloaded", ""), "overloaded", id="overloaded"),
         pytest.param(RequestRejected(CLIENT_ID, 1, "disk-full", ""), "disk_full", id="disk full"),
-        pytest.param(RequestRejected(CLIENT_ID, 1, "expired", ""), "refused", id="session expired"),
+        pytest.param(RequestRejected(CLIENT_ID, 1, "expired", ""), "failed", id="session expired"),
         pytest.param(OutcomeUnknown(CLIENT_ID, 1, ""), "unknown", id="outcome unknown"),
     ],
 )
@@ -426,7 +426,7 @@ def test_rejection_is_sent_outside_reply_batch() -> None:
     assert _reply_decoder.decode(rejected) == RequestRejected(CLIENT_ID, 2, "stale", REJECTION_MESSAGES["stale"])
     assert [reply.seq for reply in msgspec.msgpack.decode(batch_frame, type=ReplyBatch[BankResult]).replies] == [1, 3]
     counts = {outcome: count for (_, outcome), count in server.metrics.client_requests.items() if count}
-    assert counts == {"ok": 1, "refused": 1, "rejected": 1}
+    assert counts == {"ok": 1, "failed": 1, "rejected": 1}
 
 
 def test_large_replies_are_sent_individually() -> None:
@@ -1004,7 +1004,7 @@ def test_read_index_replies_use_originating_connection() -> None:
         round_trip(make_reply(1)),
     ]
     assert replies(other) == []
-    assert server.metrics.client_requests["balance", "ok"] == server.metrics.client_requests["balance", "refused"] == 1
+    assert server.metrics.client_requests["balance", "ok"] == server.metrics.client_requests["balance", "failed"] == 1
 
 
 def test_leader_only_reads_are_redirected_by_followers() -> None:

@@ -20,15 +20,15 @@
     - name: Check that no request failed
       ansible.builtin.assert:
         that:
-          - cluster_bench.together.answered > 0
-          - cluster_bench.together.refused == 0
-          - cluster_bench.together.unknown == 0
+          - cluster_bench.totals.answered > 0
+          - cluster_bench.totals.failed == 0
+          - cluster_bench.totals.unknown == 0
         success_msg: >-
-          {{ cluster_bench.together.answered }} commands answered, none failed; the longest client wait was
-          {{ cluster_bench.together.longest_gap.ms | round(0) | int }} ms
+          {{ cluster_bench.totals.answered }} commands answered, none failed; the longest client wait was
+          {{ cluster_bench.totals.longest_gap.ms | round(0) | int }} ms
         fail_msg: >-
-          The test load failed: {{ cluster_bench.together.answered }} commands answered,
-          {{ cluster_bench.together.refused }} refused, {{ cluster_bench.together.unknown }} with unknown outcome
+          The test load failed: {{ cluster_bench.totals.answered }} commands answered,
+          {{ cluster_bench.totals.failed }} failed, {{ cluster_bench.totals.unknown }} with unknown outcome
       vars:
         cluster_bench: "{{ cluster_load_result.content | b64decode | from_json }}"
 
