@@ -93,8 +93,8 @@ class PrimaryBackupInvariants(LogInvariants):
     def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, mode: str) -> None:
         super().__init__(nodes, model)
         self.is_safe = mode == SAFE
-        self.split_brain_error = ""
-        """In no-partitions mode, the violation that revealed a split brain, or "" if there was none."""
+        self.split_brain_error: InvariantError | None = None
+        """In no-partitions mode, the violation that revealed a split brain, or None if there was none."""
         self.view_log = ViewLogInvariants(nodes, model)
         self.known_views: dict[ViewNumber, View] = {}
         """Every view seen in a message or record, by number."""
@@ -280,7 +280,7 @@ class PrimaryBackupInvariants(LogInvariants):
         except InvariantError as violation:
             if self.is_safe:
                 raise
-            self.split_brain_error = str(violation)
+            self.split_brain_error = violation
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
         """Check a client reply, unless a split brain has occurred."""

@@ -200,12 +200,12 @@ def pb_split(harness: Harness) -> None:
     cluster.run(1500)
     harness.check(all(map(describe_successful_bids, sides)), "both sides accept bids")
     split = get_invariants(cluster).split_brain_error
-    harness.check(split.startswith("agreement"), f"the two logs diverge: {split}")
+    harness.check(split is not None and split.violation.invariant == "agreement", f"the two logs diverge: {split}")
     harness.add_note(f"node {old_primary}, the partitioned primary, accepts bids from the clients on its side:")
     harness.notes.extend(describe_successful_bids(sides[0])[:4])
     harness.add_note("the other nodes suspect it, and a second primary also accepts bids:")
     harness.notes.extend(describe_successful_bids(sides[1])[:4])
-    harness.add_note("the logs conflict: " + split[:300])
+    harness.add_note("the logs conflict: " + str(split)[:300])
 
 
 @scenario(70, "primary-dies-joining", "the new view member has all committed slots", engine=PRIMARY_BACKUP)
