@@ -161,7 +161,7 @@ fuzz: $(DEV) ## fuzz a node's input parsers (make fuzz INPUTS=100000000)
 	@$(BIN)/python -m tests.server.fuzz $(INPUTS)
 
 screenshots: $(DEV) $(VENV)/.docs ## regenerate the documentation's screenshots
-	@$(BIN)/python docs/screenshots.py
+	@$(BIN)/python -m docs.screenshots
 
 SPHINX := $(BIN)/sphinx-build --quiet --fresh-env --write-all --fail-on-warning --doctree-dir build/doctrees docs build/docs
 docs: $(VENV)/.docs ## build the documentation site in build/docs (warnings are errors)

@@ -1,12 +1,13 @@
-"""Generate SVG screenshots of the client programs.
+"""Generate the screenshots in docs/images from the real programs.
 
-Each scene starts a temporary cluster and drives real clients in pseudoterminals. Their output is rendered by the pyte
-terminal emulator. Run `make screenshots` for all scenes, or `python docs/screenshots.py chat` for one. Requires the dev
-and docs dependency groups.
+Interactive clients run in pseudoterminals, rendered by the pyte terminal emulator. The web UI runs in headless
+Chromium. Run `make screenshots` for all scenes, or `python -m docs.screenshots chat` for one. Use an idle host, because
+the images show measured latencies. Requires Chromium, Node.js, and the dev and docs dependency groups.
 """
 
 import os
 import re
+import subprocess
 import sys
 import tempfile
 import time
@@ -24,8 +25,11 @@ from rich.text import Text
 
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.console_svg import save_svg
+from tests.lab.webui.browser import Browser
 
 DOCS: Final = Path(__file__).parent
+IMAGES: Final = DOCS / "images"
+BIN: Final = Path(sys.executable).parent
 
 COLUMNS: Final = 96
 ROWS: Final = 24
@@ -35,6 +39,8 @@ BASE_PORT: Final = 7101
 EXPECT_TIMEOUT_S: Final = 30.0
 SETTLE_S: Final = 0.3
 """Time allowed for a program to finish redrawing."""
+LOAD_S: Final = 4.0
+"""Time allowed for traffic to accumulate in the live web UI."""
 
 COLOR_ALIASES: Final = {"brown": "yellow", "brightbrown": "bright_yellow", "bfightmagenta": "bright_magenta"}
 """Color names that differ between pyte and Rich."""
@@ -134,8 +140,7 @@ class TerminalSession:
             console = Console(file=devnull, record=True, width=COLUMNS, highlight=False, force_terminal=True)
             for line in lines:
                 console.print(line, no_wrap=True, crop=True)
-            save_svg(console, DOCS / "images" / f"{name}.svg", self.title)
-        print(f"docs/images/{name}.svg")
+            save_svg(console, IMAGES / f"{name}.svg", self.title)
 
     def _render_line(self, row: int) -> Text:
         line, cursor = Text(), self._screen.cursor
@@ -175,6 +180,59 @@ def running_cluster(application: str) -> Iterator[LocalCluster]:
             cluster.wait_ready()
             cluster.leader()
             yield cluster
+
+
+@contextmanager
+def program_output(program: str, *arguments: str | Path, exit_code: int = 0) -> Iterator[Path]:
+    """Run a program to completion in a temporary directory, and yield that directory."""
+    with tempfile.TemporaryDirectory(prefix="screenshots-") as directory:
+        result = subprocess.run([BIN / program, *arguments], cwd=directory, capture_output=True, text=True, check=False)
+        if result.returncode != exit_code:
+            sys.exit(f"{program} exited with code {result.returncode}:\n{result.stdout}{result.stderr}")
+        yield Path(directory)
+
+
+@contextmanager
+def running_ui(*arguments: str | Path) -> Iterator[str]:
+    """Run `paxoscluster ui` and yield its URL."""
+    command = [BIN / "paxoscluster", "ui", "--port", "0", *arguments]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            assert server.stdout is not None
+            yield server.stdout.readline().split()[0]
+        finally:
+            server.terminate()
+
+
+@contextmanager
+def open_page(url: str) -> Iterator[Browser]:
+    """Yield a browser that has loaded the web UI at `url`, with animations disabled."""
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile, Browser(Path(profile)) as page:
+        page.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
+        page.open(url)
+        page.wait("!!window.page?.recording?.value")
+        yield page
+
+
+def click(page: Browser, selector: str) -> None:
+    """Wait for an element and click it."""
+    element = f"document.querySelector({selector!r})"
+    page.wait(f"!!{element}")
+    page.run(f"{element}.click()")
+
+
+def seek_to_promise(page: Browser) -> None:
+    """Pause playback while the last Promise message is in flight."""
+    promise = "page.recording.value.messages.findLast(message => message.kind[0] === 'Promise')"
+    click(page, ".events button")  # Selecting an event pauses playback.
+    page.run(f"page.t.value = ({promise}.t + {promise}.arrivedAt) / 2")
+
+
+def save_page(page: Browser, name: str) -> None:
+    """Save the page as a PNG file once it has been redrawn."""
+    page.run("document.activeElement.blur()")
+    time.sleep(SETTLE_S)
+    page.save_screenshot(IMAGES / f"{name}.png")
 
 
 # Scenes
@@ -246,7 +304,87 @@ def capture_bank() -> None:
         ann.save_screenshot("bankclient-prompt")
 
 
-SCENES: Final[dict[str, Callable[[], None]]] = {"chat": capture_chat, "auction": capture_auction, "bank": capture_bank}
+def capture_demo() -> None:
+    """Capture the output of `make demo`."""
+    with program_output("paxoscluster", "demo", "--svg", "demo.svg") as directory:
+        (IMAGES / "demo.svg").write_bytes((directory / "demo.svg").read_bytes())
+
+
+def capture_failover() -> None:
+    """Extract the outage timeline from a failover report."""
+    with program_output("paxoscluster", "failover", "--runs", "1", "--report", "report") as directory:
+        figures = re.findall(
+            r"<figure>(<svg.*?</svg>)", (directory / "report/index.html").read_text("utf-8"), re.DOTALL
+        )
+    svg = figures[0].replace("<svg", '<svg style="background:#fff"', 1)
+    (IMAGES / "failover-kill.svg").write_text(f"{svg}\n", "utf-8")
+
+
+def capture_recording() -> None:
+    """Capture a simulated failover during phase 1."""
+    with (
+        program_output("paxossim", "record", "failover.html") as directory,
+        open_page((directory / "failover.html").as_uri()) as page,
+    ):
+        seek_to_promise(page)
+        save_page(page, "recording")
+
+
+def capture_maelstrom() -> None:
+    """Capture the counterexample for a store that suffers from split brain."""
+    program = DOCS.parent / "examples/maelstrom/two_leaders.mjs"
+    options = ("--workload", "lin-kv", "--nemesis", "partition", "--seed", "1", "--dir", "results")
+    with (
+        program_output("paxoscluster", "maelstrom", program, *options, exit_code=1) as directory,
+        open_page(next(directory.rglob("*.html")).as_uri()) as page,
+    ):
+        page.resize(1180, 760)
+        save_page(page, "maelstrom")
+
+
+def capture_lesson() -> None:
+    """Capture a lesson after its first three tasks."""
+    with running_ui() as url, open_page(f"{url}/lessons/04-two-phases") as page:
+        for completed in range(1, 4):
+            click(page, ".game li button")  # Show the solution.
+            page.wait(f"document.querySelectorAll('li.done').length === {completed}")
+        save_page(page, "lesson")
+
+
+def capture_live() -> None:
+    """Capture the Bank tab after a failover, and the Cluster tab rewound to the election."""
+    with (
+        running_cluster("bank") as cluster,
+        running_ui("--dir", cluster.directory) as url,
+        open_page(f"{url}/bank") as page,
+    ):
+        for client in range(1, 4):
+            form = f'form[aria-label="Client {client}"]'
+            click(page, f"{form} [type=checkbox]")
+            click(page, f"{form} button")
+        time.sleep(LOAD_S)
+        leader = cluster.leader()
+        cluster.kill(leader)
+        cluster.leader(other_than=leader)
+        time.sleep(LOAD_S)
+        save_page(page, "bank")
+        page.open(f"{url}/cluster")
+        time.sleep(LOAD_S)
+        seek_to_promise(page)
+        save_page(page, "live")
+
+
+SCENES: Final[dict[str, Callable[[], None]]] = {
+    "chat": capture_chat,
+    "auction": capture_auction,
+    "bank": capture_bank,
+    "demo": capture_demo,
+    "failover": capture_failover,
+    "recording": capture_recording,
+    "maelstrom": capture_maelstrom,
+    "lesson": capture_lesson,
+    "live": capture_live,
+}
 
 
 def main(names: Sequence[str]) -> None:
@@ -254,6 +392,7 @@ def main(names: Sequence[str]) -> None:
     for name in names or tuple(SCENES):
         if name not in SCENES:
             sys.exit(f"unknown scene {name!r}; expected one of {', '.join(SCENES)}")
+        print(f"capturing {name}", flush=True)
         SCENES[name]()
 
 
