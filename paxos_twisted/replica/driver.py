@@ -36,6 +36,7 @@ from paxos_twisted.replica.proposer_time import ProposerTimeSource
 from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
 from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.replica.snapshots import SnapshotManager
+from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.replica.writes import WriteQueue
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, UnsupportedCommandError
@@ -334,7 +335,50 @@ class Driver:
         count = self.apply_queue.command_count
         return f"{count} decided commands are waiting to be applied" if count > self.limits.inflight_cost else ""
 
-    def status(self) -> dict[str, Any]:
+    @property
+    def admission_budget(self) -> int:
+        """The remaining cost budget for new requests."""
+        return self.proposal_queue.admission_budget
+
+    @property
+    def is_throttled(self) -> bool:
+        """Whether backpressure currently restricts admission to cheap requests."""
+        return self.proposal_queue.is_throttled
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether replies are delayed by load."""
+        return self.proposal_queue.is_busy
+
+    @property
+    def durable_write_no(self) -> int:
+        """The number of the last durable write."""
+        return self.writes.durable_write_no
+
+    @property
+    def status(self) -> ReplicaStatus:
+        """An immutable view of this replica, built on each access."""
+        join_guard, snapshot, leader = self.join_guard, self.snapshots.latest, self.leader
+        return ReplicaStatus(
+            node=self.node,
+            is_ordered=self.is_ordered,
+            leader=leader,
+            leader_address=self.addresses.get(leader, ""),
+            not_ready_reason=self.not_ready_reason,
+            join_state=join_guard.state,
+            join_problems=tuple(join_guard.list_problems()),
+            established_peers=frozenset(filter(join_guard.is_established, self._peers)),
+            is_fully_connected=join_guard.is_fully_connected,
+            storage_id=join_guard.storage_id,
+            metadata=join_guard.metadata,
+            snapshot_slot=NO_SLOT if snapshot is None else snapshot.slot,
+            disk_state=self.disk_state,
+            has_free_space=self.progress_reporter.has_free_space,
+            last_write_no=self.writes.last_write_no,
+            durable_write_no=self.writes.durable_write_no,
+        )
+
+    def describe(self) -> dict[str, Any]:
         """Return the engine and state machine fields of the /status response."""
         engine, state, snapshot = self.engine, self.state, self.snapshots.latest
         return {
@@ -451,6 +495,15 @@ class Driver:
         """Begin a graceful shutdown by resigning. The host then flushes and waits for pending writes."""
         self.engine.resign("stopping")
         self.host.flush_soon()
+
+    def resign(self) -> None:
+        """Give up leadership at the operator's request."""
+        self.engine.resign("requested")
+        self.host.flush_soon()
+
+    def request_snapshot(self) -> None:
+        """Request a snapshot regardless of the configured interval."""
+        self.snapshots.request_snapshot()
 
     def _on_peer_link(self, node: NodeId, state: LinkState) -> None:
         self.engine.on_link(node, state)

@@ -4,14 +4,18 @@ They are implemented by the Twisted node (`paxos_twisted.server.service`) and by
 (`paxos_twisted_lab.simulator.node`).
 """
 
+import secrets
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
+
+import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.records import Record
 from paxos_twisted.protocol.client import Reply
 from paxos_twisted.protocol.command import Command, OpBatch, Reconfiguration
+from paxos_twisted.replica.proposer_time import ProposerTimeSource
 
 
 class Disk(Protocol):
@@ -171,3 +175,32 @@ class DriverHost(Protocol):
             reconfiguration: The applied command that ends this epoch.
         """
         ...
+
+
+class ReplicaIO(msgspec.Struct, frozen=True):
+    """A replica's access to the outside world, including all sources of nondeterminism."""
+
+    disk: Disk
+    network: Network
+    clients: ReplySink
+    host: DriverHost
+    clock: Callable[[], float] = lambda: 0.0
+    """Returns monotonic time in seconds."""
+    time: ProposerTimeSource | None = None
+    """Source of wall-clock time for proposals. Required if the application uses timestamps or deadlines."""
+    make_nonce: Callable[[], str] = lambda: secrets.token_hex(4)
+    """Returns a random hex string."""
+    bootstrap_blocker: Callable[[], str] = lambda: ""
+    """Returns the reason the network does not allow a new cluster to bootstrap yet, or "" if it does."""
+
+
+class ReplicaObservers(msgspec.Struct, frozen=True):
+    """Optional receivers of a replica's activity. They do not influence its decisions."""
+
+    metrics: LatencyRecorder | None = None
+    subscriptions: EventPublisher | None = None
+    on_applied: Callable[[Slot, Sequence[Command[Any] | OpBatch[Any] | None]], None] | None = None
+    """Called with the first slot and the commands of each applied run."""
+
+
+NO_OBSERVERS = ReplicaObservers()

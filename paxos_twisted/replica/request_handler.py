@@ -4,22 +4,20 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from paxos_twisted.common.limits import ADMIN_RESERVE_BYTES, BYTES_PER_COST_UNIT, LOW_SPACE_COMMAND_BYTES_MAX
-from paxos_twisted.common.types import NO_NODE, ClientId
-from paxos_twisted.consensus.engine import DiskState, ReturnedBatch
-from paxos_twisted.protocol.client import NoLeader, OutcomeUnknown, Redirect, Reply, RequestRejected, make_reply
+from paxos_twisted.common.types import ClientId
+from paxos_twisted.consensus.engine import ReturnedBatch
+from paxos_twisted.protocol.client import NoLeader, OutcomeUnknown, Reply, RequestRejected, make_reply
 from paxos_twisted.protocol.command import Command, OpBatch, Run, pad_op_batch, split_run, wrap_in_array
 from paxos_twisted.replica.apply_queue import compute_op_batch_cost
 from paxos_twisted.replica.interfaces import Disk
 from paxos_twisted.replica.proposal_queue import Entry
 from paxos_twisted.replica.proposer_time import ProposerTimeSource
+from paxos_twisted.replica.status import RETRY_AFTER_MS
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.sessions import FAILED
 
 if TYPE_CHECKING:
     from paxos_twisted.replica.driver import Driver
-
-RETRY_AFTER_MS = 10
-"""Retry delay suggested to clients while there is no leader: about the duration of an election."""
 
 
 class RequestHandler:
@@ -88,22 +86,7 @@ class RequestHandler:
 
     def make_redirect(self, client: ClientId | int, seq: int) -> Reply:
         """Build the reply for a request that this node cannot serve, naming the leader if it is known."""
-        driver = self._driver
-        leader = driver.leader
-        client = ClientId(client)
-        is_full = driver.disk_state is DiskState.FULL
-        if not driver.join_guard.is_participating:
-            return NoLeader(client, seq, RETRY_AFTER_MS, driver.join_guard.describe_problem())
-        if leader in (driver.node, NO_NODE):
-            if not driver.is_ordered:  # Another replica may be able to serve.
-                detail = "its disk is full" if is_full else "try another node"
-                return NoLeader(client, seq, RETRY_AFTER_MS, f"node {driver.node} cannot serve now; {detail}")
-            if is_full:
-                return RequestRejected(
-                    client, seq, "disk-full", f"the disk of node {driver.node} is full; nothing was changed"
-                )
-            return NoLeader(client, seq, RETRY_AFTER_MS, f"node {driver.node} has no known leader")
-        return Redirect(client, seq, leader, driver.addresses[leader])
+        return self._driver.status.make_redirect(client, seq)
 
     def on_returned(self, returned: ReturnedBatch) -> None:
         """Reply to the clients of commands that the engine has rejected or abandoned."""

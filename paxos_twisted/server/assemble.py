@@ -18,10 +18,12 @@ from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.observability.applied_log import AppliedLog
 from paxos_twisted.observability.events import DurationRecorder, EventReporter
 from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.cluster_clock import ClusterClock
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
-from paxos_twisted.replica.interfaces import DriverHost
+from paxos_twisted.replica.interfaces import DriverHost, ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.proposer_time import ProposerTimeSource
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.clients.port import ClientPort
@@ -154,29 +156,35 @@ def assemble(
     cluster_clock = ClusterClock(
         lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000, len(config.members)
     )
-    inputs.driver = driver = Driver(
-        node=node,
-        engine=engine,
-        state=state,
-        disk=store,
-        network=links,
-        clients=clients,
-        host=shell,
-        addresses=config.addresses,
-        snapshot_interval_slots=shared.snapshot_interval_slots,
-        snapshot=recovered.current_snapshot,
-        floor=recovered.floor,
-        last_record=recovered.last_seq,
-        storage_id=recovered.storage_id,
-        file_id=store.file_id,
-        metadata=metadata,
-        is_epoch_transition=previous is not None,
-        bootstrap_blocker=links.bootstrap_blocker,
-        metrics=DurationRecorder(metrics, events),
-        clock=time.perf_counter,
-        time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
-        subscriptions=clients.subscriptions,
-        on_applied=None if runtime_options.applied_log is None else AppliedLog(runtime_options.applied_log).on_applied,
+    inputs.driver = driver = build_replica(
+        ReplicaConfig(node=node, addresses=config.addresses, snapshot_interval_slots=shared.snapshot_interval_slots),
+        RecoveredState(
+            engine=engine,
+            snapshot=recovered.current_snapshot,
+            floor=recovered.floor,
+            last_record=recovered.last_seq,
+            storage_id=recovered.storage_id,
+            file_id=store.file_id,
+            metadata=metadata,
+            is_epoch_transition=previous is not None,
+        ),
+        state,
+        ReplicaIO(
+            disk=store,
+            network=links,
+            clients=clients,
+            host=shell,
+            clock=time.perf_counter,
+            time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
+            bootstrap_blocker=links.bootstrap_blocker,
+        ),
+        ReplicaObservers(
+            metrics=DurationRecorder(metrics, events),
+            subscriptions=clients.subscriptions,
+            on_applied=None
+            if runtime_options.applied_log is None
+            else AppliedLog(runtime_options.applied_log).on_applied,
+        ),
     )
     clients.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
     return NodeComponents(

@@ -31,8 +31,11 @@ from paxos_twisted.protocol.client import (
 )
 from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.replica import proposal_queue
+from paxos_twisted.replica.build import build_replica
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import THROTTLE_DURATION_MS, TICK_MS, Driver
-from paxos_twisted.replica.request_handler import RETRY_AFTER_MS
+from paxos_twisted.replica.interfaces import ReplicaIO
+from paxos_twisted.replica.status import RETRY_AFTER_MS
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -104,17 +107,18 @@ class InMemoryCluster:
         self.now_ms = 0
         for node in MEMBERS:
             host = self.hosts[node] = FakeHost(self, node)
-            self.drivers[node] = Driver(
-                node=node,
-                engine=MultiPaxos(node, MEMBERS, Settings(limits=limits, **settings), random.Random(node)),
-                state=ReplicatedState(Bank(), 10**6),
-                disk=host,
-                network=host,
-                clients=host,
-                host=host,
-                addresses={other: f"host{other}:1" for other in MEMBERS},
-                snapshot_interval_slots=snapshot_interval_slots,
-                limits=limits,
+            self.drivers[node] = build_replica(
+                ReplicaConfig(
+                    node=node,
+                    addresses={other: f"host{other}:1" for other in MEMBERS},
+                    snapshot_interval_slots=snapshot_interval_slots,
+                    limits=limits,
+                ),
+                RecoveredState(
+                    engine=MultiPaxos(node, MEMBERS, Settings(limits=limits, **settings), random.Random(node))
+                ),
+                ReplicatedState(Bank(), 10**6),
+                ReplicaIO(disk=host, network=host, clients=host, host=host),
             )
         for node in MEMBERS:
             for other in MEMBERS:
@@ -573,10 +577,7 @@ def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
     cluster = InMemoryCluster()
     host = cluster.hosts[node]
     engine = EPaxos(node, (node,), EPaxosSettings(), random.Random(0), application=bank)
-    driver = Driver(
-        node=node, engine=engine, state=ReplicatedState(bank, 10**6, is_ordered=False), disk=host, network=host,
-        clients=host, host=host, addresses={node: "host:1"}, snapshot_interval_slots=10**9,
-    )  # fmt: skip
+    driver = build_replica(ReplicaConfig(node=node, addresses={node: "host:1"}, snapshot_interval_slots=10**9), RecoveredState(engine=engine), ReplicatedState(bank, 10**6, is_ordered=False), ReplicaIO(disk=host, network=host, clients=host, host=host))  # fmt: skip
     cluster.drivers = {node: driver}
     cluster.messages.clear()
     cluster.run(1000)

@@ -17,8 +17,11 @@ from paxos_twisted.consensus.records import EpochTransitionRecord, Record, Snaps
 from paxos_twisted.consensus.state_transfer import SnapshotRequest
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica import snapshots as snapshots_module
-from paxos_twisted.replica.driver import TICK_MS, TRANSITION_PREPARATION_TTL_MS, Driver
+from paxos_twisted.replica.build import build_replica
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.driver import TICK_MS, TRANSITION_PREPARATION_TTL_MS
 from paxos_twisted.replica.epoch_transition import switch_epoch
+from paxos_twisted.replica.interfaces import ReplicaIO
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 VALUE = b"v" * 60_000
@@ -46,18 +49,16 @@ class SingleNode:
         for number in range(keys):
             key = f"key {number}"
             application.entries.writable(key)[key] = VALUE
-        self.driver = Driver(
-            node=node_id,
-            engine=MultiPaxos(node_id, (node_id,), Settings(), random.Random(1)),
-            state=ReplicatedState(application, 10**6),
-            disk=self,
-            network=self,
-            clients=self,
-            host=self,
-            addresses={node_id: "host1:1"},
-            snapshot_interval_slots=snapshot_interval_slots,
-            clock=clock,
-            limits=limits,
+        self.driver = build_replica(
+            ReplicaConfig(
+                node=node_id,
+                addresses={node_id: "host1:1"},
+                snapshot_interval_slots=snapshot_interval_slots,
+                limits=limits,
+            ),
+            RecoveredState(engine=MultiPaxos(node_id, (node_id,), Settings(), random.Random(1))),
+            ReplicatedState(application, 10**6),
+            ReplicaIO(disk=self, network=self, clients=self, host=self, clock=clock),
         )
         for _ in range(50):
             self.tick()

@@ -379,7 +379,7 @@ def test_node_with_lost_disk_is_fenced(cluster: InProcessCluster) -> None:
     cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].not_ready_reason() or ""))
     assert "a different data directory than before" in str(cluster.nodes[victim].not_ready_reason())
     assert cluster.nodes[victim].inputs.driver.leader == NO_NODE
-    assert cluster.nodes[victim].inputs.driver.status()["role"] == "fenced"
+    assert cluster.nodes[victim].inputs.driver.describe()["role"] == "fenced"
     cluster.stop(victim)
     cluster.start(victim)
     cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].not_ready_reason() or ""))

@@ -226,7 +226,7 @@ class SimulatedBackend:
             return NodeNotListeningError("connection refused")
         if host.is_paused:
             return NodeUnreachableError("request timed out")
-        status = driver.status()
+        status = driver.describe()
         peers = status.get("peers", {})
         status["commands"]["from_snapshot"] = state.slots_from_snapshot
         # Bypass the instrumented override, which notifies the checker.

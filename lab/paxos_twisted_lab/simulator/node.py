@@ -18,9 +18,12 @@ from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
+from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.cluster_clock import ClusterClock
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
+from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -139,29 +142,39 @@ class SimNode:
         inputs = FailStopDriver(_reraise)
         self.port = port = InstrumentedPort(self, cluster, inputs)
         port.turn.flush = self._flush
-        self.driver = inputs.driver = Driver(
-            node=self.node,
-            engine=self.engine,
-            state=self.state,
-            disk=self.disk,
-            network=self,
-            clients=port,
-            host=self,
-            addresses={member: cluster.addresses[member] for member in members},
-            snapshot_interval_slots=cluster.snapshot_interval_slots,
-            snapshot=recovered.current_snapshot,
-            floor=recovered.floor,
-            last_record=recovered.last_seq,
-            storage_id=recovered.storage_id,
-            file_id=self.disk.file_id,
-            metadata=recovered.metadata,
-            is_epoch_transition=is_epoch_transition,
-            make_nonce=lambda: f"{self._rng.getrandbits(32):08x}",
-            time=time,
-            clock=lambda: self.clock.local_ms() / 1000,
-            on_applied=None if cluster.message_trace is None else partial(cluster.message_trace.on_applied, self.node),
-            subscriptions=port.subscriptions,
-            limits=cluster.limits,
+        self.driver = inputs.driver = build_replica(
+            ReplicaConfig(
+                node=self.node,
+                addresses={member: cluster.addresses[member] for member in members},
+                snapshot_interval_slots=cluster.snapshot_interval_slots,
+                limits=cluster.limits,
+            ),
+            RecoveredState(
+                engine=self.engine,
+                snapshot=recovered.current_snapshot,
+                floor=recovered.floor,
+                last_record=recovered.last_seq,
+                storage_id=recovered.storage_id,
+                file_id=self.disk.file_id,
+                metadata=recovered.metadata,
+                is_epoch_transition=is_epoch_transition,
+            ),
+            self.state,
+            ReplicaIO(
+                disk=self.disk,
+                network=self,
+                clients=port,
+                host=self,
+                clock=lambda: self.clock.local_ms() / 1000,
+                time=time,
+                make_nonce=lambda: f"{self._rng.getrandbits(32):08x}",
+            ),
+            ReplicaObservers(
+                subscriptions=port.subscriptions,
+                on_applied=None
+                if cluster.message_trace is None
+                else partial(cluster.message_trace.on_applied, self.node),
+            ),
         )
         self._decode_message = msgspec.msgpack.Decoder(self.driver.message_type).decode
         self._scheduler.after(int(self._rng.random() * TICK_MS), partial(self._tick, self.incarnation))

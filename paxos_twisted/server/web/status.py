@@ -72,7 +72,7 @@ def _build_status(state_hash: StateHash, node: "NodeService", components: NodeCo
     """Combine the driver's status with process, network and storage details."""
     config, store = node.config, node.store
     driver, links, clients = components.driver, components.links, components.clients
-    driver_status = driver.status()
+    driver_status = driver.describe()
     peers: dict[str, dict[str, Any]] = driver_status.get("peers", {})
     driver_status["peers"] = {
         str(peer): {
