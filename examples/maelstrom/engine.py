@@ -16,9 +16,8 @@ import time
 import msgspec
 
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, CompareFailed, Get, KeyValueStore, KvOp, Put, Value
-from paxos_twisted.common.types import NO_SLOT
 from paxos_twisted.config.config import ENGINE_SETTINGS
-from paxos_twisted.consensus.engine import Batch, LinkState
+from paxos_twisted.consensus.engine import Batch, LinkState, StoredState
 from paxos_twisted.consensus.records import LogRecord
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.trace_formatter import describe_commands
@@ -46,9 +45,8 @@ class Node:
         self.log.truncate(sum(map(len, complete_lines)))
         records = [record for line in complete_lines for record in read_records(line)]
         ids = [int(member[1:]) for member in names]
-        recovered = records, (), NO_SLOT, NO_SLOT
         self.engine = engine_spec.factory(
-            int(name[1:]), ids, settings, random.Random(), *recovered, application=self.store
+            int(name[1:]), ids, settings, random.Random(), StoredState(records), self.store
         )
         for peer in ids:
             if peer != self.engine.node:

@@ -16,7 +16,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.engine import LogCorruptError
+from paxos_twisted.consensus.engine import LogCorruptError, StoredState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import payload_size
 from paxos_twisted.consensus.registry import ENGINES
@@ -193,12 +193,9 @@ def _replay_as_decided(
     )
     recovered.restore_state(state)
     records = [*recovered.records, engine_spec.force_commit_record(recovered.records)]
-    members, snapshot = config.members, recovered.floor
+    stored = StoredState(records, recovered.lost_headers, recovered.floor, state.applied, state.engine_state)
     try:
-        engine = engine_spec.factory(
-            node_id, members, shared.settings, Random(0), records, recovered.lost_headers, snapshot, state.applied,
-            application=application, engine_state=state.engine_state,
-        )  # fmt: skip
+        engine = engine_spec.factory(node_id, config.members, shared.settings, Random(0), stored, application)
     except LogCorruptError as error:
         fail(f"node {node_id} cannot be recovered: {error}")
     while runs := engine.take_output().decided:

@@ -15,15 +15,16 @@ in `sends_after` with the number of that write. The same rule applies to a node'
 in `on_persisted`.
 """
 
+from collections.abc import Sequence
 from enum import Enum
 from typing import Any, Protocol
 
 import msgspec
 
-from paxos_twisted.common.types import NodeId, Round, Slot
+from paxos_twisted.common.types import NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.read_index import LeaderClaim
-from paxos_twisted.consensus.records import Record
+from paxos_twisted.consensus.records import LogRecord, Record, RecordHeader
 from paxos_twisted.protocol.command import cut_run
 
 
@@ -45,6 +46,27 @@ class DiskState(Enum):
 
 class LogCorruptError(Exception):
     """The engine cannot safely resume from the recovered log, so the node must not start."""
+
+
+class StoredState(msgspec.Struct, frozen=True):
+    """The durable state from which an engine starts. The defaults describe a new node."""
+
+    records: Sequence[LogRecord] = ()
+    """The readable log records, in write order."""
+    lost_headers: Sequence[RecordHeader] = ()
+    """The headers of corrupt records."""
+    snapshot: Slot = NO_SLOT
+    """The slot of the durable snapshot, or `NO_SLOT`."""
+    applied: Slot = NO_SLOT
+    """The slot of the loaded state. It equals `snapshot`, or is `NO_SLOT` if the snapshot is unreadable."""
+    engine_state: bytes = b""
+    """The engine's own part of the snapshot. Only EPaxos has one."""
+    member_order: Sequence[NodeId] = ()
+    """The members as listed by the last reconfiguration, which determines the first primary-backup view."""
+
+
+NOTHING_STORED = StoredState()
+"""The state of a node that starts for the first time."""
 
 
 class Batch(msgspec.Struct, frozen=True, gc=False):

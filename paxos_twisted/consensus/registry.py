@@ -1,10 +1,11 @@
 """Registry of engines by configuration name, used by the node and the simulator."""
 
 from collections.abc import Callable, Sequence
+from random import Random
 from typing import Any, Final, NamedTuple
 
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.engine import Engine
+from paxos_twisted.consensus.engine import Engine, StoredState
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.epaxos.restore import force_commit_record
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
@@ -16,13 +17,8 @@ from paxos_twisted.statemachine.application import Application
 class EngineSpec(NamedTuple):
     """An engine's factory and static properties."""
 
-    factory: Callable[..., Engine]
-    """A callable that creates an engine from recovered state.
-
-    The positional arguments are the node ID, the member IDs, the settings, a random number generator, the readable
-    records, the headers of corrupt records, the slot of the durable snapshot and the last applied slot. The keyword
-    arguments are `application`, `engine_state` (from the snapshot) and `member_order` (from the last reconfiguration).
-    """
+    factory: Callable[[NodeId, Sequence[NodeId], Any, Random, StoredState, Application], Engine]
+    """A callable that creates an engine from `(node, members, settings, rng, stored, application)`."""
     message_type: Any
     """The union of the engine's message types, for the codec."""
     is_totally_ordered: bool = True
@@ -38,16 +34,22 @@ class EngineSpec(NamedTuple):
     """
 
 
-def _make_multipaxos(*arguments: Any, **_: Any) -> Engine:
-    return MultiPaxos(*arguments)
+def _make_multipaxos(
+    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: Application
+) -> Engine:
+    return MultiPaxos(node, members, settings, rng, stored)
 
 
-def _make_epaxos(*arguments: Any, application: Application, engine_state: bytes = b"", **_: Any) -> Engine:
-    return EPaxos(*arguments, application=application, engine_state=engine_state)
+def _make_epaxos(
+    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: Application
+) -> Engine:
+    return EPaxos(node, members, settings, rng, stored, application=application)
 
 
-def _make_primary_backup(*arguments: Any, member_order: Sequence[NodeId] = (), **_: Any) -> Engine:
-    return PrimaryBackup(*arguments, member_order=member_order)  # type: ignore[misc]
+def _make_primary_backup(
+    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: Application
+) -> Engine:
+    return PrimaryBackup(node, members, settings, rng, stored)
 
 
 ENGINES: Final = {

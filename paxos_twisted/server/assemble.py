@@ -10,7 +10,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.engine import Engine, LinkState
+from paxos_twisted.consensus.engine import Engine, LinkState, StoredState
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.registry import ENGINES
@@ -96,18 +96,16 @@ def assemble(
     else:
         state = learner_state or previous.driver.state
     recovered.restore_state(state)
-    engine: Engine = engine_spec.factory(
-        node,
-        config.members,
-        shared.settings,
-        random.Random(os.urandom(16)),
+    stored = StoredState(
         recovered.records,
         recovered.lost_headers,
         recovered.floor,
         state.applied,
-        application=application,
         engine_state=state.engine_state,
         member_order=[member.node for member in recovered.metadata.members],
+    )
+    engine: Engine = engine_spec.factory(
+        node, config.members, shared.settings, random.Random(os.urandom(16)), stored, application
     )
     local_node = LocalNode(
         node=node,

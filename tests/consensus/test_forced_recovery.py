@@ -9,6 +9,7 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId, Slot
 from paxos_twisted.config.config import parse
 from paxos_twisted.config.render import make_config
+from paxos_twisted.consensus.engine import StoredState
 from paxos_twisted.consensus.epaxos.messages import ACCEPTED, PREACCEPTED
 from paxos_twisted.consensus.records import AppendRecord, InstanceRecord, LogRecord, ViewEnteredRecord, VoteRecord
 from paxos_twisted.consensus.registry import ENGINES
@@ -60,15 +61,7 @@ def test_votes_are_committed_up_to_first_gap(engine: str, records: list[LogRecor
 
     def replay(*extra_records: LogRecord) -> bytes:
         replica = spec.factory(
-            NodeId(3),
-            (1, 2, 3),
-            settings,
-            Random(1),
-            [*records, *extra_records],
-            [],
-            NO_SLOT,
-            NO_SLOT,
-            application=Bank(),
+            NodeId(3), (1, 2, 3), settings, Random(1), StoredState([*records, *extra_records]), Bank()
         )
         return b"".join(run.body for run in replica.take_output().decided)
 

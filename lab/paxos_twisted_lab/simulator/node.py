@@ -10,7 +10,7 @@ import msgspec
 from paxos_twisted import __version__
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError
+from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError, StoredState
 from paxos_twisted.consensus.events import Event, NodeFenced, PeerRejected
 from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.records import RecordHeader
@@ -210,18 +210,16 @@ class SimNode:
             initial_state = make_initial_state(plain_state)
             state.install(plain_state.applied, initial_state.chunks, initial_state.snapshot.digest)
             state.start_epoch(self.epoch)
-        engine = engine_spec.factory(
-            self.node,
-            members,
-            cluster.settings,
-            random.Random(self._rng.getrandbits(64)),
+        stored = StoredState(
             recovered.records,
             recovered.lost_headers,
             recovered.floor,
             state.applied,
-            application=application,
             engine_state=state.engine_state,
             member_order=[member.node for member in self.members],
+        )
+        engine = engine_spec.factory(
+            self.node, members, cluster.settings, random.Random(self._rng.getrandbits(64)), stored, application
         )
         return state, engine
 

@@ -9,7 +9,7 @@ from typing import Any, assert_never
 
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.base_replica import BaseReplica
-from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output
+from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DiskState, LinkState, Output, StoredState
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.command_leader import CommandLeader
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
@@ -58,7 +58,6 @@ from paxos_twisted.consensus.epaxos.snapshot_state import (
 )
 from paxos_twisted.consensus.events import Restored, Suspected
 from paxos_twisted.consensus.read_index import LeaderClaim
-from paxos_twisted.consensus.records import LogRecord, RecordHeader
 from paxos_twisted.statemachine.application import Application
 
 
@@ -70,12 +69,8 @@ class EPaxos(BaseReplica):
         members: The IDs of all members. A replica's index is its position in sorted order.
         settings: The cluster's engine settings.
         rng: The engine's only source of randomness.
-        entries: The readable log records, in order.
-        lost: The headers of corrupt records.
-        snapshot: The position of the durable snapshot, or `NO_SLOT`.
-        applied: The position of the loaded state. It differs from `snapshot` if the snapshot is unreadable.
+        stored: The state that was read from disk.
         application: The application that supplies command footprints.
-        engine_state: The engine state from the snapshot, or empty if there is none.
 
     Raises:
         LogCorruptError: Votes are lost in a single-node cluster, or logged commands cannot be decoded.
@@ -94,15 +89,11 @@ class EPaxos(BaseReplica):
         members: Sequence[NodeId],
         settings: Settings,
         rng: Random,
-        entries: Sequence[LogRecord] = (),
-        lost: Sequence[RecordHeader] = (),
-        snapshot: Slot = NO_SLOT,
-        applied: Slot = NO_SLOT,
+        stored: StoredState = NOTHING_STORED,
         *,
         application: Application,
-        engine_state: bytes = b"",
     ) -> None:
-        lost_votes = count_lost_votes(lost, snapshot, applied, len(members))
+        lost_votes = count_lost_votes(stored.lost_headers, stored.snapshot, stored.applied, len(members))
         self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)
         """Event counts since startup, for metrics."""
         self.epaxos_outbox = EPaxosOutbox(self.counters, is_abstaining=bool(lost_votes))
@@ -114,8 +105,8 @@ class EPaxos(BaseReplica):
         footprints = make_footprint_decoder(application)
         self.acceptor = Acceptor(node, self.instances, self.index, footprints)
         self.executor = Executor(self.instances)
-        decoded = decode_snapshot_state(engine_state, self.n) if applied > NO_SLOT else None
-        ready = restore(self.acceptor, entries, decoded)
+        decoded = decode_snapshot_state(stored.engine_state, self.n) if stored.applied > NO_SLOT else None
+        ready = restore(self.acceptor, stored.records, decoded)
         self.acceptor.dirty.clear()
         self.gossip = Gossip(self.peers, self.instances, self.index)
         self.overdue = OverdueTracker(self.instances, self.gossip, self.members, self.replica_index, settings)
@@ -126,7 +117,9 @@ class EPaxos(BaseReplica):
         self._was_serving = False
 
         snapshot_executed = decoded.executed if decoded is not None else empty_executed_set(self.n)
-        self.journal = Journal(self.acceptor, self.gossip, self.epaxos_outbox, applied, snapshot_executed, self.limits)
+        self.journal = Journal(
+            self.acceptor, self.gossip, self.epaxos_outbox, stored.applied, snapshot_executed, self.limits
+        )
         self.recoveries = RecoveryManager(
             node,
             self.members,

@@ -11,7 +11,7 @@ from paxos_twisted.common.limits import ALPHA_MAX, ROUND_STRIDE
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.base_replica import LogReplica
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
-from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, LinkState, Output
+from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DecidedRun, DiskState, LinkState, Output, StoredState
 from paxos_twisted.consensus.events import RecordRepaired, Restored, Suspected
 from paxos_twisted.consensus.multipaxos.leader import FOLLOWER, LEADER, LeaderRole
 from paxos_twisted.consensus.multipaxos.learner import Learner
@@ -34,7 +34,7 @@ from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.consensus.multipaxos.restore import restore
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.read_index import LeaderClaim
-from paxos_twisted.consensus.records import DecisionRecord, LogRecord, PromiseRecord, RecordHeader, VoteRecord
+from paxos_twisted.consensus.records import DecisionRecord, PromiseRecord, VoteRecord
 from paxos_twisted.consensus.runs import RunMap
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.protocol.command import is_valid_run
@@ -54,10 +54,7 @@ class MultiPaxos(LogReplica):
         members: The IDs of all members, including this node.
         settings: The cluster's engine settings.
         rng: The engine's only source of randomness.
-        entries: The readable log records, in order.
-        lost: The headers of corrupt records.
-        snapshot: The slot of the durable snapshot, or `NO_SLOT`.
-        applied: The same as `snapshot`, or `NO_SLOT` if the snapshot is unreadable.
+        stored: The state that was read from disk.
     """
 
     name = "multipaxos"
@@ -73,13 +70,10 @@ class MultiPaxos(LogReplica):
         members: Sequence[NodeId],
         settings: Settings,
         rng: Random,
-        entries: Sequence[LogRecord] = (),
-        lost: Sequence[RecordHeader] = (),
-        snapshot: Slot = NO_SLOT,
-        applied: Slot = NO_SLOT,
+        stored: StoredState = NOTHING_STORED,
     ) -> None:
         super().__init__(node, members, settings, Outbox())
-        restored = restore(node, entries, lost, snapshot, applied)
+        restored = restore(node, stored.records, stored.lost_headers, stored.snapshot, stored.applied)
         self.adu = self.recorded_adu = restored.adu
         self.acceptor = restored.acceptor
         self.learner = Learner(node, len(self.members))
@@ -89,7 +83,7 @@ class MultiPaxos(LogReplica):
         )
         self.leader_role = LeaderRole(self, rng)
         self.runs = RunMap()
-        self.first_log_slot = applied + 1
+        self.first_log_slot = stored.applied + 1
         self.deferred_accepts: list[Accept] = []
         """Accepts whose remaining processing waits until the latency-critical output has been taken."""
         self._buffered_decisions: RunMap[Decision] = RunMap()  # Decided slots after a gap.

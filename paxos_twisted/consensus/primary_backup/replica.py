@@ -12,7 +12,7 @@ from typing import Any, assert_never
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.base_replica import LogReplica
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
-from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
+from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DiskState, LinkState, StoredState
 from paxos_twisted.consensus.events import Event, RecordRepaired, ViewChanged
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.primary_backup.backup import BackupRole
@@ -45,7 +45,7 @@ from paxos_twisted.consensus.primary_backup.view import View, ViewNumber, is_val
 from paxos_twisted.consensus.primary_backup.view_change import ViewChanger
 from paxos_twisted.consensus.primary_backup.view_service import LocalViewService, PaxosViewService, ViewService
 from paxos_twisted.consensus.read_index import LeaderClaim
-from paxos_twisted.consensus.records import AppendRecord, LogRecord, RecordHeader, ViewEnteredRecord
+from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord
 
 NO_VIEW = View(0, ())
 """The placeholder for a node that has not entered any view."""
@@ -59,11 +59,7 @@ class PrimaryBackup(LogReplica):
         members: The IDs of all members, including this node.
         settings: The cluster's engine settings.
         rng: The engine's only source of randomness.
-        entries: The readable log records, in order.
-        lost: The headers of corrupt records.
-        snapshot: The slot of the durable snapshot, or `NO_SLOT`.
-        applied: The same as `snapshot`, or `NO_SLOT` if the snapshot is unreadable.
-        member_order: The members as listed by the last reconfiguration, which determines the first view.
+        stored: The state that was read from disk.
     """
 
     name = "primary-backup"
@@ -76,14 +72,10 @@ class PrimaryBackup(LogReplica):
         members: Sequence[NodeId],
         settings: Settings,
         rng: Random,
-        entries: Sequence[LogRecord] = (),
-        lost: Sequence[RecordHeader] = (),
-        snapshot: Slot = NO_SLOT,
-        applied: Slot = NO_SLOT,
-        member_order: Sequence[NodeId] = (),
+        stored: StoredState = NOTHING_STORED,
     ) -> None:
         super().__init__(node, members, settings, Outbox())
-        restored = restore(entries, lost, snapshot, applied)
+        restored = restore(stored.records, stored.lost_headers, stored.snapshot, stored.applied)
         self.log: ReplicaLog = restored.log
         self.runs = self.log.entries
         self.recorded_adu = self.log.adu
@@ -91,7 +83,7 @@ class PrimaryBackup(LogReplica):
         if settings.mode == "safe":
             inner_rng = Random(rng.getrandbits(64))
             self.view_service = PaxosViewService(
-                node, self.members, settings, inner_rng, self.outbox, restored, member_order
+                node, self.members, settings, inner_rng, self.outbox, restored, stored.member_order
             )
         else:
             self.view_service = LocalViewService(node, self.members, restored)

@@ -50,7 +50,7 @@ class RecoveredState(msgspec.Struct):
 def restore(
     entries: Sequence[LogRecord], lost: Sequence[RecordHeader], snapshot: Slot, applied: Slot
 ) -> RecoveredState:
-    """Rebuild a node's state from its log. See `PrimaryBackup` for the arguments."""
+    """Rebuild a node's state from its log. See `StoredState` for the arguments."""
     appended: RunMap[LogEntry] = RunMap()
     chosen: RunMap[DecidedRun] = RunMap()
     recorded_adu = NO_SLOT

@@ -20,7 +20,7 @@ import msgspec
 
 from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
+from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredState
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.primary_backup.messages import ViewChangeRequest, ViewDecided, ViewLogMessage, ViewSnapshot
@@ -162,7 +162,11 @@ class PaxosViewService:
             }
         )
         self.paxos = MultiPaxos(
-            node, members, inner_settings, rng, restored.view_records, restored.lost_view_headers, slot, slot
+            node,
+            members,
+            inner_settings,
+            rng,
+            StoredState(restored.view_records, restored.lost_view_headers, slot, slot),
         )
         self._snapshot_slot: Slot = slot
         self._writes: deque[tuple[int, int]] = deque()  # Pairs of (inner write_no, enclosing write_no).

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, Bank, BankOp
-from paxos_twisted.consensus.engine import Batch, LinkState
+from paxos_twisted.consensus.engine import Batch, LinkState, StoredState
 from paxos_twisted.consensus.epaxos import EPaxos, Settings
 from paxos_twisted.consensus.epaxos.instance import covers
 from paxos_twisted.consensus.epaxos.interference import AccessSet, make_footprint_decoder, merge_accesses
@@ -60,8 +60,7 @@ class MiniNode:
             cluster.nodes,
             cluster.settings,
             Random(cluster.rng.getrandbits(32)),
-            list(self.records),
-            self.lost,
+            StoredState(list(self.records), self.lost),
             application=Bank(),
         )
         self.unsynced.clear()

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
-from paxos_twisted.consensus.engine import LinkState, LogCorruptError
+from paxos_twisted.consensus.engine import LinkState, LogCorruptError, StoredState
 from paxos_twisted.consensus.epaxos import EPaxos
 from paxos_twisted.consensus.epaxos.messages import (
     FetchCommits,
@@ -28,7 +28,7 @@ from tests.consensus.epaxos.mini_cluster import SETTINGS, MiniCluster
 
 
 def make_engine(**kwargs: object) -> EPaxos:
-    return EPaxos(1, (1, 2, 3), SETTINGS, Random(1), application=Bank(), **kwargs)  # type: ignore[arg-type]
+    return EPaxos(1, (1, 2, 3), SETTINGS, Random(1), StoredState(**kwargs), application=Bank())  # type: ignore[arg-type]
 
 
 COMMAND = msgspec.msgpack.encode(Command(7, 0, 1, 1, BankOp(DEPOSIT, 1, 1, 0)))
@@ -38,8 +38,8 @@ VOTE_HEADER = InstanceRecord(4, 0, 0, 1, 0, 0, (), 1, False, None, 0, 1, b"x").h
 @pytest.mark.parametrize(
     "lost",
     [
-        pytest.param({"lost": [VOTE_HEADER]}, id="a vote"),
-        pytest.param({"lost": [DepsPromiseRecord(4, (1, 1, 1)).header]}, id="a promise"),
+        pytest.param({"lost_headers": [VOTE_HEADER]}, id="a vote"),
+        pytest.param({"lost_headers": [DepsPromiseRecord(4, (1, 1, 1)).header]}, id="a promise"),
         pytest.param({"snapshot": 9}, id="the snapshot"),
     ],
 )
@@ -62,11 +62,11 @@ def test_replica_with_lost_votes_abstains(lost: dict[str, object]) -> None:
 
 def test_single_replica_with_lost_vote_cannot_start() -> None:
     with pytest.raises(LogCorruptError, match="no other replica"):
-        EPaxos(1, (1,), SETTINGS, Random(1), (), [VOTE_HEADER], application=Bank())
+        EPaxos(1, (1,), SETTINGS, Random(1), StoredState(lost_headers=[VOTE_HEADER]), application=Bank())
 
 
 def test_lost_commits_do_not_require_abstaining() -> None:
-    assert make_engine(lost=[CommitBatchRecord(4, ()).header, RecordHeader()]).recovering is None
+    assert make_engine(lost_headers=[CommitBatchRecord(4, ()).header, RecordHeader()]).recovering is None
 
 
 def test_abstention_ends_when_affected_instances_are_executed() -> None:
@@ -139,12 +139,8 @@ def test_truncation_retains_instances_not_in_snapshot() -> None:
         (1, 2, 3),
         SETTINGS,
         Random(1),
-        retained,
-        (),
-        position,
-        position,
+        StoredState(retained, (), position, position, engine_state),
         application=Bank(),
-        engine_state=engine_state,
     )
     restarted.take_output()
     assert restarted.instances.executed == engine.instances.executed

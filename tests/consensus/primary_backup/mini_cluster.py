@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.engine import Batch, LinkState
+from paxos_twisted.consensus.engine import Batch, LinkState, StoredState
 from paxos_twisted.consensus.primary_backup import PrimaryBackup, Settings
 from paxos_twisted.consensus.records import LogRecord, TruncationRecord
 from paxos_twisted.protocol.command import split_run
@@ -78,7 +78,9 @@ class MiniCluster:
         host = self.hosts[node]
         readable = [record for index, record in enumerate(host.durable) if index not in host.corrupt_indexes]
         lost = [host.durable[index].header for index in sorted(host.corrupt_indexes)]
-        host.engine = PrimaryBackup(node, self.ids, self.settings, random.Random(self.rng.random()), readable, lost)
+        host.engine = PrimaryBackup(
+            node, self.ids, self.settings, random.Random(self.rng.random()), StoredState(readable, lost)
+        )
         self.drain(node)
         for peer in self.running:
             if peer != node and not {(node, peer), (peer, node)} & self.blocked_links:

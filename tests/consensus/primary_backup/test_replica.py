@@ -8,7 +8,7 @@ import pytest
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.catch_up import CatchUpReply
-from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
+from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredState
 from paxos_twisted.consensus.events import LeaderChanged, ViewChanged
 from paxos_twisted.consensus.primary_backup import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, Deposed, NewView, Resign, Update
@@ -439,8 +439,7 @@ def test_node_with_corrupt_entries_is_ineligible_until_repaired() -> None:
         cluster.ids,
         SETTINGS,
         random.Random(5),
-        list(host.durable),
-        [RecordHeader(0, 2, corrupt_record.view_number)],
+        StoredState(list(host.durable), [RecordHeader(0, 2, corrupt_record.view_number)]),
     )
     assert list(engine.log.corrupt_slots) == [(0, 2)]
     assert not engine.is_eligible
