@@ -21,6 +21,7 @@ from paxos_twisted.observability.recording_segment import RecordingUpdate
 from paxos_twisted.observability.trace_types import TraceBatch
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.security.identity import Identity, IdentityError, describe_tls_error, load_client_identity
+from paxos_twisted.statemachine.settings import ReplicatedSettings
 
 TIMEOUT_S: Final = 2.0
 """Default request timeout. A healthy node responds within milliseconds; a paused node never does."""
@@ -122,6 +123,18 @@ class NodeEvent(msgspec.Struct, frozen=True, omit_defaults=True):
     cause: str = ""
 
 
+class SettingsStatus(msgspec.Struct, frozen=True):
+    """The replicated settings in effect on a node, in the units of cluster.yml."""
+
+    state_quota_mib: int
+    session_ttl_slots: int
+
+    @classmethod
+    def from_state(cls, settings: ReplicatedSettings) -> "SettingsStatus":
+        """Return the current values of `settings`."""
+        return cls(settings.state_quota_bytes // 2**20, settings.session_ttl_slots)
+
+
 class MemberStatus(msgspec.Struct, frozen=True):
     """A cluster member, as listed by /status and /members."""
 
@@ -191,8 +204,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The cluster format version; see `paxos_twisted.common.format_version`."""
     newest_format: int = 0
     """The highest format version that this node supports."""
-    settings: str = ""
-    """The digest of the cluster-wide settings, excluding the membership."""
+    settings: dict[str, str] = {}
+    """The configured settings that a joining node must match, by configuration key."""
+    replicated_settings: SettingsStatus | None = None
     recovery_id: str = ""
     """The timestamp and nonce of the last forced recovery, or "" if there was none."""
     members: list[MemberStatus] = []

@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+import time
 from collections.abc import Callable, Mapping
 from functools import wraps
 from pathlib import Path
@@ -18,6 +19,7 @@ from paxos_twisted.admin.admin_client import (
     AdminClient,
     MemberStatus,
     NodeError,
+    NodeRejectedError,
     load_caller_identity,
     make_admin_clients,
 )
@@ -32,6 +34,11 @@ EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_VIOLATION: Final = 3
 EXIT_UNKNOWN: Final = 4
+
+RETRY_TIMEOUT_S = 10.0
+"""Time to keep retrying a request. It is much longer than a leader election."""
+
+RETRY_DELAY_S = 0.1
 
 EXIT_CODES_HELP: Final = """\b
 Exit codes:
@@ -198,3 +205,20 @@ def exit_with_results(
             else:
                 console.print(Text.assemble(("✓", "green"), f" node {node}: {format_result(result)}"))
     raise SystemExit(EXIT_FAILED if any(isinstance(result, NodeError) for result in results.values()) else EXIT_OK)
+
+
+def post_to_any_node(apis: list[AdminClient], action: str, request: dict[str, Any]) -> Any:
+    """Try each node until one accepts an admin request, which must be idempotent."""
+    deadline = time.monotonic() + RETRY_TIMEOUT_S
+    while True:
+        errors = []
+        for api in apis:
+            try:
+                return api.post(action, request)
+            except NodeError as error:
+                if isinstance(error, NodeRejectedError) and error.code < 409:  # The error is permanent.
+                    fail(str(error))
+                errors.append(f"node {api.node}: {error}")
+        if time.monotonic() >= deadline:
+            fail("; ".join(errors), EXIT_UNKNOWN)
+        time.sleep(RETRY_DELAY_S)

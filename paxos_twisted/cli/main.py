@@ -49,6 +49,7 @@ from paxos_twisted.cli.export import export
 from paxos_twisted.cli.force_new_cluster import force_new_cluster
 from paxos_twisted.cli.member_commands import member_group, upgrade_group
 from paxos_twisted.cli.prometheus_sd import prometheus_sd
+from paxos_twisted.cli.settings_commands import settings_group
 from paxos_twisted.cli.tables import VERDICT_STYLES, render_checks, render_cluster_status
 from paxos_twisted.cli.trace import fetch_recordings, print_trace, render_recording, trace_request
 from paxos_twisted.cli.ui_proxy import ui
@@ -66,7 +67,7 @@ VERDICT_EXIT_CODES = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Ve
 @click.group(
     cls=ProgramGroup,
     commands=[
-        *(config_group, cert_group, member_group, upgrade_group, user_group, audit),
+        *(config_group, cert_group, member_group, upgrade_group, settings_group, user_group, audit),
         *(backup, archive, restore, export, force_new_cluster),
         *(ui, prometheus_sd, check_history_command),
     ],

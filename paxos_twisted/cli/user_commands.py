@@ -5,26 +5,29 @@ import secrets
 import time
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
 from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeRejectedError, load_caller_identity, query_all
-from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_UNKNOWN, GlobalOptions, fail, pass_options, print_json
+from paxos_twisted.admin.admin_client import NodeError, load_caller_identity, query_all
+from paxos_twisted.cli.command_line import (
+    EXIT_CODES_HELP,
+    EXIT_UNKNOWN,
+    GlobalOptions,
+    fail,
+    pass_options,
+    post_to_any_node,
+    print_json,
+)
 from paxos_twisted.common.limits import PASSWORD_CHARACTERS_MIN, REVOKED_ISSUE_TIMES_MAX, STATE_QUOTA_MIB_MAX
 from paxos_twisted.common.principal import NODE
 from paxos_twisted.config.config import Config
 from paxos_twisted.security.identity import DAY_S, REVOCATION_FILE, Identity, read_issue_times
 from paxos_twisted.security.password import derive_token
 from paxos_twisted.statemachine.users import hash_token
-
-RETRY_TIMEOUT_S: Final = 10.0
-"""Time to keep retrying a request. It is much longer than a leader election."""
-
-RETRY_DELAY_S: Final = 0.1
 
 
 class DaysType(click.ParamType[int]):
@@ -63,7 +66,7 @@ def user_group() -> None:
 @pass_options
 def list_users(options: GlobalOptions) -> None:
     """List users with their permissions and quota usage."""
-    users = _send_user_request(list(options.apis(options.config()).values()), {})["users"]
+    users = post_to_any_node(list(options.apis(options.config()).values()), "users", {})["users"]
     if options.is_json:
         print_json(users)
         return
@@ -154,7 +157,7 @@ def _change_user(options: GlobalOptions, config: Config, kind: str, name: str, f
     apis = options.apis(config)
     # A compromised node could falsely acknowledge its own revocation.
     others = [api for api in apis.values() if name != f"{NODE}-{api.node}"]
-    _send_user_request(others or list(apis.values()), {"kind": kind, "name": name, "permissions": (), **fields})
+    post_to_any_node(others or list(apis.values()), "users", {"kind": kind, "name": name, "permissions": (), **fields})
 
 
 @click.command(epilog=EXIT_CODES_HELP)
@@ -197,20 +200,3 @@ def _append_revocation(file: Path, node: str) -> None:
     except OSError as error:
         fail(f"the cluster now rejects {node}, but {file} cannot be written: {error.strerror}")
     click.echo(f"Distribute {file} to every host that has ca.crt, so that clients also reject {node}.", err=True)
-
-
-def _send_user_request(apis: list[AdminClient], request: dict[str, Any]) -> Any:
-    """Try each node until one accepts the request. Retries are safe because user changes are idempotent."""
-    deadline = time.monotonic() + RETRY_TIMEOUT_S
-    while True:
-        errors = []
-        for api in apis:
-            try:
-                return api.post("users", request)
-            except NodeError as error:
-                if isinstance(error, NodeRejectedError) and error.code < 409:  # The error is permanent.
-                    fail(str(error))
-                errors.append(f"node {api.node}: {error}")
-        if time.monotonic() >= deadline:
-            fail("; ".join(errors), EXIT_UNKNOWN)
-        time.sleep(RETRY_DELAY_S)

@@ -5,7 +5,7 @@
 
 import hashlib
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ import msgspec
 from paxos_twisted.apps.registry import find_application
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.limits import CONFIG_BYTES_MAX
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.render import make_config, render_effective
 from paxos_twisted.config.schema import (
@@ -40,6 +41,9 @@ ENGINE_SETTINGS: Final[dict[str, type[Settings]]] = {
     "primary-backup": PrimaryBackupSettings,
 }
 
+MISMATCH_BYTES_MAX: Final = 2000
+"""Maximum size of the list of differing settings, which must fit in a handshake frame."""
+
 
 class ConfigError(Exception):
     """The configuration is invalid. `problems` has one message per error."""
@@ -49,10 +53,10 @@ class ConfigError(Exception):
         super().__init__("\n".join(self.problems))
 
 
-class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Settings that must be identical on all nodes. Peers with different settings reject each other.
+class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings in cluster.yml that are not specific to one node.
 
-    Give new fields a default. Defaults are omitted from the digest, so existing clusters keep theirs.
+    Only `peer_settings` must be equal on all nodes. docs/configuration.md explains why the others may differ.
     """
 
     cluster: str
@@ -62,31 +66,38 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     snapshot_interval_slots: int
     """The number of slots between snapshots."""
     session_ttl_slots: int
-    """The number of slots after which an idle session expires."""
+    """The initial number of slots after which an idle session expires."""
     state_quota_mib: int
-    """The size limit for the application state."""
+    """The initial size limit for the application state."""
     members: tuple[tuple[NodeId, str], ...]
     """The ID and configured address of every replica, sorted by ID."""
     reads_use_log: bool = False
     """Whether reads go through the log instead of using ReadIndex. Always true with EPaxos."""
 
     def digest(self) -> str:
-        """Return a hash of these settings as 32 hex digits, which peers compare in the handshake."""
-        fields = msgspec.to_builtins(self)
-        del fields["settings"]["limits"]  # Limits are fixed for each release.
-        text = msgspec.json.encode(fields, order="sorted")
-        return hashlib.sha256(b"paxos-twisted settings 1\n" + text).hexdigest()[:32]
+        """Return a hash of `peer_settings` as 32 hex digits, for comparing configuration files."""
+        return hashlib.sha256(msgspec.json.encode(self.peer_settings, order="sorted")).hexdigest()[:32]
 
-    def digest_without_members(self) -> str:
-        """Return the digest that a joining node must match, since its configured membership differs."""
-        return msgspec.structs.replace(self, members=()).digest()
+    @property
+    def join_settings(self) -> dict[str, str]:
+        """The settings that a joining node must share with the members, by configuration key."""
+        settings = {"cluster": self.cluster, **self.immutable_settings}
+        del settings["nodes"]
+        if self.engine == "multipaxos":  # Nodes with different policies could depose each other indefinitely.
+            settings["leader_election"] = self.settings.policy
+        return settings
+
+    @property
+    def peer_settings(self) -> dict[str, str]:
+        """The settings that peers compare in the handshake: `join_settings` and the members' addresses."""
+        return self.join_settings | {f"nodes[id={node}].address": address for node, address in self.members}
 
     @property
     def immutable_settings(self) -> dict[str, str]:
         """The settings that must not change during the lifetime of a log.
 
-        With different members, two quorums might not intersect. With a different session TTL or quota, a replica that
-        replays old slots could reject commands that others executed. [rules 32-36]
+        With different members, two quorums might not intersect. With a different initial session TTL or quota, a
+        replica that replays old slots could reject commands that others executed. [rules 32-36]
         """
         immutable_settings = {
             "engine": self.engine,
@@ -97,6 +108,17 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
         }
         mode = getattr(self.settings, "mode", None)
         return immutable_settings if mode is None else {**immutable_settings, "primary_backup.mode": mode}
+
+
+def describe_mismatch(node: int, settings: Mapping[str, str], peer: int, peer_settings: Mapping[str, str]) -> str:
+    """Return an error message with each key on which two nodes differ, and both values."""
+    differences = "; ".join(
+        f"{key} is {settings.get(key, 'not set')} on node {node} but {peer_settings.get(key, 'not set')} on node {peer}"
+        for key in {**settings, **peer_settings}
+        if settings.get(key) != peer_settings.get(key)
+    )
+    differences = escape_control_chars(differences).encode()[:MISMATCH_BYTES_MAX].decode(errors="ignore")
+    return f"settings mismatch: {differences}; use the same values in both configuration files"
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -371,4 +393,13 @@ def _build_node_config(section: NodeSection, directory: Path) -> NodeConfig:
     )
 
 
-__all__ = ["ClusterSettings", "Config", "ConfigError", "NodeConfig", "load", "make_config", "parse"]
+__all__ = [
+    "ClusterSettings",
+    "Config",
+    "ConfigError",
+    "NodeConfig",
+    "describe_mismatch",
+    "load",
+    "make_config",
+    "parse",
+]

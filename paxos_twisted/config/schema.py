@@ -161,12 +161,12 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         int, Meta(ge=SNAPSHOT_INTERVAL_SLOTS_MIN, le=SNAPSHOT_INTERVAL_SLOTS_MAX), "Number of slots between snapshots."
     ] = 100_000
     session_ttl_slots: Annotated[
-        int, Meta(ge=1, le=SESSION_TTL_SLOTS_MAX), "Number of slots after which an idle client session expires."
+        int, Meta(ge=1, le=SESSION_TTL_SLOTS_MAX), "Initial number of slots after which an idle client session expires."
     ] = 10_000_000
     state_quota_mib: Annotated[
         int,
         Meta(ge=1, le=STATE_QUOTA_MIB_MAX),
-        "Size limit for the application state, in MiB. Above it, only reads and deletes are accepted.",
+        "Initial size limit for the application state, in MiB. Above it, only reads and deletes are accepted.",
     ] = int(LIMITS.state_quota_mib)
     bench_metrics_port: (
         Annotated[

@@ -29,13 +29,10 @@ def validate(file: ClusterFile, settings: Settings, base_dir: Path, report: Vali
     """Record inconsistent settings in `report`. Relative paths are resolved against `base_dir`."""
     _check_application(file.application, base_dir, report)
     _check_durations(settings, report)
-    minimum = LIMITS.session_window + settings.alpha
-    if file.session_ttl_slots < minimum:
-        report.error(
-            ("session_ttl_slots",),
-            f"{file.session_ttl_slots} is too short: a session must outlive its in-flight requests; the "
-            f"minimum is {minimum} (the session window + alpha)",
-        )
+    try:
+        check_session_ttl(file.session_ttl_slots, settings.alpha)
+    except ValueError as error:
+        report.error(("session_ttl_slots",), str(error))
     _check_node_count(file.nodes, file.engine, report)
     if file.engine != "multipaxos" and file.multipaxos != MultiPaxosSection():
         report.error(("multipaxos",), f"this section requires engine multipaxos, not {file.engine}")
@@ -44,6 +41,20 @@ def validate(file: ClusterFile, settings: Settings, base_dir: Path, report: Vali
     nodes = {index: node for index, node in enumerate(file.nodes) if node is not None}
     _check_uniqueness(nodes, base_dir, report)
     _check_addresses(nodes, report)
+
+
+def check_session_ttl(ttl_slots: int, alpha: int) -> None:
+    """Check that a session outlives its in-flight requests.
+
+    Raises:
+        ValueError: The TTL is too short.
+    """
+    minimum = LIMITS.session_window + alpha
+    if ttl_slots < minimum:
+        raise ValueError(
+            f"{ttl_slots} is too short: a session must outlive its in-flight requests; the "
+            f"minimum is {minimum} (the session window + alpha)"
+        )
 
 
 def resolve_path(base_dir: Path, path: str) -> Path:

@@ -6,7 +6,7 @@ from paxos_twisted.common.limits import LIMITS, Limits
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """Engine settings, which must be identical on all nodes."""
+    """Engine settings. All except `policy` and `limits` may differ between nodes."""
 
     alpha: int = 16_384
     """Maximum number of in-flight slots after `adu`. A value of 1 disables pipelining, as in the course lab."""

@@ -138,6 +138,9 @@ class LogMetrics(MetricGroup):
         "Commands that are queued or proposed but not yet decided. The node stops reading requests at 50,000.",
     )
     sessions: int = gauge("paxos_sessions", "Client sessions in the replicated state.")
+    session_ttl: int = gauge("paxos_session_ttl_slots", "Number of slots after which an idle session expires.")
+    state_size: int = gauge("paxos_state_size_bytes", "Size of the application state, as counted against the quota.")
+    state_quota: int = gauge("paxos_state_quota_bytes", "State size above which writes that grow it are rejected.")
     state_hash_mismatches: int = counter(
         "paxos_state_hash_mismatches_total",
         "Total times a peer's state hash differed from this node's at the same slot.",

@@ -143,7 +143,21 @@ class UserChange(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False, 
 RECOMPUTE_USAGE = msgspec.msgpack.encode(UserChange("", 0, "usage", ""))
 """Encoded command that makes all replicas recompute quota usage at the same point."""
 
-InternalCommand = Barrier | Reconfiguration | UserChange
+
+class SettingsChange(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False, forbid_unknown_fields=True):
+    """An internal command that changes the replicated settings. A value of 0 leaves its setting unchanged."""
+
+    nonce: str
+    """Random value that matches the command to the waiting admin request."""
+    state_quota_bytes: int = 0
+    session_ttl_slots: int = 0
+
+    client: ClassVar[int] = -1
+    seq: ClassVar[int] = 0
+    op: ClassVar[None] = None
+
+
+InternalCommand = Barrier | Reconfiguration | UserChange | SettingsChange
 """Commands that replicas propose themselves. Each interferes with every other command."""
 
 

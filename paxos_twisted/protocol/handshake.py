@@ -54,8 +54,8 @@ class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):
     cluster: Name
     sender: NodeId
     receiver: NodeId
-    settings: Name
-    """Digest of the settings that must match on all nodes, such as the engine, application, alpha and members."""
+    settings: dict[str, str]
+    """The settings that must match on all nodes, by configuration key."""
     epoch: int = 0
     """Number of reconfigurations so far."""
     forced_recovery_id: Name = ""

@@ -22,7 +22,15 @@ from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotMessage, Throttle, TransferMessage
-from paxos_twisted.protocol.command import Command, MemberInfo, OpBatch, Reconfiguration, Run, UserChange
+from paxos_twisted.protocol.command import (
+    Command,
+    MemberInfo,
+    OpBatch,
+    Reconfiguration,
+    Run,
+    SettingsChange,
+    UserChange,
+)
 from paxos_twisted.replica.applier import Applier
 from paxos_twisted.replica.apply_queue import ApplyQueue, Commands
 from paxos_twisted.replica.idle_state_hash import IdleStateHasher
@@ -487,6 +495,14 @@ class Driver:
     def change_users(self, change: UserChange, on_done: Callable[[UserChangeOutcome], object]) -> None:
         """Propose a user change. `on_done` receives the outcome, and is never called if the proposal is lost."""
         self.state.users.pending_changes[change.nonce] = on_done
+        self._propose_change(change)
+
+    def change_settings(self, change: SettingsChange, on_done: Callable[[], object]) -> None:
+        """Propose a settings change. `on_done` is called when it is applied, and never if the proposal is lost."""
+        self.state.settings.pending_changes[change.nonce] = on_done
+        self._propose_change(change)
+
+    def _propose_change(self, change: UserChange | SettingsChange) -> None:
         self.proposal_queue.propose()
         self.engine.on_propose(Batch(msgspec.msgpack.encode(change), 1))
         self.host.flush_soon()

@@ -112,7 +112,7 @@ def assemble(
         members=config.members,
         cluster=shared.cluster,
         application=shared.application,
-        settings_digest=shared.digest(),
+        settings=shared.peer_settings,
         epoch=state.epoch,
         forced_recovery_id=recovered.metadata.forced_recovery_id,
         format_version=application.format,

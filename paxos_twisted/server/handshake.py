@@ -6,6 +6,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.principal import NODE, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.config.config import describe_mismatch
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
     ClientHello,
@@ -32,8 +33,8 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     members: tuple[NodeId, ...]
     cluster: str
     application: str
-    settings_digest: str
-    """Digest of the settings that must be identical on all nodes."""
+    settings: dict[str, str]
+    """The settings that must match on all nodes, by configuration key."""
     epoch: int = 0
     """The membership epoch, which each reconfiguration increments."""
     forced_recovery_id: str = ""
@@ -50,7 +51,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             cluster=self.cluster,
             sender=self.node,
             receiver=peer,
-            settings=self.settings_digest,
+            settings=self.settings,
             epoch=self.epoch,
             forced_recovery_id=self.forced_recovery_id,
         )
@@ -94,13 +95,9 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             return HandshakeRejected(
                 "node", f"node {hello.sender} is not a peer of node {self.node} (members: {members})"
             )
-        if hello.settings != self.settings_digest:
-            detail = (
-                f"nodes {hello.sender} and {self.node} have different settings (such as engine, "
-                "application, alpha, timeouts or members); use the same configuration file on both, or "
-                "run `paxosctl member apply` if an address has changed"
-            )
-            return HandshakeRejected("settings", detail)
+        if hello.settings != self.settings:
+            detail = describe_mismatch(self.node, self.settings, hello.sender, hello.settings)
+            return HandshakeRejected("settings", f"{detail}, or run `paxosctl member apply` if an address has changed")
         return None
 
     def check_client(self, hello: ClientHello) -> HandshakeRejected | None:

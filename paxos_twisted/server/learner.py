@@ -18,7 +18,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
-from paxos_twisted.config.config import ClusterSettings
+from paxos_twisted.config.config import ClusterSettings, describe_mismatch
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
 from paxos_twisted.consensus.registry import ENGINES
@@ -148,9 +148,9 @@ class Learner:
         source = max(ready_nodes, key=lambda status: (status.epoch, status.role != "leader"))
         if storage_id in [member.storage_id for member in source.member_infos]:
             return  # This node is already a member.
-        if source.settings and source.settings != self._shared_config.digest_without_members():
+        if source.settings and source.settings != self._shared_config.join_settings:
             self.discard_state(
-                f"node {source.node} has different settings; use the same configuration file on both nodes"
+                describe_mismatch(self._node, self._shared_config.join_settings, source.node, source.settings)
             )
             return  # After promotion, the members would reject this node and could lose their quorum.
         self._sources = sorted(

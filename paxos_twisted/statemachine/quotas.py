@@ -71,6 +71,11 @@ class QuotaTracker:
             elif previous is not None:
                 self.table.pop(row_hash)
 
+    def set_default_quota(self, quota_bytes: int) -> None:
+        """Change the quota of the users who have none of their own."""
+        self._default_quota = quota_bytes
+        self._dirty_users.update(user_id for user_id, _ in self._users.items())
+
     def get_quota(self, user_id: int) -> int:
         """Return a user's quota in bytes."""
         row = self._users.get(user_id)

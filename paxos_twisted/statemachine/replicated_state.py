@@ -18,6 +18,7 @@ from paxos_twisted.protocol.command import (
     OpBatch,
     Reconfiguration,
     Rejection,
+    SettingsChange,
     UserChange,
     make_request_type,
     wrap_in_array,
@@ -27,6 +28,7 @@ from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.permissions import PermissionFilter
 from paxos_twisted.statemachine.quotas import QuotaTracker
 from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, SessionManager
+from paxos_twisted.statemachine.settings import ReplicatedSettings
 from paxos_twisted.statemachine.table import EncodedRows, ShardedTable, UndoEntry, roll_back
 from paxos_twisted.statemachine.users import UserTable, extract_user_id
 
@@ -34,8 +36,8 @@ _encode = msgspec.msgpack.Encoder().encode
 ENGINE_STATE_ID = 255
 """Pseudo table ID under which a snapshot stores the engine's state."""
 
-USERS_TABLE_ID, TOKENS_TABLE_ID, OWNERS_TABLE_ID = 254, 253, 252
-"""Snapshot IDs of the user, token and row ownership tables."""
+USERS_TABLE_ID, TOKENS_TABLE_ID, OWNERS_TABLE_ID, SETTINGS_TABLE_ID = 254, 253, 252, 251
+"""Snapshot IDs of the user, token, row ownership and settings tables."""
 
 
 class SnapshotError(Exception):
@@ -61,7 +63,7 @@ class _PermissionDeniedError(Exception):
 
 
 class ReplicatedState:
-    """The application state, sessions and users, identical on all replicas after the same commands.
+    """The application state, sessions, users and settings, identical on all replicas after the same commands.
 
     An application exception occurs on every replica alike. The operation is rolled back and rejected, and the node
     keeps running.
@@ -72,10 +74,10 @@ class ReplicatedState:
 
     Args:
         application: The application to run.
-        session_ttl_slots: Number of idle slots after which a session expires.
+        session_ttl_slots: Initial number of idle slots after which a session expires.
         is_ordered: Whether all replicas apply commands in the same total order. If not, session age is measured in
             generations.
-        state_quota_mib: Limit on `Application.size`, or None for the default. It must be the same on all replicas.
+        state_quota_mib: Initial limit on `Application.size`, or None for the default.
         limits: Resource limits.
     """
 
@@ -93,7 +95,11 @@ class ReplicatedState:
         self.is_ordered = is_ordered
         outcome_type: Any = application.result_type
         command_type = (
-            make_request_type(application.op_type, application.op_batch_type) | Reconfiguration | UserChange | None
+            make_request_type(application.op_type, application.op_batch_type)
+            | Reconfiguration
+            | UserChange
+            | SettingsChange
+            | None
         )
         if application.op_batch_type is not None:
             # Batches support neither timestamps nor subscriptions.
@@ -110,6 +116,7 @@ class ReplicatedState:
         self.users = UserTable()
         self._permissions = PermissionFilter(application, self.users)
         self._quota_bytes = int((state_quota_mib or limits.state_quota_mib) * 2**20)
+        self.settings = ReplicatedSettings(self._quota_bytes, session_ttl_slots)
         self.quotas = QuotaTracker(self.users.table, self._quota_bytes // 2, is_ordered=is_ordered)
         self.applied: Slot = NO_SLOT
         """The slot up to which all commands have been applied."""
@@ -202,6 +209,9 @@ class ReplicatedState:
                     break
             elif isinstance(command, UserChange):
                 results.append(self._apply_user_change(command))
+                execute = self._select_executor()
+            elif isinstance(command, SettingsChange):
+                results.append(self._apply_settings_change(command))
                 execute = self._select_executor()
             else:
                 assert type(command) is OpBatch
@@ -312,6 +322,20 @@ class ReplicatedState:
             self.users.apply(change)
         self.quotas.update_quota_flags(self.users.get_user_id(change.name))
 
+    def _apply_settings_change(self, change: SettingsChange) -> None:
+        """Change the settings and reevaluate the quotas, so that the very next command is subject to them."""
+        self._batch_progress = None
+        self.noops += 1
+        self.settings.apply(change)
+        self._propagate_settings()
+        self.quotas.update_quota_flags()
+        self._update_quota_status()
+
+    def _propagate_settings(self) -> None:
+        self._quota_bytes = self.settings.state_quota_bytes
+        self.quotas.set_default_quota(self._quota_bytes // 2)
+        self.sessions.set_ttl(self.settings.session_ttl_slots)
+
     def _select_executor(self) -> Callable[[Any, int], Any]:
         """Return the function that executes operations. It is valid until the quota status or the users change."""
         return self._execute_if_allowed if self.is_full or self.users.has_users else self.application.apply
@@ -343,13 +367,18 @@ class ReplicatedState:
             self.sessions.set_full(is_full)
 
     def _is_too_large(self) -> bool:
+        size = self.measure_size()
+        return self.is_full if size is None else size > self._quota_bytes
+
+    def measure_size(self) -> int | None:
+        """Return the size in bytes that counts against the state quota, or None if the application raises."""
         try:
-            return self.application.size() > self._quota_bytes
+            return self.application.size()
         except Exception as error:
             _reraise_if_nondeterministic(error)
             if not self.failures:
                 self.failures.append(ApplicationFailed.from_exception("apply", error, "computing the state size"))
-            return self.is_full
+            return None
 
     def _handle_failure(self, slot: Slot, command: Command[Any] | OpBatch[Any], error: Exception) -> int:
         """Roll back a failed operation and return the index of its rejection in `CACHED_REJECTIONS`."""
@@ -411,6 +440,8 @@ class ReplicatedState:
                 continue
             elif isinstance(command, UserChange):
                 self._apply_user_change(command)
+            elif isinstance(command, SettingsChange):
+                self._apply_settings_change(command)
             elif type(command) is OpBatch:
                 result = self._apply_batch(Slot(sessions.generation), command)
             else:
@@ -461,12 +492,13 @@ class ReplicatedState:
         return not self.is_ordered and bool(self.quotas.find_stale_users())
 
     def tables(self) -> dict[int, ShardedTable[Any, Any]]:
-        """Return the session, application and user tables, keyed by their IDs in snapshots."""
+        """Return the session, application and system tables, keyed by their IDs in snapshots."""
         system_tables: dict[int, ShardedTable[Any, Any]] = {
             USERS_TABLE_ID: self.users.table,
             TOKENS_TABLE_ID: self.users.tokens,
         }
         system_tables[OWNERS_TABLE_ID] = self.quotas.table
+        system_tables[SETTINGS_TABLE_ID] = self.settings.table
         return {**dict(enumerate((self.sessions.table, *self.application.tables()))), **system_tables}
 
     def begin_snapshot(self) -> "SnapshotBuilder":
@@ -492,6 +524,7 @@ class ReplicatedState:
         self.application.rebuild_indexes()
         self.users.rebuild_indexes()
         self.quotas.rebuild_indexes()
+        self._propagate_settings()
         self.is_full = self.sessions.is_full
         self.snapshot_bytes = loader.size
         self.slots_from_snapshot += loader.slot - self.applied

@@ -59,7 +59,7 @@ RESULTS_PER_BARRIER = 131_072
 """Growth in the number of cached results that triggers a barrier."""
 
 PACK_AFTER_SLOTS = 100_000
-"""Idle slots after which a session is packed, unless 1% of the TTL is less."""
+"""Idle slots after which a session is packed, unless 1% of the initial TTL is less."""
 
 
 UNPACKED_RESULT_BYTES = 32
@@ -168,6 +168,18 @@ class SessionManager:
         self.barrier_interval_slots = max(ttl_slots // BARRIERS_PER_TTL, 1)
         # Recent (slot, generation) pairs. Not replicated.
         self._checkpoints: deque[tuple[int, int]] = deque(maxlen=BARRIERS_PER_TTL + 1)
+
+    def set_ttl(self, ttl_slots: int) -> None:
+        """Change the TTL of all sessions. Those that have already expired stay expired.
+
+        The packing threshold must not follow the TTL. Packing affects a session's accounted size, and snapshots do not
+        record it. If the threshold grew, a restored replica would not repack the sessions that its peers had packed,
+        and could evict different ones.
+        """
+        if ttl_slots > self.ttl_slots:
+            self._checkpoints.clear()  # They span only the old TTL.
+        self.ttl_slots = ttl_slots
+        self.barrier_interval_slots = max(ttl_slots // BARRIERS_PER_TTL, 1)
 
     def compute_op_checksum(self, command: Command[Any] | OpBatch[Any]) -> int:
         """Return a checksum that identifies the command's operation."""

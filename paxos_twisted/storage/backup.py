@@ -46,9 +46,9 @@ class BackupHeader(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twis
     log_id: str = ""
     """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
     session_ttl_slots: int = 0
-    """The cluster's session TTL, needed to replay later commands deterministically."""
+    """The cluster's initial session TTL, needed to replay later commands deterministically."""
     state_quota_mib: int = 0
-    """The cluster's state quota, needed to replay later commands deterministically."""
+    """The cluster's initial state quota, needed to replay later commands deterministically."""
 
 
 class BackupTrailer(msgspec.Struct, array_like=True, frozen=True, tag="end"):

@@ -100,6 +100,14 @@ def check_immutable_settings(path: Path, verified: VerifiedStore, configured: Ma
         if value != configured.get(name)
     ]
     if changes:
+        is_replicated = all(
+            name in ("session_ttl_slots", "state_quota_mib") for name in stored if stored[name] != configured.get(name)
+        )
+        if is_replicated:
+            raise StoreMismatchError(
+                f"{path} was written with {'; '.join(changes)}. The configuration holds the initial value, which is "
+                "needed to replay the log. Revert it, then change the current value with `paxosctl settings set`"
+            )
         raise StoreMismatchError(
             f"{path} was written with {'; '.join(changes)}. These settings are immutable, because "
             "changing them could make nodes contradict earlier decisions. Revert the configuration, or "

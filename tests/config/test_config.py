@@ -451,11 +451,8 @@ def config_text(**changes: str) -> str:
     "changes",
     [
         pytest.param({"cluster": "other"}, id="cluster"),
-        pytest.param({"alpha": "9"}, id="alpha [scenario 37]"),
-        pytest.param({"failure_detector": "{timeout: 900ms}"}, id="failure detector"),
         pytest.param({"leader_election": "monarchical"}, id="policy"),
-        pytest.param({"timeouts": "{phase1: 900ms}"}, id="timeout"),
-        pytest.param({"snapshot_interval_slots": "2000"}, id="snapshots"),
+        pytest.param({"state_quota_mib": "9"}, id="state quota"),
         pytest.param({"session_ttl_slots": "20000000"}, id="session expiry"),
         pytest.param({"address": "h:2"}, id="address of a member"),
     ],
@@ -467,6 +464,12 @@ def test_digest_differs_when_shared_values_differ(changes: dict[str, str]) -> No
 @pytest.mark.parametrize(
     "changes",
     [
+        pytest.param({"alpha": "9"}, id="alpha"),
+        pytest.param({"failure_detector": "{timeout: 900ms}"}, id="failure detector"),
+        pytest.param({"timeouts": "{phase1: 900ms}"}, id="timeout"),
+        pytest.param({"snapshot_interval_slots": "2000"}, id="snapshots"),
+        pytest.param({"read_mode": "log"}, id="read mode"),
+        pytest.param({"multipaxos": "{thrifty: false}"}, id="thrifty"),
         pytest.param({"http": "h:9"}, id="http"),
         pytest.param({"data_dir": "elsewhere"}, id="data_dir"),
         pytest.param({"failure_detector": "{timeout: 800ms}", "leader_election": "sticky"}, id="explicit defaults"),

@@ -370,7 +370,7 @@ def test_eavesdropper_with_config_gains_no_access(run: Run, tmp_path: Path) -> N
     anonymous, forger = (ssl._create_unverified_context() for _ in range(2))
     forger.load_cert_chain(stolen.cert_dir / "node-2.crt", stolen.cert_dir / "node-2.key")
     handshakes = (
-        PeerHello(LATEST_FORMAT, "virtual", NodeId(2), NodeId(1), stolen.shared.digest()),
+        PeerHello(LATEST_FORMAT, "virtual", NodeId(2), NodeId(1), stolen.shared.peer_settings),
         ClientHello(PROTOCOL_VERSION, "virtual", "bank", 1, "evelyn:guess"),
     )
     for context, handshake in product((None, anonymous, forger), handshakes):

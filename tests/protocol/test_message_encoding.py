@@ -150,7 +150,7 @@ GOLDEN = [
         id="UserWelcome",
     ),
     pytest.param(
-        PeerHello(1, "demo", 1, 2, "s"),  # type: ignore[arg-type]
+        PeerHello(1, "demo", 1, 2, {"k": "v"}),  # type: ignore[arg-type]
         Hello,
         "98 66 01 a464656d6f 01 02 a173 00 a0",
         id="PeerHello",

@@ -298,6 +298,7 @@ def http_target() -> FuzzTarget:
         ("members", {"epoch": 0, "format": LATEST_FORMAT, "members": [{"node": 1, "address": "127.0.0.1:1"}]}),
         ("users", {"kind": "set", "name": "ben", "permissions": ["account 1"]}),
         ("users", {"kind": "token", "name": "ben", "token_hash": key_of(""), "expires_ms": 5}),
+        ("settings", {"state_quota_mib": 600, "session_ttl_slots": 20_000_000}),
         *(("users", {"kind": kind, "name": "ben", "quota_bytes": 5}) for kind in ("quota", "revoke", "delete")),
         ("fault", {"seed": 1, "rules": ["*->* kinds=Learn loss=0.2 delay=20ms", "1<->* partition"]}),
         ("backup", {"stale": True, "include_engine_state": True}),

@@ -293,7 +293,7 @@ def local_node(**overrides: Any) -> LocalNode:
         "members": (NODE_1, NODE_2, NODE_3),
         "cluster": "demo",
         "application": "bank",
-        "settings_digest": "settings-digest",
+        "settings": {"engine": "multipaxos"},
     }
     return LocalNode(**(fields | overrides))
 
@@ -304,7 +304,7 @@ def peer_hello(**overrides: Any) -> PeerHello:
         "cluster": "demo",
         "sender": NODE_2,
         "receiver": NODE_1,
-        "settings": "settings-digest",
+        "settings": {"engine": "multipaxos"},
     }
     return PeerHello(**(fields | overrides))
 

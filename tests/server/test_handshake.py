@@ -21,7 +21,7 @@ from tests.server.helpers import NODE_1, NODE_2, NODE_3, client_hello, encode, l
         pytest.param({"receiver": NODE_3}, "node", id="wrong receiver"),
         pytest.param({"sender": NODE_1}, "node", id="own node ID"),
         pytest.param({"sender": 4}, "node", id="non-member"),
-        pytest.param({"settings": "other"}, "settings", id="settings mismatch"),
+        pytest.param({"settings": {"engine": "epaxos"}}, "settings", id="settings mismatch"),
         pytest.param({"epoch": 1}, "epoch", id="epoch mismatch"),
     ],
 )  # fmt: skip

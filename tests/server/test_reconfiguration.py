@@ -89,8 +89,8 @@ def test_stale_removal_does_not_hide_newer_epoch_in_config(
 def test_learner_rejects_source_with_different_settings() -> None:
     make_admin_clients = MagicMock()
     learner = Learner(NodeId(4), parse(make_config(1, cluster="demo"), "cluster.yml").shared, make_admin_clients)
-    learner.fetch_state([make_status(1, 20, ready=True, settings="others")], "disk 4")
-    assert "node 1 has different settings" in learner.status.error
+    learner.fetch_state([make_status(1, 20, ready=True, settings={"engine": "epaxos"})], "disk 4")
+    assert "engine is multipaxos on node 4 but epaxos on node 1" in learner.status.error
     assert not make_admin_clients.called
 
 

@@ -230,7 +230,7 @@ def test_expired_certificates(
 def test_peer_hello_must_match_certificate(certs: Path) -> None:
     receiver, sender = (
         LocalNode(
-            node=NodeId(node), members=(NodeId(1), NodeId(2)), cluster="demo", application="kv", settings_digest="",
+            node=NodeId(node), members=(NodeId(1), NodeId(2)), cluster="demo", application="kv", settings={},
             identity=Identity(get_node_cert_path(certs, node)),
         )
         for node in (1, 2)

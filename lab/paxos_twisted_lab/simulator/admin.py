@@ -7,7 +7,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.observability.trace_types import Transition
-from paxos_twisted.protocol.command import MemberInfo, UserChange
+from paxos_twisted.protocol.command import MemberInfo, SettingsChange, UserChange
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
 from paxos_twisted_lab.simulator.trace_filter import format_nodes
 
@@ -68,6 +68,16 @@ class Operator:
         )
         cluster.nodes[node].version = version
         cluster.restart(node)
+
+    def change_settings(self, change: SettingsChange, node: NodeId) -> None:
+        """Propose a settings change once, at `node` if it accepts proposals and otherwise at any node that does."""
+        cluster = self._cluster
+        for host in (cluster.nodes[node], *cluster.nodes.values()):
+            if host.engine is not None and host.engine.accepts_proposals and not host.is_paused:
+                cluster.log(lambda: f"settings change requested: {change!r}")
+                host.invariants.on_request(msgspec.msgpack.encode(change))
+                host.run_admin_request(lambda driver: driver.change_settings(change, lambda: None))
+                return
 
     def change_users(self, kind: Any, name: str, permissions: tuple[str, ...] = (), quota_bytes: int = 0) -> None:
         """Propose a user change, and retry until a node reports its result."""

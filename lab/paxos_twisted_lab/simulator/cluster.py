@@ -39,6 +39,7 @@ from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS, SimNetwor
 from paxos_twisted_lab.simulator.node import SimNode
 from paxos_twisted_lab.simulator.scheduler import Scheduler, VirtualClock
 from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.tuning import TIMEOUT_FACTOR_MAX, Tuning
 
 EVENTS_MAX = 400_000
 """The event limit of a run. Exceeding it indicates a livelock and counts as a liveness violation."""
@@ -66,6 +67,7 @@ class SimCluster:
         disk_ms: tuple[int, int] = (1, 3),
         self_check_interval: int = 1,
         reads_use_log: bool = False,
+        has_mixed_tuning: bool = False,
         limits: Limits = LIMITS,
         trace: Trace | None = None,
     ) -> None:
@@ -84,6 +86,7 @@ class SimCluster:
         """
         self.name = "simulated"
         self.uses_read_index = self.adapter.has_leader and not reads_use_log
+        self.has_mixed_tuning = has_mixed_tuning
         self.addresses = {node: f"127.0.0.1:{7100 + node}" for node in self.ids}
         self.trace = trace
         self.scheduler = Scheduler()
@@ -133,6 +136,11 @@ class SimCluster:
     def make_rng(self, name: str) -> random.Random:
         """Create a random generator that depends only on the cluster's seed and `name`."""
         return make_rng(self.seed, name)
+
+    def get_tuning(self, node: NodeId, incarnation: int) -> Tuning:
+        """Return a node's tuning values. With mixed tuning, every restart changes them."""
+        tuning = Tuning(self.settings, self.snapshot_interval_slots, self.uses_read_index)
+        return tuning.vary(self.make_rng(f"tuning {node} {incarnation}")) if self.has_mixed_tuning else tuning
 
     def _on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
         if self.recorder is not None:  # Record first, because the invariant check may raise.
@@ -442,7 +450,10 @@ class SimCluster:
         """
         timeouts = [client.profile.timeout_ms for client in self.clients]
         return (
-            self.adapter.recovery_bound_ms(self.settings) + CONNECTION_TIMEOUT_MS + 2 * max(timeouts, default=0) + 1000
+            self.adapter.recovery_bound_ms(self.settings) * (TIMEOUT_FACTOR_MAX if self.has_mixed_tuning else 1)
+            + CONNECTION_TIMEOUT_MS
+            + 2 * max(timeouts, default=0)
+            + 1000
         )
 
     def finish(self, timeout_ms: int | None = None) -> int:

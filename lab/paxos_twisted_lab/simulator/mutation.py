@@ -90,7 +90,9 @@ def apply_mutant(mutation: Mutant) -> Iterator[None]:
 
 def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
     """Return the seed's plan, biased toward the conditions that expose the mutant."""
-    plan = msgspec.structs.replace(generate_plan(seed, mutation.config), has_maintenance=False)
+    plan = msgspec.structs.replace(
+        generate_plan(seed, mutation.config), has_maintenance=False, has_mixed_tuning=False, settings_changes=0
+    )
     if mutation.stress == "corruption":
         return msgspec.structs.replace(plan, mix=FaultMix(corruption=4.0), fault_interval_ms=120)
     if mutation.stress == "snapshots":

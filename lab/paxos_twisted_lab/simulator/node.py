@@ -146,7 +146,7 @@ class SimNode:
             ReplicaConfig(
                 node=self.node,
                 addresses={member: cluster.addresses[member] for member in members},
-                snapshot_interval_slots=cluster.snapshot_interval_slots,
+                snapshot_interval_slots=cluster.get_tuning(self.node, self.incarnation).snapshot_interval_slots,
                 limits=cluster.limits,
             ),
             RecoveredState(
@@ -219,7 +219,12 @@ class SimNode:
             member_order=[member.node for member in self.members],
         )
         engine = engine_spec.factory(
-            self.node, members, cluster.settings, random.Random(self._rng.getrandbits(64)), stored, application
+            self.node,
+            members,
+            cluster.get_tuning(self.node, self.incarnation + 1).settings,
+            random.Random(self._rng.getrandbits(64)),
+            stored,
+            application,
         )
         return state, engine
 

@@ -74,7 +74,7 @@ class InstrumentedPort(ClientPort):
                 members=cluster.ids,
                 cluster=cluster.name,
                 application=application.name,
-                settings_digest="",
+                settings={},
             ),
             application=application,
             addresses=cluster.addresses,
@@ -82,7 +82,7 @@ class InstrumentedPort(ClientPort):
             request_sink=inputs,
             applied_slot=lambda: state.session_start,
             metrics=_StubMetrics(operation_labels(application)),
-            supports_read_index=cluster.uses_read_index,
+            supports_read_index=cluster.get_tuning(node.node, node.incarnation).uses_read_index,
             users=state.users,
             limits=cluster.limits,
         )

@@ -15,6 +15,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
+from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
@@ -120,6 +121,10 @@ class RunPlan(msgspec.Struct, frozen=True):
     """Message faults that stay active until the final healing."""
     has_maintenance: bool = False
     """Whether a second nemesis performs membership changes, upgrades and backups."""
+    has_mixed_tuning: bool = False
+    """Whether timeouts and other tuning values differ between nodes, and change when a node restarts."""
+    settings_changes: int = 0
+    """The number of attempts to change the state quota and session TTL through the log."""
 
 
 def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunPlan:
@@ -182,6 +187,8 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
             writes_queued_bytes=(2000, 2**27, 2**27, 2**27)[int(rand() * 4)],
         ),
         reads_use_log=rand() < 0.2,
+        has_mixed_tuning=make_rng(cluster_seed, "mixed tuning").random() < 0.25,
+        settings_changes=make_rng(cluster_seed, "settings changes").choice((0, 0, 0, 8)),
         has_maintenance=make_rng(cluster_seed, "has life").random() < 0.2,
     )
     rand_costs = make_rng(cluster_seed, "prices").random
@@ -218,6 +225,7 @@ def run_seed(
         latency_ms=plan.latency_ms,
         self_check_interval=SELF_CHECK_INTERVAL,
         reads_use_log=plan.reads_use_log,
+        has_mixed_tuning=plan.has_mixed_tuning,
         limits=plan.limits,
         trace=trace,
     )
@@ -232,6 +240,7 @@ def run_seed(
         nemesis = Nemesis(cluster, plan.mix, cluster.make_rng("nemesis"), plan.fault_interval_ms, until_ms)
         if plan.has_maintenance:
             Nemesis(cluster, MAINTENANCE_MIX, cluster.make_rng("life"), 100, until_ms)
+        _schedule_settings_changes(cluster, plan)
         cluster.run(plan.duration_ms)
         run.faults = nemesis.faults
         run.settled_ms = cluster.finish()
@@ -252,6 +261,14 @@ def run_seed(
     if trace is not None:
         run.tail = tuple(trace.tail)
     return run
+
+
+def _schedule_settings_changes(cluster: SimCluster, plan: RunPlan) -> None:
+    rng = cluster.make_rng("settings")
+    for index in range(plan.settings_changes):
+        change = SettingsChange(str(index), rng.choice((0, 300, 1000, 2**29)), rng.choice((0, 40, 10_000_000)))
+        request = partial(cluster.operator.change_settings, change, rng.choice(cluster.ids))
+        cluster.scheduler.after(rng.randrange(plan.duration_ms), request)
 
 
 class SwarmSummary(msgspec.Struct):

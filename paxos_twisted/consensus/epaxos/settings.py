@@ -6,7 +6,7 @@ LEADERLESS = "leaderless"
 
 
 class Settings(CommonSettings, frozen=True, kw_only=True):
-    """EPaxos settings, which must be identical on all nodes.
+    """EPaxos settings, which may differ between nodes.
 
     The inherited failure detector settings determine when a peer's instances are recovered. `catch_up_ms` is the delay
     before fetching an instance that a peer has executed. With `thrifty`, PreAccept and Accept go only to a quorum until

@@ -13,7 +13,7 @@ The first backup takes over without a vote. A single live node is enough, but a 
 
 
 class Settings(ViewSettings, frozen=True, kw_only=True):
-    """Primary-backup settings, which must be identical on all nodes.
+    """Primary-backup settings. Only `mode` must be the same on all nodes.
 
     Among the inherited settings, `phase2_ms` is the retransmission timeout for updates, and `disk_slow_ms` limits how
     long a slow member may delay commits. `policy` is ignored, because the view log always uses sticky elections.

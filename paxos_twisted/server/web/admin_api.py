@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import MemberStatus
+from paxos_twisted.admin.admin_client import MemberStatus, SettingsStatus
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import (
@@ -25,14 +25,17 @@ from paxos_twisted.common.limits import (
     PERMISSIONS_MAX,
     REVOCATION_AGE_MS_MAX,
     REVOKED_ISSUE_TIMES_MAX,
+    SESSION_TTL_SLOTS_MAX,
+    STATE_QUOTA_MIB_MAX,
 )
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
+from paxos_twisted.config.validation import check_session_ttl
 from paxos_twisted.observability.event_log import EventLog
 from paxos_twisted.observability.trace_types import TraceBatch
 from paxos_twisted.protocol.client import NoLeader
 from paxos_twisted.protocol.client import Reply as ClientReply
-from paxos_twisted.protocol.command import MemberInfo, UserChange
+from paxos_twisted.protocol.command import MemberInfo, SettingsChange, UserChange
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
@@ -54,7 +57,7 @@ from paxos_twisted.transport.interfaces import Clock
 log = Logger()
 
 PROPOSAL_TIMEOUT_S: Final = 1.5
-"""Maximum time to wait for a user change to be decided. It is shorter than the admin client's timeout."""
+"""Maximum time to wait for a proposal to be decided. It is shorter than the admin client's timeout."""
 
 USER_CHANGE_ERRORS: Final = {
     "unknown": "user {name} does not exist",
@@ -334,16 +337,40 @@ class AdminApi:
         result: Deferred[UserChangeOutcome] = Deferred()
         self._inputs.call(driver.change_users, change, result.callback)
 
-        def on_timeout(*_: object) -> NoReturn:
-            users.pending_changes.pop(change.nonce, None)
-            raise ProposalTimeoutError(f"proposal timed out on node {driver.node} and may still be decided; retry", 503)
-
         def make_response(outcome: UserChangeOutcome) -> dict[str, Any]:
             if outcome != "done":
                 raise ValueError(USER_CHANGE_ERRORS[outcome].format(name=change.name))
             return {"done": change.name}
 
-        return result.addTimeout(PROPOSAL_TIMEOUT_S, cast(Any, self._clock), on_timeout).addCallback(make_response)
+        self._add_proposal_timeout(result, driver.node, lambda: users.pending_changes.pop(change.nonce, None))
+        return result.addCallback(make_response)
+
+    def settings(self, params: dict[str, Any]) -> "Deferred[SettingsStatus]":
+        """Change the replicated settings, and return their values once the change is applied.
+
+        Args:
+            params: `state_quota_mib`, `session_ttl_slots` or both.
+
+        Raises:
+            AdminRequestError: The node cannot propose.
+            ValueError: The change is invalid.
+        """
+        driver = self._require_running({}).driver
+        change = _parse_settings_change(params, self._config.settings.alpha)
+        if not driver.accepts_commands:
+            raise AdminRequestError(f"node {driver.node} is not accepting commands{_format_leader_hint(driver.leader)}")
+        settings = driver.state.settings
+        result: Deferred[SettingsStatus] = Deferred()
+        self._inputs.call(driver.change_settings, change, lambda: result.callback(SettingsStatus.from_state(settings)))
+        self._add_proposal_timeout(result, driver.node, lambda: settings.pending_changes.pop(change.nonce, None))
+        return result
+
+    def _add_proposal_timeout(self, result: "Deferred[Any]", node: NodeId, stop_waiting: Callable[[], object]) -> None:
+        def on_timeout(*_: object) -> NoReturn:
+            stop_waiting()
+            raise ProposalTimeoutError(f"proposal timed out on node {node} and may still be decided; retry", 503)
+
+        result.addTimeout(PROPOSAL_TIMEOUT_S, cast(Any, self._clock), on_timeout)
 
     def _resign(self) -> None:
         driver = self._inputs.driver
@@ -385,6 +412,25 @@ def _parse_members(value: object) -> tuple[MemberInfo, ...]:
     ):
         raise ValueError(f"members: expected 1 to {NODES_MAX} nodes with distinct IDs from 1 to {NODE_ID_MAX}")
     return tuple(MemberInfo(NodeId(member.node), member.address, member.http, member.storage_id) for member in members)
+
+
+class _SettingsChangeRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """The request body from which a `SettingsChange` is built."""
+
+    state_quota_mib: Annotated[int, Meta(ge=1, le=STATE_QUOTA_MIB_MAX)] = 0
+    session_ttl_slots: Annotated[int, Meta(ge=1, le=SESSION_TTL_SLOTS_MAX)] = 0
+
+
+def _parse_settings_change(params: dict[str, Any], alpha: int) -> SettingsChange:
+    if not params:
+        raise ValueError("state_quota_mib or session_ttl_slots is required")
+    try:
+        request = msgspec.convert(params, _SettingsChangeRequest)
+        if request.session_ttl_slots:
+            check_session_ttl(request.session_ttl_slots, alpha)
+    except (msgspec.ValidationError, ValueError) as error:
+        raise ValueError(f"settings: {error}") from error
+    return SettingsChange(secrets.token_hex(8), request.state_quota_mib * 2**20, request.session_ttl_slots)
 
 
 class _UserChangeRequest(msgspec.Struct, forbid_unknown_fields=True):

@@ -22,6 +22,7 @@ ACTION_PERMISSIONS: Final = {
     "prepare": "members",
     "members": "members",
     "users": "users",
+    "settings": "settings",
     "fault": "faults",
     "backup": "backup",
     "archive": "backup",

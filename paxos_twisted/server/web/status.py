@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 import paxos_twisted
-from paxos_twisted.admin.admin_client import MemberStatus
+from paxos_twisted.admin.admin_client import MemberStatus, SettingsStatus
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.nonblocking_output import count_dropped_lines
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT
@@ -114,7 +114,8 @@ def _build_status(state_hash: StateHash, node: "NodeService", components: NodeCo
         "epoch": driver.join_guard.metadata.epoch,
         "format": driver.state.application.format,
         "newest_format": LATEST_FORMAT,
-        "settings": config.shared.digest_without_members(),
+        "settings": config.shared.join_settings,
+        "replicated_settings": SettingsStatus.from_state(driver.state.settings),
         "recovery_id": driver.join_guard.metadata.forced_recovery_id,
         "address": str(config.node(node.node).address),
         "http": str(config.node(node.node).http or ""),
@@ -176,6 +177,9 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
     metrics.proposals_pending = engine.pending_count
     metrics.buffered_decisions = engine.status()["log"].get("buffered_slots", 0)
     metrics.sessions = len(state.sessions)
+    metrics.session_ttl = state.settings.session_ttl_slots
+    metrics.state_size = state.measure_size() or 0
+    metrics.state_quota = state.settings.state_quota_bytes
     metrics.snapshot_slot = NO_SLOT if driver.snapshots.latest is None else driver.snapshots.latest.slot
     metrics.client_connections = len(clients.streams)
     for reason, count in links.drop_counts().items():

@@ -181,7 +181,7 @@ def test_inbound_handshake_triggers_immediate_redial() -> None:
     ("fields", "reason"),
     [
         pytest.param({"version": 1}, "version", id="another version"),
-        pytest.param({"settings": "other"}, "settings", id="other settings"),
+        pytest.param({"settings": {"engine": "epaxos"}}, "settings", id="other settings"),
     ],
 )
 def test_rejected_peer_gets_reason_and_delivers_nothing(fields: dict[str, Any], reason: str) -> None:

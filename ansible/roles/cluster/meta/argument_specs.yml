@@ -43,10 +43,10 @@ argument_specs:
         description: Number of slots between snapshots.
       cluster_session_ttl_slots:
         type: int
-        description: Number of slots after which an idle client session expires.
+        description: Initial number of slots after which an idle client session expires.
       cluster_state_quota_mib:
         type: int
-        description: Size limit for the application state, in MiB.
+        description: Initial size limit for the application state, in MiB.
       cluster_read_mode:
         type: str
         choices: [read-index, log]

@@ -1,0 +1,41 @@
+"""Replicated settings: those that affect the outcome of commands, and therefore change only through the log."""
+
+from collections.abc import Callable
+
+from paxos_twisted.protocol.command import SettingsChange
+from paxos_twisted.statemachine.table import Table
+
+
+class ReplicatedSettings:
+    """The state quota and session TTL in effect.
+
+    The arguments are the initial values, which must be the same on all replicas. Each applies until a
+    `SettingsChange` replaces it.
+    """
+
+    def __init__(self, state_quota_bytes: int, session_ttl_slots: int) -> None:
+        self.table: Table[str, int] = Table("settings", tuple[str, int])
+        """The values that were set through the log, by name."""
+        self.pending_changes: dict[str, Callable[[], object]] = {}
+        """Callbacks of local requests that await a change, keyed by `SettingsChange.nonce`."""
+        self._initial_quota_bytes = state_quota_bytes
+        self._initial_ttl_slots = session_ttl_slots
+
+    @property
+    def state_quota_bytes(self) -> int:
+        """The limit on `Application.size`."""
+        return self.table.get("state_quota_bytes") or self._initial_quota_bytes
+
+    @property
+    def session_ttl_slots(self) -> int:
+        """The number of idle slots after which a session expires."""
+        return self.table.get("session_ttl_slots") or self._initial_ttl_slots
+
+    def apply(self, change: SettingsChange) -> None:
+        """Store the values of a decided change, and notify the local request that awaits it."""
+        values = {"state_quota_bytes": change.state_quota_bytes, "session_ttl_slots": change.session_ttl_slots}
+        for name, value in values.items():
+            if value > 0:
+                self.table.writable(name)[name] = value
+        if (callback := self.pending_changes.pop(change.nonce, None)) is not None:
+            callback()
