@@ -25,8 +25,6 @@ from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientWelcome
-from paxos_twisted.server.batch_poller import make_batching_reactor
-from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.transport.interfaces import Transport
 from paxos_twisted.transport.transport import SocketFactory
 from paxos_twisted_lab.local.ports import allocate_ports
@@ -102,7 +100,7 @@ class Baseline(DaemonSystem, WireSystem):
 
 def serve(reactor: Any, port: int) -> None:
     """Serve until the process is killed."""
-    sockets = SocketFactory(reactor, server_reactor=make_batching_reactor(reactor, TurnScheduler(reactor)))
+    sockets = SocketFactory(reactor)
     sockets.listen(parse_address(f"{HOST}:{port}"), Factory.forProtocol(CannedReplyProtocol))
     reactor.run()
 

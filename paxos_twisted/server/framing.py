@@ -19,7 +19,6 @@ from paxos_twisted.server.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, 
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.transport.interfaces import DelayedCall, Transport
 from paxos_twisted.transport.tls import TlsError, TlsProtocol
-from paxos_twisted.transport.transport import unsent_bytes
 
 WRITE_CHUNK_BYTES: Final = 256 * 1024
 """Approximate maximum size of a single write to the transport."""
@@ -92,7 +91,7 @@ class FrameConnection(protocol.Protocol):
     @property
     def buffered_bytes(self) -> int:
         """The memory used by incomplete input and unsent output."""
-        return self.reader.buffered_bytes + self.pending_bytes + unsent_bytes(self.transport)
+        return self.reader.buffered_bytes + self.pending_bytes + getattr(self.transport, "unsent_bytes", 0)
 
     # Called by the handler
 

@@ -29,6 +29,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address, LookupResult, NameResolutionError, resolve
+from paxos_twisted.common.principal import Principal
 from paxos_twisted.common.process import exit_with_failure, raise_fd_limit, tune_garbage_collection
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
@@ -45,7 +46,6 @@ from paxos_twisted.replica.epoch_transition import start_epoch
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.security.identity import Identity, get_node_cert_path
 from paxos_twisted.server.assemble import NodeComponents, assemble, peer_message_type
-from paxos_twisted.server.batch_poller import CrossThreadCallQueue, make_batching_reactor
 from paxos_twisted.server.clients.port import operation_labels
 from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT
 from paxos_twisted.server.connections import ConnectionRegistry
@@ -204,12 +204,10 @@ class NodeService(MultiService):
         # The last write of an ending epoch, and its waiter.
         self._transition_write: tuple[int, Deferred[None]] | None = None
         self._listener: Listener
-        self._batching_reactor = make_batching_reactor(reactor, self.turn)
-        self._sockets = SocketFactory(reactor, resolved_hosts, self._batching_reactor)
-        self._handshakes = TlsScheduler(reactor)
-        self._store_calls: CrossThreadCallQueue
+        self._sockets = SocketFactory(reactor, resolved_hosts)
+        self._handshakes = TlsScheduler(reactor, self._is_exempt_from_rate_limit)
         self._health_monitor = HealthMonitor(self.metrics, time.monotonic())
-        self._tick_loop = LoopingCall(self.turn.run_turn, self._on_tick)
+        self._tick_loop = LoopingCall(self._on_tick)
         self._tick_loop.clock = cast(IReactorTime, reactor)
         self.live_ui = LiveUi(config, reactor)
         self._add_children(environ)
@@ -251,7 +249,6 @@ class NodeService(MultiService):
             node=self.node, cluster=shared.cluster, engine=shared.engine, app=shared.application, path=self.store.path,
         )  # fmt: skip
         self._is_store_started = True
-        self._store_calls = CrossThreadCallQueue(self._batching_reactor)
         self._open_store()
 
     def _new_store(self) -> SqliteStore:
@@ -267,7 +264,7 @@ class NodeService(MultiService):
         )
 
     def _open_store(self) -> None:
-        self.store.start().add_done_callback(lambda future: self._store_calls.call_soon(self._on_recovered, future))
+        self.store.start().add_done_callback(lambda future: self.reactor.callFromThread(self._on_recovered, future))
 
     def _on_recovered(self, future: "Future[RecoveryResult]") -> None:
         error = future.exception()
@@ -347,9 +344,11 @@ class NodeService(MultiService):
             self.reactor.callLater(GC_DELAY_S, gc.collect)
 
     def _attach_client_port(self, components: NodeComponents) -> None:
-        """Connect the client port to the turn scheduler and the handshake rate limiter."""
+        """Connect the client port to the turn scheduler."""
         self.turn.before_flush = components.clients.admit_pending
-        self._handshakes.limiter.is_exempt = components.clients.authenticator.is_operator
+
+    def _is_exempt_from_rate_limit(self, principal: Principal | None) -> bool:
+        return self.components is None or self.components.clients.authenticator.is_operator(principal)
 
     def _start_serving(self, components: NodeComponents, recovered: RecoveryResult) -> None:
         """Replay the log, then start listening, dialing and ticking. This runs once per process."""
@@ -473,9 +472,9 @@ class NodeService(MultiService):
     def _call_from_thread(self, function: Callable[..., object], *arguments: Any) -> None:
         """Forward a store callback to the reactor thread, under the fail-stop guard if it may reach the driver."""
         if function in self._unguarded_callbacks:
-            self._store_calls.call_soon(function, *arguments)
+            self.reactor.callFromThread(function, *arguments)
         else:
-            self._store_calls.call_soon(self.inputs.call, function, *arguments)
+            self.reactor.callFromThread(self.inputs.call, function, *arguments)
 
     def fail(self, reason: str, failure: Failure | None) -> None:
         """Stop the node after a fatal error, without sending any further output."""
@@ -516,8 +515,6 @@ class NodeService(MultiService):
         if self.components is not None:
             self.components.hasher.stop()
         await self._close_store()
-        if self._is_store_started:
-            self._store_calls.close()
         await maybeDeferred(super().stopService)
 
     async def _drain(self, driver: Driver) -> None:

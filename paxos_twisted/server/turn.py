@@ -35,7 +35,6 @@ class TurnScheduler:
         "_clock",
         "_flushing",
         "_pending_writers",
-        "_reading",
         "_scheduled",
         "_stopped",
         "after_flush",
@@ -51,7 +50,6 @@ class TurnScheduler:
         self._scheduled = False
         self._flushing = False
         self._stopped = False
-        self._reading = False
         self.before_flush: Callable[[], None] = _noop
         """Hook that submits the turn's requests to the driver. It must not raise."""
         self.flush: Callable[[], None] = _noop
@@ -66,27 +64,7 @@ class TurnScheduler:
         """Request a flush at the end of this turn. Repeated calls are cheap."""
         if not self._scheduled:
             self._scheduled = True
-            if not self._reading:
-                self._clock.callLater(0, self._end_turn)
-
-    def run_turn(self, read: Callable[[], None]) -> bool:
-        """Call `read`, which must not raise, and end the turn immediately if it requests a flush.
-
-        Returns:
-            Whether another flush is scheduled on the reactor.
-        """
-        was_scheduled, self._reading = self._scheduled, True
-        try:
-            read()
-            if self._scheduled and not was_scheduled:
-                self._end_turn()
-        finally:
-            self._reading = False
-        if self._scheduled and not was_scheduled:
-            # Sockets must be polled before the next flush. The reactor runs the outer call before polling and the inner
-            # call after it.
-            self._clock.callLater(0, self._clock.callLater, 0, self._end_turn)
-        return self._scheduled
+            self._clock.callLater(0, self._end_turn)
 
     def schedule_write(self, connection: BufferedWriter) -> None:
         """Write the connection's output after the flush. Call this once, when its buffer becomes non-empty."""

@@ -46,12 +46,13 @@ class _Bucket:
 class HandshakeRateLimiter:
     """Rate limiter shared by all TLS ports of a node.
 
-    Attributes:
-        is_exempt: Predicate for principals that are not charged. All are exempt until the node has loaded its users.
+    Args:
+        clock: The reactor's clock.
+        is_exempt: Predicate for principals that are not charged.
     """
 
-    def __init__(self, clock: Clock) -> None:
-        self.is_exempt: Callable[[Principal | None], bool] = lambda principal: True
+    def __init__(self, clock: Clock, is_exempt: Callable[[Principal | None], bool]) -> None:
+        self._is_exempt = is_exempt
         self._clock = clock
         self._buckets: dict[str, _Bucket] = {}
 
@@ -73,7 +74,7 @@ class HandshakeRateLimiter:
     def record_close(self, host: str, opened_at: float, principal: Principal | None, is_probe: bool) -> None:
         """Charge `host` for a closed connection, unless it was long-lived or its principal is exempt."""
         now = self._clock.seconds()
-        if now - opened_at >= LONG_LIVED_S or self.is_exempt(principal):
+        if now - opened_at >= LONG_LIVED_S or self._is_exempt(principal):
             return
         bucket = self._buckets[host] = self._buckets.pop(host, _Bucket())
         cost_s = PROBE_COST_S if is_probe else HANDSHAKE_COST_S

@@ -80,8 +80,8 @@ class TlsScheduler:
     Handshakes share one queue. Connections that send many small records share a second, slower one.
     """
 
-    def __init__(self, clock: Clock) -> None:
-        self.limiter = HandshakeRateLimiter(clock)
+    def __init__(self, clock: Clock, is_exempt: Callable[[Principal | None], bool] = lambda principal: False) -> None:
+        self.limiter = HandshakeRateLimiter(clock, is_exempt)
         self.clock = clock
         self._pending: deque[TlsProtocol] = deque()
         self._steps_left = HANDSHAKE_STEPS_PER_TURN

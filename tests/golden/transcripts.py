@@ -94,9 +94,8 @@ def running_node(config: Config) -> Iterator[NodeService]:
             blockingCallFromThread(reactor, node.stopService)  # type: ignore[no-untyped-call]
             reactor.callFromThread(reactor.stop)
             thread.join()
-            for reader in reactor._internalReaders:
+            for reader in reactor.getReaders():
                 reader.connectionLost(None)
-            reactor._poller.close()
 
 
 def read_balance(node: NodeService) -> int:

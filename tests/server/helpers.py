@@ -52,12 +52,11 @@ Pump = Callable[[Callable[[], object]], None]
 
 
 def close_reactor(reactor: EPollReactor) -> None:
-    """Close all of a reactor's file descriptors."""
+    """Close a reactor's sockets and its waker. The garbage collector closes the epoll descriptor."""
     for _ in range(3):  # Ports close in the turn after `stopListening`.
         reactor.iterate(0)
-    for reader in [*reactor.removeAll(), *reactor._internalReaders]:
+    for reader in [*reactor.removeAll(), *reactor.getReaders()]:
         reader.connectionLost(Failure(ConnectionDone()))
-    reactor._poller.close()
 
 
 class FakeTransport:

@@ -41,24 +41,6 @@ def test_flush_requests_are_coalesced() -> None:
     assert calls == ["flush", "after"]
 
 
-def test_run_turn_flushes_synchronously() -> None:
-    clock, turn, calls = make_scheduler()
-    turn.run_turn(lambda: None)
-    assert calls == []
-    turn.run_turn(turn.schedule_flush)
-    assert calls == ["flush", "after"]
-    assert not clock.getDelayedCalls()
-
-
-def test_run_turn_defers_to_scheduled_flush() -> None:
-    clock, turn, calls = make_scheduler()
-    turn.schedule_flush()
-    turn.run_turn(turn.schedule_flush)
-    assert calls == []
-    clock.advance(0)
-    assert calls == ["flush", "after"]
-
-
 def test_writes_scheduled_by_flush_run_in_same_turn() -> None:
     clock, turn, calls = make_scheduler()
     connection = RecordingWriter(calls, "a")

@@ -29,8 +29,7 @@ class TlsPortHarness:
     def __init__(self, certs: Path) -> None:
         issue_certificates(certs, "demo", {1: []})
         self.clock, self.users = Clock(), UserTable()
-        scheduler = TlsScheduler(self.clock)
-        scheduler.limiter.is_exempt = Authenticator(self.users, self.clock).is_operator
+        scheduler = TlsScheduler(self.clock, Authenticator(self.users, self.clock).is_operator)
         self.factory = OptionalTlsServerFactory(
             Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), scheduler
         )

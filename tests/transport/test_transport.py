@@ -1,12 +1,11 @@
-"""Tests for the eager-write transports, the batch poller and the network layer on loopback sockets."""
+"""Tests for write-through connections and the network layer on loopback sockets."""
 
 import errno
 import random
+import select
 import socket
 import struct
 from collections.abc import Iterator
-from itertools import pairwise
-from threading import Thread
 from typing import Any
 
 import msgspec
@@ -22,7 +21,6 @@ from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.client import OpReply, ProtocolError
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import ClientWelcome
-from paxos_twisted.server.batch_poller import CrossThreadCallQueue, make_batching_reactor
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection
@@ -30,7 +28,8 @@ from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.peers.manager import PeerManager
 from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.transport.interfaces import ListeningPort
-from paxos_twisted.transport.transport import ACCEPTS_PER_TURN_MAX, DirectClient, DirectServer, SocketFactory
+from paxos_twisted.transport.transport import SocketFactory
+from paxos_twisted.transport.write_through import WriteThroughProtocol
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.server.helpers import (
     NODE_1,
@@ -76,9 +75,7 @@ class SocketPair:
         self.protocol = RecordingProtocol()
         factory = Factory.forProtocol(lambda: self.protocol)
         factory.noisy = False
-        self.port = SocketFactory(
-            reactor, server_reactor=make_batching_reactor(reactor, TurnScheduler(reactor))
-        ).listen(Address(HOST, 0), factory)
+        self.port = SocketFactory(reactor).listen(Address(HOST, 0), factory)
         self.client_socket = socket.create_connection((HOST, self.port.getHost().port))
         pump(lambda: self.protocol.connected)
         self.transport: Any = self.protocol.transport
@@ -121,7 +118,6 @@ def has_bytes(sock: socket.socket) -> bool:
 
 
 def test_write_sends_immediately(pair: SocketPair) -> None:
-    assert isinstance(pair.transport, DirectServer)
     pair.transport.write(b"now")
     assert has_bytes(pair.client_socket)
 
@@ -181,154 +177,47 @@ def test_reset_is_detected_while_idle(pair: SocketPair, pump: Pump) -> None:
     pump(lambda: pair.protocol.is_lost)
 
 
-# Batch poller
+def test_small_buffered_write_is_counted_and_not_overtaken(pair: SocketPair, pump: Pump) -> None:
+    size = 0
+    while not pair.transport.unsent_bytes:
+        pair.transport.write(bytes(10_000))
+        size += 10_000
+    buffered = pair.transport.unsent_bytes
+    assert buffered <= 10_000
+    while size > buffered:  # Empty the socket without running the reactor.
+        size -= len(pair.client_socket.recv(1 << 20))
+    pair.transport.write(b"end")
+    assert read_bytes(pair.client_socket, size + 3, pump) == bytes(size) + b"end"
+    assert pair.transport.unsent_bytes == 0
 
 
-@pytest.fixture
-def three_connections(
-    reactor: EPollReactor, pump: Pump
-) -> Iterator[tuple[list[RecordingProtocol], list[socket.socket]]]:
-    """Provide the server protocols and client sockets of three connections to one port."""
-    protocols: list[RecordingProtocol] = []
-    factory = Factory.forProtocol(lambda: protocols.append(RecordingProtocol()) or protocols[-1])  # type: ignore[func-returns-value]
-    factory.noisy = False
-    port = SocketFactory(reactor, server_reactor=make_batching_reactor(reactor, TurnScheduler(reactor))).listen(
-        Address(HOST, 0), factory
-    )
-    client_sockets: list[socket.socket] = []
-    for count in (1, 2, 3):
-        client_sockets.append(socket.create_connection((HOST, port.getHost().port)))
-        pump(lambda count=count: len(protocols) == count and protocols[-1].connected)
-    yield protocols, client_sockets
-    port.stopListening()
-    for sock in client_sockets:
-        sock.close()
-    pump(lambda: all(protocol.is_lost for protocol in protocols))
+def test_close_does_not_wait_for_paused_producer(pair: SocketPair, pump: Pump) -> None:
+    producer, size = RecordingProducer(), 0
+    pair.transport.registerProducer(producer, True)
+    while not producer.events:
+        pair.transport.write(bytes(100_000))
+        size += 100_000
+    pair.transport.loseConnection()
+    assert len(read_bytes(pair.client_socket, size + 1, pump)) == size
+    assert producer.events == ["pause", "stop"]
 
 
-def test_protocol_exception_closes_only_its_connection(
-    three_connections: tuple[list[RecordingProtocol], list[socket.socket]], pump: Pump
-) -> None:
-    protocols, client_sockets = three_connections
-    protocols[0].dataReceived = lambda data: 1 / 0  # type: ignore
-    for sock in client_sockets:
-        sock.sendall(b"x")
-    pump(lambda: protocols[0].is_lost and protocols[1].data and protocols[2].data)
-    assert not (protocols[1].is_lost or protocols[2].is_lost)
-
-
-def test_connection_closed_earlier_in_batch_is_not_read(
-    three_connections: tuple[list[RecordingProtocol], list[socket.socket]], pump: Pump
-) -> None:
-    protocols, client_sockets = three_connections
-    readers: list[int] = []
-
-    def close_the_others(number: int) -> None:
-        readers.append(number)
-        for other in protocols:
-            if other is not protocols[number]:
-                other.transport.abortConnection()  # type: ignore[union-attr]
-
-    for number, protocol in enumerate(protocols):
-        protocol.dataReceived = lambda data, number=number: close_the_others(number)  # type: ignore
-    for sock in client_sockets:
-        sock.sendall(b"x")
-    pump(lambda: readers)
-    pump(lambda: sum(protocol.is_lost for protocol in protocols) == 2)
-    assert len(readers) == 1
-
-
-def test_empty_poller_unregisters_from_reactor(reactor: EPollReactor, pump: Pump) -> None:
-    before = reactor.getReaders()
-    pair = SocketPair(reactor, pump)
-    assert len(reactor.getReaders()) == len(before) + 1
-    pair.close()
-    pump(lambda: pair.protocol.is_lost)
-    assert reactor.getReaders() == before
-
-
-def test_cross_thread_calls_run_in_order_before_flush(reactor: EPollReactor, pump: Pump) -> None:
-    turn = TurnScheduler(reactor)
-    events: list[object] = []
-    turn.flush = lambda: events.append("flush")
-    calls = CrossThreadCallQueue(make_batching_reactor(reactor, turn))
-
-    def submit_calls() -> None:
-        calls.call_soon(lambda: 1 / 0)  # Logged without affecting later calls.
-        for number in range(3):
-            calls.call_soon(events.append, number)
-        calls.call_soon(turn.schedule_flush)
-
-    thread = Thread(target=submit_calls)
-    thread.start()
-    thread.join()
-    pump(lambda: events)
-    assert events == [0, 1, 2, "flush"]
-    calls.close()
-
-
-def test_follow_up_turn_polls_before_flushing(reactor: EPollReactor, pump: Pump) -> None:
+def test_follow_up_turn_polls_before_flushing(pair: SocketPair, reactor: EPollReactor, pump: Pump) -> None:
     """Check the ordering that the driver relies on to batch requests from clients it has just replied to."""
     turn = TurnScheduler(reactor)
-    events: list[object] = []
-    calls = CrossThreadCallQueue(make_batching_reactor(reactor, turn))
+    input_at_flush: list[bytes] = []
 
     def flush() -> None:
-        events.append("flush")
-        if events.count("flush") == 1:
-            calls.call_soon(events.append, "a late request")
+        input_at_flush.append(pair.protocol.data)
+        if len(input_at_flush) == 1:
+            pair.client_socket.sendall(b"a late request")
+            select.select([pair.transport.getHandle()], [], [], 20)
             turn.schedule_flush()
 
     turn.flush = flush
-    calls.call_soon(turn.schedule_flush)
-    pump(lambda: events.count("flush") == 2)
-    assert events == ["flush", "a late request", "flush"]
-    calls.close()
-
-
-def test_continuous_events_do_not_starve_timers(reactor: EPollReactor, pump: Pump) -> None:
-    turn = TurnScheduler(reactor)
-    calls = CrossThreadCallQueue(make_batching_reactor(reactor, turn))
-    timer_calls: list[int] = []
-    timers: list[object] = []
-
-    def reschedule() -> None:
-        calls.call_soon(turn.schedule_flush)
-        if turn.turn_count > 1 and not timers:  # Wait until the event stream is running.
-            timers.append(reactor.callLater(0.01, lambda: timer_calls.append(turn.turn_count)))
-
-    turn.after_flush = reschedule
-    calls.call_soon(turn.schedule_flush)
-    pump(lambda: timer_calls)
-    calls.close()
-
-
-def test_accepts_per_turn_are_bounded(reactor: EPollReactor, pump: Pump) -> None:
-    protocols: list[RecordingProtocol] = []
-
-    class RecordingFactory(Factory):
-        noisy = False
-
-        def buildProtocol(self, _: object) -> RecordingProtocol:
-            protocols.append(RecordingProtocol())
-            return protocols[-1]
-
-    port = SocketFactory(reactor).listen(Address(HOST, 0), RecordingFactory())
-    client_sockets = [socket.create_connection((HOST, port.getHost().port)) for _ in range(200)]
-    counts = [0]
-
-    def all_accepted() -> bool:
-        counts.append(len(protocols))
-        return len(protocols) == len(client_sockets)
-
-    pump(all_accepted)
-    assert max(after - before for before, after in pairwise(counts)) <= 2 * ACCEPTS_PER_TURN_MAX, (
-        "one pump can run two turns"
-    )
-    for sock in client_sockets:
-        sock.close()
-    port.stopListening()
-    pump(lambda: all(protocol.is_lost for protocol in protocols))
+    turn.schedule_flush()
+    pump(lambda: len(input_at_flush) == 2)
+    assert input_at_flush == [b"", b"a late request"]
 
 
 class RecordingProducer:
@@ -360,21 +249,6 @@ def test_push_producer_is_paused_by_backpressure(pair: SocketPair, pump: Pump) -
     pair.transport.unregisterProducer()
 
 
-def test_pull_producer_is_resumed_until_done(pair: SocketPair, pump: Pump) -> None:
-    class PullProducer(RecordingProducer):
-        def resumeProducing(self) -> None:
-            self.events.append("resume")
-            if len(self.events) > 5:
-                pair.transport.unregisterProducer()
-            else:
-                pair.transport.write(b"chunk")
-
-    producer = PullProducer()
-    pair.transport.registerProducer(producer, False)
-    assert read_bytes(pair.client_socket, 25, pump) == b"chunk" * 5
-    pump(lambda: len(producer.events) == 6)
-
-
 def test_refused_connection_is_reported(reactor: EPollReactor, pump: Pump) -> None:
     (port,) = allocate_ports(1)
     failures: list[Any] = []
@@ -399,7 +273,7 @@ class SocketNode:
     def __init__(self, reactor: EPollReactor, node: NodeId = NODE_1) -> None:
         self.reactor = reactor
         self.turn = TurnScheduler(reactor)
-        self.sockets = SocketFactory(reactor, server_reactor=make_batching_reactor(reactor, self.turn))
+        self.sockets = SocketFactory(reactor)
         self.connections = ConnectionRegistry(reactor, self.turn, {})
         self.node = node
         self.received: list[tuple[NodeId, Any]] = []
@@ -479,7 +353,7 @@ def test_two_nodes_exchange_messages(two_nodes: tuple[SocketNode, SocketNode], p
     assert second.received == [(NODE_1, heartbeat(NODE_1, stamp)) for stamp in range(1000)]
     assert first.received == [(NODE_2, accept(NODE_2))]
     link = first.links.links[NODE_2]
-    assert isinstance(link._connection.transport, DirectClient)  # type: ignore[union-attr]
+    assert isinstance(link._connection.transport, WriteThroughProtocol)  # type: ignore[union-attr]
     assert link.bytes_sent == second.links.bytes_received(NODE_1)
     assert link.rtt_ms() is not None
 

@@ -323,7 +323,8 @@ class _SingleRequestChannel(http.HTTPChannel):
         if self._line_count > REQUEST_FIELDS_MAX or (
             self._line_count <= 2 and line.count(b"&") + line.count(b";") > REQUEST_FIELDS_MAX
         ):
-            self._respondToBadRequestAndDisconnect()
+            self.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+            self.loseConnection()
         else:
             super().lineReceived(line)
 
