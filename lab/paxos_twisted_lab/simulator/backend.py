@@ -43,8 +43,8 @@ from paxos_twisted_lab.simulator.applications import Workload
 from paxos_twisted_lab.simulator.clients import dial
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.invariants import InvariantError
-from paxos_twisted_lab.simulator.message_trace import MessageTrace
 from paxos_twisted_lab.simulator.node import SimNode
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 
 READY_TIMEOUT_S: Final = 60.0
 
@@ -72,19 +72,21 @@ class SimulatedBackend:
         shared = self.config.shared
         self.cluster = SimCluster(
             seed,
-            nodes=len(self.config.members),
-            engine=shared.engine,
-            application=Workload(shared.application, inject_errors=False),
-            settings=shared.settings,
-            snapshot_interval_slots=shared.snapshot_interval_slots,
-            session_ttl_slots=shared.session_ttl_slots,
-            self_check_interval=16,
-            reads_use_log=shared.reads_use_log,
+            ClusterSpec(
+                name=shared.cluster,
+                nodes=len(self.config.members),
+                engine=shared.engine,
+                application=Workload(shared.application, inject_errors=False),
+                settings=shared.settings,
+                snapshot_interval_slots=shared.snapshot_interval_slots,
+                session_ttl_slots=shared.session_ttl_slots,
+                self_check_interval=16,
+                reads_use_log=shared.reads_use_log,
+            ),
         )
-        assert self.cluster.addresses == self.config.addresses
-        self.cluster.name = shared.cluster
-        self.clock: Clock = self.cluster.clock
-        self.now_ns = self.cluster.clock.now_ns
+        assert self.cluster.spec.addresses == self.config.addresses
+        self.clock: Clock = self.cluster.env.clock
+        self.now_ns = self.cluster.env.clock.now_ns
         self._lines: list[TraceLine] = []
         for node, host in self.cluster.nodes.items():
             peers = tuple(str(peer) for peer in self.config.members if peer != node)
@@ -97,7 +99,7 @@ class SimulatedBackend:
         return 1.0
 
     def dial(self, address: Address) -> Endpoint:
-        return dial(self.cluster, 0)(address)
+        return dial(self.cluster.env, 0)(address)
 
     async def start_nodes(self, *nodes: NodeId) -> None:
         for node in nodes or self.config.members:
@@ -119,8 +121,8 @@ class SimulatedBackend:
 
     async def fetch_trace(self) -> Sequence[TraceLine]:
         """Return the trace lines since the previous call. The first call starts tracing."""
-        if self.cluster.message_trace is None:
-            self.cluster.message_trace = MessageTrace(self.cluster, self._lines.append)
+        if self.cluster.tracer.messages is None:
+            self.cluster.tracer.trace_messages(self._lines.append)
         lines, self._lines[:] = self._lines[:], []
         return lines
 

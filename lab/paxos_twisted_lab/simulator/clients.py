@@ -5,7 +5,7 @@ Their requests and outcomes are recorded in a `paxos_twisted.checker` history.
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -19,16 +19,14 @@ from paxos_twisted_client.pool import Pool, ReconnectEvent
 from paxos_twisted_client.session import FAILED, OK, Request
 from paxos_twisted_client.timeouts import Timeouts
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.sockets import SimEndpoint
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 
 class SimClient:
     """A client process that uses one session at a time and restarts after a crash."""
 
-    def __init__(self, index: int, cluster: "SimCluster", profile: WorkloadProfile, name: str = "") -> None:
+    def __init__(self, index: int, env: SimEnvironment, profile: WorkloadProfile, name: str = "") -> None:
         self.index = index
         self.name = name
         """The authenticated user's name, or "" for the operator."""
@@ -39,10 +37,10 @@ class SimClient:
         """The number of requests in flight."""
         self.replies: list[tuple[ClientId, int, Any]] = []
         """(client, seq, result) for each successful request except stale reads. Used to check durability."""
-        self._cluster = cluster
-        self._rng = cluster.make_rng(f"client {index}")
+        self._env = env
+        self._rng = env.make_rng(f"client {index}")
         self._remaining = profile.requests
-        application = cluster.workload.make_application()
+        application = env.spec.workload.make_application()
         self._is_read = application.is_read
         self._batch_type = application.op_batch_type
         self._start_process()
@@ -50,7 +48,7 @@ class SimClient:
     def start(self, delay_ms: int) -> None:
         """Start sending requests after `delay_ms`."""
         for _ in range(self.profile.outstanding):
-            self._cluster.scheduler.after(delay_ms + int(self._rng.random() * 5), self._send_next)
+            self._env.scheduler.after(delay_ms + int(self._rng.random() * 5), self._send_next)
 
     def stop(self) -> None:
         """Stop sending new requests, and let those in flight finish."""
@@ -58,7 +56,7 @@ class SimClient:
 
     def prefer_node(self, node: NodeId) -> None:
         """Direct future requests to `node`."""
-        self._pool.switch_to(parse_address(self._cluster.addresses[node]))
+        self._pool.switch_to(parse_address(self._env.spec.addresses[node]))
 
     @property
     def client(self) -> ClientId:
@@ -71,8 +69,8 @@ class SimClient:
         return not self._remaining and not self.pending
 
     def _start_process(self) -> None:
-        cluster, profile, rand = self._cluster, self.profile, self._rng.random
-        addresses = [parse_address(cluster.addresses[node]) for node in cluster.ids]
+        env, profile, rand = self._env, self.profile, self._rng.random
+        addresses = [parse_address(env.spec.addresses[node]) for node in env.spec.ids]
         self._rng.shuffle(addresses)
         read_s = profile.timeout_ms / 1000
         request_s = 0.05 + 0.95 * rand() if rand() < profile.short_timeout_share else max(10.0, 2 * read_s)
@@ -81,14 +79,14 @@ class SimClient:
         if profile.allow_stale_reads and self._max_staleness_ms is not None and rand() < 0.5:
             self._reads = True  # Only read: a write would redirect the client to the leader.
         self._pool = Pool(
-            cluster.clock,
+            env.clock,
             addresses,
-            cluster=cluster.name,
-            application=cluster.workload.name,
+            cluster=env.spec.name,
+            application=env.spec.workload.name,
             timeouts=Timeouts(read_s=read_s, request_s=request_s),
             rng=self._rng,
-            now_ns=cluster.clock.now_ns,
-            endpoint=dial(cluster, self.index, self.name),
+            now_ns=env.clock.now_ns,
+            endpoint=dial(env, self.index, self.name),
             on_reconnect=self._on_move,
             max_staleness_ms=self._max_staleness_ms,
         )
@@ -96,7 +94,7 @@ class SimClient:
 
     def _choose_staleness(self) -> int | None:
         """Choose the maximum staleness of reads. Read-only clients use 0, which lets any node serve them."""
-        rand, uses_read_index = self._rng.random, self._cluster.uses_read_index
+        rand, uses_read_index = self._rng.random, self._env.spec.uses_read_index
         if self.profile.reads and uses_read_index:
             return 0
         if not (self.profile.allow_stale_reads and uses_read_index):
@@ -113,7 +111,7 @@ class SimClient:
         # Session IDs embed the user ID, which the client learns in the handshake.
         if self.name and self._pool.current is None:
             self._pool.connect()
-            self._cluster.scheduler.after(20, self._send_next)
+            self._env.scheduler.after(20, self._send_next)
             return
         self._remaining -= 1
         op = self._generate_op()
@@ -122,12 +120,12 @@ class SimClient:
         self.pending += 1
         request = self._session.submit(op, partial(self._on_completed, is_stale=is_stale))
         if not is_stale:
-            self._cluster.history.invoke(request.client, request.client, request.seq, op, request.started_ns)
-        self._cluster.log(lambda: f"client {self.index} sends {request.client}/{request.seq}: {op!r}")
+            self._env.history.invoke(request.client, request.client, request.seq, op, request.started_ns)
+        self._env.tracer.log(lambda: f"client {self.index} sends {request.client}/{request.seq}: {op!r}")
 
     def _generate_op(self) -> Any:
         """Generate an operation or a batch of operations."""
-        profile, rand, generate = self.profile, self._rng.random, self._cluster.workload.generate
+        profile, rand, generate = self.profile, self._rng.random, self._env.spec.workload.generate
         if self._reads is not None:
             while self._is_read(op := generate(rand, profile, self.index)) is not self._reads:
                 pass
@@ -139,8 +137,8 @@ class SimClient:
 
     def _on_completed(self, request: Request, *, is_stale: bool) -> None:
         self.pending -= 1
-        cluster, client, seq, end_ns = self._cluster, request.client, request.seq, request.finished_ns
-        cluster.log(
+        env, client, seq, end_ns = self._env, request.client, request.seq, request.finished_ns
+        env.tracer.log(
             lambda: f"client {self.index}: {client}/{seq} is {request.outcome} {request.reason} {request.result!r}"
         )
         if is_stale:
@@ -149,12 +147,12 @@ class SimClient:
             self.reply_count += 1
             result = self._to_model_result(request)
             self.replies.append((client, seq, result))
-            cluster.history.ok(client, client, seq, result, end_ns)
+            env.history.ok(client, client, seq, result, end_ns)
         elif request.outcome == FAILED:
-            cluster.history.fail(client, client, seq, request.reason, end_ns)
+            env.history.fail(client, client, seq, request.reason, end_ns)
         else:
-            cluster.history.unknown(client, client, seq, request.reason, end_ns)
-        cluster.scheduler.after(int(self._rng.random() * self.profile.think_ms), self._send_next)
+            env.history.unknown(client, client, seq, request.reason, end_ns)
+        env.scheduler.after(int(self._rng.random() * self.profile.think_ms), self._send_next)
 
     def _to_model_result(self, request: Request) -> Any:
         """Return the result in the reference model's form, which for a batch is an encoded list."""
@@ -168,7 +166,7 @@ class SimClient:
     def _on_move(self, move: ReconnectEvent) -> None:
         self.redirects += move.cause == REDIRECT
         if self._rng.random() < self.profile.restart_share:
-            self._cluster.scheduler.after(0, partial(self._crash, self._pool))
+            self._env.scheduler.after(0, partial(self._crash, self._pool))
 
     def _crash(self, pool: Pool) -> None:
         """Simulate a client crash and restart, which abandons the current session."""
@@ -177,30 +175,30 @@ class SimClient:
             self._start_process()
 
 
-def dial(cluster: "SimCluster", client_index: int, name: str = "") -> Callable[[Address], SimEndpoint]:
+def dial(env: SimEnvironment, client_index: int, name: str = "") -> Callable[[Address], SimEndpoint]:
     """Return an endpoint factory through which one client's connection pool reaches the simulated nodes."""
-    nodes = {address: node for node, address in cluster.addresses.items()}
+    nodes = {address: node for node, address in env.spec.addresses.items()}
 
     def make_endpoint(address: Address) -> SimEndpoint:
         node = nodes[str(address)]
-        host, route = cluster.nodes[node], (client_index, node)
+        host, route = env.hosts[node], (client_index, node)
 
         def on_send(direction: str, data: bytes) -> None:
             if direction == "->":
                 for payload in FrameReader(len(data)).feed(data):
-                    cluster.invariants.on_frame(payload)
-            if cluster.trace is not None:
+                    env.membership.invariants.on_frame(payload)
+            if env.tracer.on_text is not None:
                 messages = [msgspec.msgpack.decode(payload) for payload in FrameReader(len(data)).feed(data)]
-                cluster.log(lambda: f"client {client_index} {direction} node {node}: {messages!r}")
+                env.tracer.log(lambda: f"client {client_index} {direction} node {node}: {messages!r}")
 
         return SimEndpoint(
-            cluster.scheduler,
-            cluster.client_rng,
+            env.scheduler,
+            env.client_rng,
             host,
-            is_cut=lambda: route in cluster.unreachable or not host.is_powered,
-            is_reverse_cut=lambda: route in cluster.unreachable,
+            is_cut=lambda: route in env.unreachable or not host.is_powered,
+            is_reverse_cut=lambda: route in env.unreachable,
             on_send=on_send,
-            principal=Principal(cluster.name, USER, name, cluster.scheduler.now_ms) if name else None,
+            principal=Principal(env.spec.name, USER, name, env.scheduler.now_ms) if name else None,
         )
 
     return make_endpoint

@@ -2,159 +2,70 @@
 
 For example::
 
-    cluster = SimCluster(seed=7, nodes=3)
+    cluster = SimCluster(seed=7, spec=ClusterSpec(nodes=3))
     cluster.start()
     cluster.run(1000)  # Virtual milliseconds.
     cluster.kill(cluster.leader())
     cluster.finish()  # Heal all faults and run the final checks.
 """
 
-import random
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
 import msgspec
 
-from paxos_twisted.checker.history import History
-from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
-from paxos_twisted.consensus.records import EpochTransitionRecord, Record
-from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.observability.trace_types import CHANGE, Transition
+from paxos_twisted.observability.trace_types import Transition
+from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted_lab.simulator import final_checks
-from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted.statemachine.table import ShardedTable
 from paxos_twisted_lab.simulator.admin import Operator
-from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, Workload, WorkloadProfile
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.clients import SimClient
-from paxos_twisted_lab.simulator.disk import SimDisk
-from paxos_twisted_lab.simulator.invariants import InvariantError
-from paxos_twisted_lab.simulator.membership import MembershipTracker
-from paxos_twisted_lab.simulator.message_trace import MessageTrace
-from paxos_twisted_lab.simulator.model import ReferenceModel
-from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS, SimNetwork
+from paxos_twisted_lab.simulator.disk import DEFAULT_FREE_BYTES, SimDisk
+from paxos_twisted_lab.simulator.environment import SimEnvironment
+from paxos_twisted_lab.simulator.instrumented import InstrumentedState
+from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants
+from paxos_twisted_lab.simulator.linearizability import check_order
+from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS
 from paxos_twisted_lab.simulator.node import SimNode
-from paxos_twisted_lab.simulator.scheduler import Scheduler, VirtualClock
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import Trace
-from paxos_twisted_lab.simulator.tuning import TIMEOUT_FACTOR_MAX, Tuning
+from paxos_twisted_lab.simulator.tuning import TIMEOUT_FACTOR_MAX
 
 EVENTS_MAX = 400_000
 """The event limit of a run. Exceeding it indicates a livelock and counts as a liveness violation."""
 
 
-def make_rng(seed: int | str, name: str) -> random.Random:
-    """Create an independent random generator. String seeds are not affected by hash randomization."""
-    return random.Random(f"{seed}/{name}")
+PROBE_PROFILE = WorkloadProfile(requests=3, think_ms=1, timeout_ms=300)
+"""The workload of the client that verifies availability after healing."""
 
 
 class SimCluster:
     """The nodes, network and clients of one deterministic simulation run."""
 
-    def __init__(
-        self,
-        seed: int | str,
-        *,
-        nodes: int = 3,
-        engine: str = "multipaxos",
-        application: str | Workload = "bank",
-        settings: Any = None,
-        snapshot_interval_slots: int = 100_000,
-        session_ttl_slots: int = 10_000_000,
-        latency_ms: tuple[int, int] = (1, 3),
-        disk_ms: tuple[int, int] = (1, 3),
-        self_check_interval: int = 1,
-        reads_use_log: bool = False,
-        has_mixed_tuning: bool = False,
-        limits: Limits = LIMITS,
-        trace: Trace | None = None,
-    ) -> None:
-        self.seed = seed
-        self.ids = tuple(NodeId(node_id) for node_id in range(1, nodes + 1))
-        self.adapter = ADAPTERS[engine]
-        self.workload = Workload(application) if isinstance(application, str) else application
-        self.limits = limits
-        self.settings: Any = msgspec.structs.replace(settings or self.adapter.settings, limits=limits)
-        self.snapshot_interval_slots = snapshot_interval_slots
-        self.session_ttl_slots = session_ttl_slots
-        self.self_check_interval = self_check_interval
-        """The number of reactor turns between calls of an engine's `check_invariants`, which scans the whole log.
-
-        The simulator's external invariants are checked at every event regardless.
-        """
-        self.name = "simulated"
-        self.uses_read_index = self.adapter.has_leader and not reads_use_log
-        self.has_mixed_tuning = has_mixed_tuning
-        self.addresses = {node: f"127.0.0.1:{7100 + node}" for node in self.ids}
-        self.trace = trace
-        self.scheduler = Scheduler()
-        self.message_trace = None if trace is None or trace.on_line is None else MessageTrace(self, trace.on_line)
-        self.clock = VirtualClock(self.scheduler)
-        """The reactor clock that simulated clients use."""
-        sample = self.workload.make_application()
-        self.model = ReferenceModel(self.workload.make_application(NEXT_FORMAT))
-        self.invariants = self.adapter.make_invariants(self.ids, self.model, sample, self.settings)
-        """The invariant checker of the latest epoch."""
-        self.membership = MembershipTracker(self)
-        self.operator = Operator(self)
-        if sample.uses_timestamps:
-            self.invariants.strip_timestamp = self.workload.strip_timestamp
-        self.network = SimNetwork(self.scheduler, self.make_rng("network"), latency_ms, limits.frame_bytes)
-        self.nodes: dict[NodeId, SimNode] = {}
-        for node in self.ids:
-            disk = SimDisk(node, self.scheduler, self.make_rng(f"disk {node}"), self._on_durable, disk_ms, limits)
-            disk.format(f"identity-{node}")
-            self.nodes[node] = SimNode(node, self, disk, self.make_rng(f"node {node}"))
-            if trace is not None:
-                disk.on_trace = self._log_text
-        if trace is not None:
-            self.network.on_trace = self._log_text
-        self.network.add_hosts(self.nodes)
-        self.recorder = None if trace is None else trace.recorder
-        if self.recorder is not None:
-            self.message_trace = self.recorder.attach(self)
+    def __init__(self, seed: int | str, spec: ClusterSpec, trace: Trace | None = None) -> None:
+        self.spec = spec
+        self.env = env = SimEnvironment(seed, spec, trace)
+        self.nodes = {node: SimNode(node, env) for node in spec.ids}
+        env.add_hosts(self.nodes)
+        self.operator = Operator(env, self.nodes)
         self.clients: list[SimClient] = []
-        self.history: History[Any, Any] = History()
-        self.unreachable: set[tuple[int, NodeId]] = set()
-        """The (client index, node) pairs between which packets are dropped."""
-        self.stops: list[tuple[NodeId, str]] = []
-        """(node, reason) for each process that stopped itself."""
-        self.allowed_stops: set[NodeId] = set()
-        """Nodes that may stop or fail to start because of an injected fault."""
-        self.banned: set[NodeId] = set()
-        """Nodes that were removed, or whose disk was lost or rolled back. They may run, but peers must ignore them."""
         self.slowest_rate = 1.0
         """The lowest clock rate that any node has had."""
         self.is_healed = False
         self._rules: list[FaultRule] = []
-        self.client_rng = self.make_rng("clients")
+        # Shortcuts for scenarios.
+        self.ids, self.adapter, self.workload = spec.ids, spec.adapter, spec.workload
+        self.settings = spec.engine_settings
+        self.scheduler, self.network, self.unreachable = env.scheduler, env.network, env.unreachable
+        self.model, self.history, self.tracer = env.model, env.history, env.tracer
+        self.membership, self.banned, self.stops = env.membership, env.membership.banned, env.stops
+        self.make_rng = env.make_rng
 
     # Setup
-
-    def make_rng(self, name: str) -> random.Random:
-        """Create a random generator that depends only on the cluster's seed and `name`."""
-        return make_rng(self.seed, name)
-
-    def get_tuning(self, node: NodeId, incarnation: int) -> Tuning:
-        """Return a node's tuning values. With mixed tuning, every restart changes them."""
-        tuning = Tuning(self.settings, self.snapshot_interval_slots, self.uses_read_index)
-        return tuning.vary(self.make_rng(f"tuning {node} {incarnation}")) if self.has_mixed_tuning else tuning
-
-    def _on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
-        if self.recorder is not None:  # Record first, because the invariant check may raise.
-            self.recorder.on_durable(node, records)
-        self.nodes[node].invariants.on_durable(node, records)
-        if records and type(transition := records[-1]) is EpochTransitionRecord:
-            self.membership.on_epoch_entered(node, transition.metadata, transition.metadata.epoch_base_slot)
-
-    def make_empty_state(self, format_version: int) -> ReplicatedState:
-        """Create an empty replicated state that does not report to the invariant checker."""
-        application = self.workload.make_application(format_version)
-        application.format = format_version
-        is_ordered = ENGINES[self.adapter.name].is_totally_ordered
-        return ReplicatedState(application, self.session_ttl_slots, is_ordered=is_ordered, limits=self.limits)
 
     def start(self) -> None:
         """Schedule all nodes to start within the next 20 ms."""
@@ -168,8 +79,8 @@ class SimCluster:
         """Add and return clients that start in `start_ms` and authenticate as the user `name`."""
         added = []
         for _ in range(count):
-            client = SimClient(len(self.clients), self, profile or WorkloadProfile(), name)
-            client.start(start_ms + int(self.client_rng.random() * 30))
+            client = SimClient(len(self.clients), self.env, profile or WorkloadProfile(), name)
+            client.start(start_ms + int(self.env.client_rng.random() * 30))
             self.clients.append(client)
             added.append(client)
         return added
@@ -207,6 +118,11 @@ class SimCluster:
             raise InvariantError(f"liveness: more than {EVENTS_MAX} events. {describe(self)}")
 
     # Inspection
+
+    @property
+    def invariants(self) -> Invariants:
+        """The invariant checker of the latest epoch."""
+        return self.membership.invariants
 
     @property
     def members(self) -> tuple[NodeId, ...]:
@@ -265,33 +181,13 @@ class SimCluster:
     def disk(self, node: NodeId) -> SimDisk:
         return self.nodes[node].disk
 
-    def log(self, text: Callable[[], str]) -> None:
-        """Add a line to the raw trace. `text` is called only if tracing is enabled."""
-        if self.trace is not None:
-            self.trace.add(self.scheduler.now_ms, text())
-
-    def _log_text(self, text: str) -> None:
-        assert self.trace is not None
-        self.trace.add(self.scheduler.now_ms, text)
-
     # Fault injection
-
-    def _trace_fault(self, node: NodeId, description: str, transition: Transition | None = None) -> None:
-        """Record a process fault in both the raw trace and the message trace."""
-        self.log(lambda: f"node {node} {description}")
-        if self.message_trace is not None:
-            self.message_trace.on_fault(node, description, transition)
-
-    def trace_change(self, node: NodeId, description: str, transition: Transition | None = None) -> None:
-        """Record a change to a node's disk, clock, users or messages in the message trace."""
-        if self.message_trace is not None:
-            self.message_trace.on_fault(node, description, transition, kind=CHANGE)
 
     def kill(self, node: NodeId) -> None:
         """Terminate the node's process immediately, as SIGKILL does."""
         host = self.nodes[node]
         if host.is_running:
-            self._trace_fault(node, "is killed")
+            self.tracer.on_fault(node, "is killed")
             host.kill()
 
     def stop(self, node: NodeId) -> None:
@@ -299,7 +195,7 @@ class SimCluster:
         host = self.nodes[node]
         if not host.is_running or host.is_paused:
             return
-        self._trace_fault(node, "is asked to stop")
+        self.tracer.on_fault(node, "is asked to stop")
         incarnation = host.incarnation
         host.drain()
 
@@ -315,60 +211,41 @@ class SimCluster:
         """Simulate a power loss on the node's host."""
         host = self.nodes[node]
         if host.is_powered:
-            self._trace_fault(node, "loses power")
+            self.tracer.on_fault(node, "loses power")
             host.is_powered = False
             host.disk.cut_power()
             host.terminate()
 
     def restart(self, node: NodeId) -> bool:
         """Start the node if it is down, and return whether it is running."""
-        host = self.nodes[node]
-        if not host.is_running and not host.start() and node not in self.allowed_stops:
-            raise InvariantError(f"unexpected-stop: node {node} fails to start: {host.start_error}")
-        return host.is_running
-
-    def on_self_stop(self, node: NodeId, reason: str) -> None:
-        """Handle a node that stops itself, which is a violation unless an injected fault explains it."""
-        self._trace_fault(node, f"stops: {reason}", None if node in self.members else Transition.REMOVED)
-        self.stops.append((node, reason))
-        host = self.nodes[node]
-        host.kill()
-        if node not in self.allowed_stops and not host.disk.has_failed:
-            raise InvariantError(f"unexpected-stop: node {node} stops: {reason}")
-
-    def on_rejected(self, node: NodeId, reason: str) -> None:
-        """Handle the rejection of a node's data directory, which is a violation unless a fault explains it."""
-        self.log(lambda: f"node {node} is rejected: {reason}")
-        self.nodes[node].rejections += 1
-        if node not in self.allowed_stops:
-            raise InvariantError(f"unexpected-stop: node {node} is rejected: {reason}")
+        return self.nodes[node].ensure_running()
 
     def pause(self, node: NodeId) -> None:
         """Pause the node's process, as SIGSTOP does."""
         host = self.nodes[node]
         if host.is_running:
-            self._trace_fault(node, "is paused", Transition.PAUSED)
+            self.tracer.on_fault(node, "is paused", Transition.PAUSED)
             host.is_paused = True
 
     def resume(self, node: NodeId) -> None:
         """Resume a paused process, as SIGCONT does."""
         host = self.nodes[node]
         if host.is_running and host.is_paused:
-            self._trace_fault(node, "resumes", Transition.RESUMED)
+            self.tracer.on_fault(node, "resumes", Transition.RESUMED)
             host.resume()
 
     def cut(self, src: NodeId, dst: NodeId, mode: str = "drop") -> None:
         """Cut the link from `src` to `dst`. See `Link.cut` for the modes."""
-        self.log(lambda: f"{src}->{dst} cut ({mode})")
-        if self.message_trace is not None:
-            self.message_trace.on_fault(src, f"can no longer reach node {dst}", Transition.LINK_CUT, peer=dst)
+        self.tracer.log(lambda: f"{src}->{dst} cut ({mode})")
+        if self.tracer.messages is not None:
+            self.tracer.messages.on_fault(src, f"can no longer reach node {dst}", Transition.LINK_CUT, peer=dst)
         self.network.cut(src, dst, mode)
 
     def heal(self, src: NodeId, dst: NodeId) -> None:
         """Heal the link from `src` to `dst`."""
-        self.log(lambda: f"{src}->{dst} healed")
-        if self.message_trace is not None:
-            self.message_trace.on_fault(src, f"can reach node {dst} again", Transition.LINK_HEALED, peer=dst)
+        self.tracer.log(lambda: f"{src}->{dst} healed")
+        if self.tracer.messages is not None:
+            self.tracer.messages.on_fault(src, f"can reach node {dst} again", Transition.LINK_HEALED, peer=dst)
         self.network.heal(src, dst)
 
     def cut_both(self, a: NodeId, b: NodeId, mode: str = "drop") -> None:
@@ -414,7 +291,7 @@ class SimCluster:
     def set_rules(self, rules: list[FaultRule]) -> None:
         """Replace all message fault rules."""
         self._rules = rules
-        self.log(lambda: f"message faults: {self._rules!r}")
+        self.tracer.log(lambda: f"message faults: {self._rules!r}")
         now_ms = self.scheduler.now_ms
         self.network.faults = (
             FaultLayer(self._rules, self.make_rng(f"faults {now_ms}"), now_ms) if self._rules else None
@@ -422,15 +299,15 @@ class SimCluster:
 
     def set_clock_rate(self, node: NodeId, rate: float) -> None:
         """Make the node's clock run at `rate` times the speed of virtual time."""
-        self.log(lambda: f"clock of node {node} runs at {rate:.2f}")
+        self.tracer.log(lambda: f"clock of node {node} runs at {rate:.2f}")
         self.slowest_rate = min(self.slowest_rate, rate)
         self.nodes[node].clock.set_rate(rate)
 
     def ban(self, node: NodeId, disk: str = "an older copy of its disk") -> None:
         """Record that the node's disk was replaced, so that its peers are expected to reject it."""
-        self.trace_change(node, f"gets {disk}")
+        self.tracer.on_change(node, f"gets {disk}")
         self.banned.add(node)
-        self.allowed_stops.add(node)
+        self.stops.allowed.add(node)
         for checker in self.membership.epochs:
             checker.mute(node)
 
@@ -450,7 +327,7 @@ class SimCluster:
         """
         timeouts = [client.profile.timeout_ms for client in self.clients]
         return (
-            self.adapter.recovery_bound_ms(self.settings) * (TIMEOUT_FACTOR_MAX if self.has_mixed_tuning else 1)
+            self.adapter.recovery_bound_ms(self.settings) * (TIMEOUT_FACTOR_MAX if self.spec.has_mixed_tuning else 1)
             + CONNECTION_TIMEOUT_MS
             + 2 * max(timeouts, default=0)
             + 1000
@@ -462,10 +339,84 @@ class SimCluster:
         Raises:
             InvariantError: Liveness, durability, state equality or linearizability is violated.
         """
-        final_checks.heal(self)
-        elapsed_ms = final_checks.quiesce(self, timeout_ms or self.liveness_timeout_ms())
-        final_checks.check(self)
+        self.heal_all()
+        elapsed_ms = self._quiesce(timeout_ms or self.liveness_timeout_ms())
+        self._check_final_state()
         return elapsed_ms
+
+    def heal_all(self) -> None:
+        """Heal all faults and restart every node that is down."""
+        self.tracer.log(lambda: "all faults healed")
+        self.is_healed = True
+        self.network.filter = None
+        self.network.tamper = None
+        self.set_rules([])
+        self.unreachable.clear()
+        for link in self.network.links.values():
+            self.network.heal(link.src.node, link.dst.node)
+        for node, host in self.nodes.items():
+            host.disk.latency_factor = 1
+            host.disk.is_full = False
+            host.disk.free_bytes = DEFAULT_FREE_BYTES
+            host.disk.fails_next = False
+            if host.clock.rate != 1.0:
+                host.clock.set_rate(1.0)
+            self.resume(node)
+            self.restart(node)
+
+    def _quiesce(self, timeout_ms: int) -> int:
+        """Check liveness: requests in flight must complete, and a new client must then be served.
+
+        Returns:
+            The virtual milliseconds until the requests in flight had completed and the nodes had converged.
+        """
+        for client in self.clients:
+            client.stop()
+        is_quiescent, are_fenced = self._is_quiescent, self._are_banned_nodes_fenced
+        elapsed_ms = self.run_until(is_quiescent, timeout_ms, "all requests complete and all nodes converge")
+        self.run_until(are_fenced, timeout_ms, "every node that lost its disk is fenced")
+        self.add_clients(1, PROBE_PROFILE)
+        self.run_until(is_quiescent, timeout_ms, "a new client is served and all nodes converge")
+        return elapsed_ms
+
+    def _check_final_state(self) -> None:
+        """Check the durability, state equality and linearizability of a quiescent cluster."""
+        for client in self.clients:
+            self.invariants.check_durability(client.replies)
+        states = [self.nodes[node].state for node in self.get_live_nodes()]
+        first = states[0]
+        assert first is not None
+        for state in states[1:]:
+            assert state is not None
+            for expected, actual in zip(_list_tables(first), _list_tables(state), strict=True):
+                if _encode_table(expected) != _encode_table(actual):
+                    raise InvariantError(
+                        f"state-equality: two replicas differ in the table {expected.name} after slot {state.applied}",
+                        slots=[state.applied],
+                    )
+        self.model.check_state(first.application)
+        check_order(self.history, self.model, self.slowest_rate)
+
+    def _is_quiescent(self) -> bool:
+        """Return whether every request has completed and all live nodes have converged."""
+        if not all(client.is_done for client in self.clients):
+            return False
+        return self.invariants.has_converged(self.get_live_nodes())
+
+    def _are_banned_nodes_fenced(self) -> bool:
+        """Return whether every banned node has stopped waiting for permission to join.
+
+        A node restored from a copy needs confirmation from all members, so it may keep waiting while another member is
+        lost or cannot start.
+        """
+        lost = set(self.members) - set(self.get_live_nodes())
+        disks = {node: self.disk(node) for node in lost & self.banned}
+        copies = {
+            node for node, disk in disks.items() if disk.image is not None and disk.read_metadata().has_participated
+        }
+        exempt = {node for node in copies if len(lost) > 1 and self.nodes[node].epoch == self.membership.epoch}
+        drivers = [self.nodes[node].driver for node in self.banned - exempt]
+        return not any(driver is not None and driver.join_guard.state is JoinState.JOINING for driver in drivers)
 
 
 def describe(cluster: SimCluster) -> str:
@@ -486,3 +437,19 @@ def describe(cluster: SimCluster) -> str:
 def _start_if_down(node: SimNode) -> None:
     if not node.is_running:
         node.start()
+
+
+def _encode_table(table: ShardedTable[Any, Any]) -> bytes:
+    """Encode a table as snapshots do, so that differences in its in-memory representation are ignored."""
+    return msgspec.msgpack.encode([*table.items()])
+
+
+def _list_tables(state: InstrumentedState) -> list[ShardedTable[Any, Any]]:
+    """List the tables explicitly, because `ReplicatedState.tables` is itself under test."""
+    return [
+        state.sessions.table,
+        *state.application.tables(),
+        state.users.table,
+        state.users.tokens,
+        state.quotas.table,
+    ]

@@ -18,7 +18,7 @@ from paxos_twisted_lab.simulator.mutation import Mutant, run_baseline, run_mutat
 from paxos_twisted_lab.simulator.recorder import Recorder, get_event_kind
 from paxos_twisted_lab.simulator.shrink import ShrinkResult, find_minimal_case, run_small_cluster
 from paxos_twisted_lab.simulator.swarm import RunResult
-from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
 from paxos_twisted_lab.simulator.trace_filter import (
     LINK_CHANGES,
     format_nodes,
@@ -84,8 +84,9 @@ def find_counterexample(mutant: Mutant) -> Counterexample | None:
 
 def record_counterexample(run: Callable[..., RunResult | ShrinkResult], mutant: Mutant) -> Counterexample:
     """Repeat a failing run with a recorder, and select the lines that explain its violation."""
-    recorder = Recorder("", include_heartbeats=False)
-    violation = run(trace=Trace(0, recorder=recorder)).violation
+    result = run(trace=Trace(0, recording=RecordingOptions("", include_heartbeats=False)))
+    violation, recorder = result.violation, result.recorder
+    assert recorder is not None
     assert violation is not None
     recording = recorder.get_recording()
     proposals = [

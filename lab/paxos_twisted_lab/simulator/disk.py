@@ -94,6 +94,7 @@ class SimDisk:
         on_durable: Callable[[NodeId, Sequence[Record]], None],
         latency_ms: tuple[int, int] = (1, 3),
         limits: Limits = LIMITS,
+        on_trace: Callable[[str], None] | None = None,
     ) -> None:
         self.node = node
         self.image: DiskImage | None = None
@@ -110,7 +111,7 @@ class SimDisk:
         self.has_failed = False
         """Whether a write has failed since the process started, in which case it is allowed to stop."""
         self.commits = 0
-        self.on_trace: Callable[[str], None] | None = None
+        self.on_trace = on_trace
         self._scheduler = scheduler
         self._rng = rng
         self._on_durable = on_durable

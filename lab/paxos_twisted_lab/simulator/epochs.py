@@ -16,11 +16,11 @@ from paxos_twisted.replica.epoch_transition import start_epoch, switch_epoch, sw
 from paxos_twisted.replica.log_tail import ClosedLog
 from paxos_twisted.statemachine.replicated_state import SnapshotBuilder
 from paxos_twisted.storage.directory import InitialState, make_initial_state
+from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.learner import SimLearner
 from paxos_twisted_lab.simulator.scheduler import Action
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
     from paxos_twisted_lab.simulator.node import SimNode
 
 
@@ -35,7 +35,7 @@ class SimEpochManager:
     state from a node that is already in that epoch.
     """
 
-    def __init__(self, host: "SimNode", cluster: "SimCluster", rng: random.Random) -> None:
+    def __init__(self, host: "SimNode", env: SimEnvironment, rng: random.Random) -> None:
         self.has_epoch_mismatch = False
         """Whether a handshake has revealed a peer in a different epoch."""
         self.learner: SimLearner | None = None
@@ -43,7 +43,7 @@ class SimEpochManager:
         self.learner_promotions = 0
         """The number of times that a learner on this host reached a reconfiguration that made it a member."""
         self._host = host
-        self._cluster = cluster
+        self._env = env
         self._rng = rng
         self._ticks = 0
         # The write number of the epoch transition record, and the action to run once it is durable.
@@ -56,7 +56,7 @@ class SimEpochManager:
     def on_persisted(self, write_no: int) -> None:
         """Continue a pending transition once its record is durable."""
         if self._pending_transition is not None and write_no >= self._pending_transition[0]:
-            self._cluster.scheduler.after(0, self._pending_transition[1])
+            self._env.scheduler.after(0, self._pending_transition[1])
 
     def on_reconfiguration(self, reconfiguration: Reconfiguration) -> None:
         """Schedule the switch to the next epoch after the node has applied a reconfiguration."""
@@ -64,7 +64,7 @@ class SimEpochManager:
         state, driver = host.state, host.driver
         assert state is not None
         assert driver is not None
-        self._cluster.membership.on_reconfiguration(reconfiguration)
+        self._env.membership.on_reconfiguration(reconfiguration)
         if not self._ensure_format(reconfiguration.format):
             return
         last_slot = state.applied
@@ -96,11 +96,11 @@ class SimEpochManager:
         """Return whether the node's release supports a format. If not, stop the node and schedule its upgrade."""
         if format_version > self._host.version:
             self._host.driver = None
-            self._call_later(100, self._cluster.operator.change_version, self._host.node, format_version)
+            self._call_later(100, self._host.change_version, format_version)
         return format_version <= self._host.version
 
     def _call_later(self, delay_ms: int, action: Callable[..., None], *args: Any) -> None:
-        self._cluster.scheduler.after(delay_ms, self._bind_to_incarnation(partial(action, *args)))
+        self._env.scheduler.after(delay_ms, self._bind_to_incarnation(partial(action, *args)))
 
     def _bind_to_incarnation(self, action: Action) -> Action:
         """Wrap `action` so that it runs only if the current incarnation is still running."""
@@ -139,7 +139,9 @@ class SimEpochManager:
         host.kill()
         if initial_state is not None:
             host.disk.enter_epoch(metadata, initial_state)
-            self._cluster.membership.on_epoch_entered(host.node, metadata, initial_state.snapshot.slot)
+            self._env.membership.on_epoch_entered(
+                host.node, host.disk.storage_id, metadata, initial_state.snapshot.slot
+            )
         if host.start("enters the new epoch", is_epoch_transition=True) and host.driver is not None:
             host.driver.tail.closed_logs = ended_epochs
             host.dispatch(partial(start_epoch, host.driver, old_metadata, leader, int(host.clock.local_ms())))
@@ -184,12 +186,12 @@ class SimEpochManager:
     def _find_newer_peer(self) -> "SimNode | None":
         """Return the reachable node in the highest epoch above this node's, or None."""
         host = self._host
-        reachable = [peer for peer in self._cluster.nodes.values() if peer.epoch > host.epoch and host.can_reach(peer)]
+        reachable = [peer for peer in self._env.hosts.values() if peer.epoch > host.epoch and host.can_reach(peer)]
         return max(reachable, key=lambda peer: peer.epoch, default=None)
 
     def _advance_learner(self, driver: Driver) -> bool:
         """Advance the learner, and return whether it already had a state to replicate into."""
-        learner = self.learner = self.learner or SimLearner(self._cluster, self._host)
+        learner = self.learner = self.learner or SimLearner(self._env, self._host)
         if not learner.has_state:
             learner.poll()
             return False

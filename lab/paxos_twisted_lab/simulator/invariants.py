@@ -13,6 +13,7 @@ that its disk reports as durable, and the commands that it applies with their re
 | durability | an acknowledged request is missing from the final state |
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, cast
 
@@ -82,6 +83,37 @@ class InvariantError(AssertionError):
         self.violation = Violation(
             invariant, f"{summary[:1].upper()}{summary[1:]}.", tuple(labels), tuple(rounds), request
         )
+
+
+class StopChecker:
+    """Checker that a node stops, is rejected or fails to start only if an injected fault explains it."""
+
+    def __init__(self) -> None:
+        self.allowed: set[NodeId] = set()
+        """Nodes that may stop or fail to start because of an injected fault."""
+        self.stopped: list[tuple[NodeId, str]] = []
+        """(node, reason) for each process that stopped itself."""
+        self.rejections: Counter[NodeId] = Counter()
+        """The number of times that each node's data directory was rejected."""
+
+    def on_stopped(self, node: NodeId, reason: str, *, has_disk_failed: bool) -> None:
+        """Observe a process that stopped itself."""
+        self.stopped.append((node, reason))
+        if not has_disk_failed:
+            self._check(node, f"stops: {reason}")
+
+    def on_rejected(self, node: NodeId, reason: str) -> None:
+        """Observe the rejection of a node's data directory."""
+        self.rejections[node] += 1
+        self._check(node, f"is rejected: {reason}")
+
+    def on_start_failed(self, node: NodeId, reason: str) -> None:
+        """Observe a process that could not recover its state."""
+        self._check(node, f"fails to start: {reason}")
+
+    def _check(self, node: NodeId, description: str) -> None:
+        if node not in self.allowed:
+            raise InvariantError(f"unexpected-stop: node {node} {description}")
 
 
 class NodeView:

@@ -14,18 +14,18 @@ from paxos_twisted.server.learner import Learner
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.archive import LogSegment, encode_segment
 from paxos_twisted.storage.backup import BackupHeader
+from paxos_twisted_lab.simulator.environment import SimEnvironment
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
     from paxos_twisted_lab.simulator.node import SimNode
 
 
 class SimAdminClient:
     """An in-memory substitute for the admin API of `node`, as reachable from `caller`."""
 
-    def __init__(self, cluster: "SimCluster", caller: "SimNode", node: NodeId) -> None:
+    def __init__(self, env: SimEnvironment, caller: "SimNode", node: NodeId) -> None:
         self.node = node
-        self._cluster = cluster
+        self._env = env
         self._caller = caller
 
     def with_timeout(self, timeout_s: float) -> "SimAdminClient":
@@ -36,7 +36,7 @@ class SimAdminClient:
     @contextmanager
     def post_streaming(self, name: str, request: dict[str, Any]) -> Iterator[BytesIO]:
         """Serve a request for a backup or a log segment."""
-        host = self._cluster.nodes[self.node]
+        host = self._env.hosts[self.node]
         driver = host.driver
         if driver is None or not self._caller.can_reach(host):
             raise NodeError("node is unreachable")
@@ -52,29 +52,29 @@ class SimAdminClient:
 class SimLearner(Learner):
     """The learner of one simulated process."""
 
-    def __init__(self, cluster: "SimCluster", host: "SimNode") -> None:
-        engine, application = cluster.adapter.name, cluster.workload.name
+    def __init__(self, env: SimEnvironment, host: "SimNode") -> None:
+        engine, application = env.spec.adapter.name, env.spec.workload.name
         unused_fields: Any = dict.fromkeys(
             ("settings", "snapshot_interval_slots", "session_ttl_slots", "state_quota_mib", "members")
         )
-        shared = ClusterSettings(cluster=cluster.name, engine=engine, application=application, **unused_fields)
-        super().__init__(host.node, shared, self._make_sim_clients, cluster.limits)
-        self._cluster = cluster
+        shared = ClusterSettings(cluster=env.spec.name, engine=engine, application=application, **unused_fields)
+        super().__init__(host.node, shared, self._make_sim_clients, env.spec.limits)
+        self._env = env
         self._host = host
 
     def _make_sim_clients(self, members: Sequence[MemberInfo]) -> dict[NodeId, Any]:
-        cluster, host = self._cluster, self._host
-        return {node: SimAdminClient(cluster, host, node) for node in cluster.ids if node != host.node}
+        env, host = self._env, self._host
+        return {node: SimAdminClient(env, host, node) for node in env.spec.ids if node != host.node}
 
     def _make_empty_state(self, header: BackupHeader) -> ReplicatedState:
-        return self._cluster.make_empty_state(header.format)
+        return self._env.spec.make_empty_state(header.format)
 
     def poll(self) -> None:
         """Fetch the state from a serving node, if any. Nodes in the hypothetical next format are skipped."""
-        cluster = self._cluster
+        env = self._env
         statuses = [
             NodeStatus(
-                cluster.name,
+                env.spec.name,
                 peer.node,
                 role="leader" if peer.driver.leader == peer.node else "follower",
                 ready=not peer.driver.not_ready_reason,
@@ -83,10 +83,10 @@ class SimLearner(Learner):
                     MemberStatus(member.node, member.address, member.http, member.storage_id) for member in peer.members
                 ],
             )
-            for peer in cluster.nodes.values()
+            for peer in env.hosts.values()
             if peer.driver is not None and self._host.can_reach(peer) and peer.disk.format_version == LATEST_FORMAT
         ]
         self._fetched_s = float("-inf")  # Disable the retry delay, which uses the real clock.
         self.fetch_state(statuses, self._host.disk.storage_id)
         if self.has_state:
-            cluster.trace_change(self._host.node, "has fetched a snapshot and replicates as a learner")
+            env.tracer.on_change(self._host.node, "has fetched a snapshot and replicates as a learner")

@@ -31,11 +31,10 @@ from paxos_twisted_lab.simulator.custom_roles import load_custom_roles, summariz
 from paxos_twisted_lab.simulator.gallery import build_entries, render_gallery
 from paxos_twisted_lab.simulator.mutants import MUTANTS, find_failing_run
 from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, run_mutated
-from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, SwarmSummary, generate_plan, run_seed, run_swarm
-from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
 
 EXIT_VIOLATION = 3
 """The exit code for an invariant violation or an undetected mutant."""
@@ -194,8 +193,9 @@ def replay(
     trace = Trace(tail, click.echo if is_raw else None, on_line)
     run = run_seed(seed, trace, config=config)
     if record_path is not None:
-        recorder = Recorder(f"seed {seed}")
-        run_seed(seed, Trace(recorder=recorder), config=config)  # A run cannot be traced and recorded at once.
+        # A run cannot be traced and recorded at once.
+        recorder = run_seed(seed, Trace(recording=RecordingOptions(f"seed {seed}")), config=config).recorder
+        assert recorder is not None
         record_path.write_text(recorder.get_recording().render_html(), encoding="utf-8")
         click.echo(f"Wrote {record_path}. Open it in a browser.")
     if run.error and not is_raw:
@@ -251,13 +251,12 @@ def record(file: Path, name: str) -> None:
     """
     if name not in SCENARIOS:
         raise click.UsageError(f"unknown scenario {name!r}; choose from: {', '.join(SCENARIOS)}")
-    recorder = Recorder(name)
-    run = run_scenario(SCENARIOS[name], 0, Trace(recorder=recorder))
-    if not run.nodes:
+    run = run_scenario(SCENARIOS[name], 0, Trace(recording=RecordingOptions(name)))
+    if run.recorder is None:
         raise click.ClickException(
             f"{name} does not run a cluster, so it cannot be recorded; run: paxossim scenario {name}"
         )
-    file.write_text(recorder.get_recording().render_html(), encoding="utf-8")
+    file.write_text(run.recorder.get_recording().render_html(), encoding="utf-8")
     click.echo(f"Wrote {file} ({run.virtual_ms} ms of virtual time). Open it in a browser.")
 
 

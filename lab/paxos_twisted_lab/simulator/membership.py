@@ -1,15 +1,14 @@
 """The global view of a simulated cluster's membership across epochs."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.node_metadata import NodeMetadata, has_quorum_joined
 from paxos_twisted.protocol.command import Reconfiguration
-from paxos_twisted_lab.simulator.invariants import InvariantError
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, StopChecker
+from paxos_twisted_lab.simulator.message_trace import Tracer
+from paxos_twisted_lab.simulator.model import ReferenceModel
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 
 
 class MembershipTracker:
@@ -19,15 +18,30 @@ class MembershipTracker:
     participate in the next epoch.
     """
 
-    def __init__(self, cluster: "SimCluster") -> None:
-        self.epochs = [cluster.invariants]
+    def __init__(self, spec: ClusterSpec, model: ReferenceModel, stops: StopChecker, tracer: Tracer) -> None:
+        self._spec = spec
+        self._model = model
+        self._stops = stops
+        self._tracer = tracer
+        self.invariants = self._make_checker(spec.ids)
+        """The invariant checker of the latest epoch."""
+        if model.application.uses_timestamps:
+            self.invariants.strip_timestamp = spec.workload.strip_timestamp
+        self.banned: set[NodeId] = set()
+        """Nodes that were removed, or whose disk was lost or rolled back. They may run, but peers must ignore them."""
+        self.epochs = [self.invariants]
         """The invariant checker of each epoch. They share the set of client requests and the reference model."""
         self.reconfigurations: list[Reconfiguration] = []
         """The reconfiguration that ended each past epoch."""
         self.requested: list[Sequence[NodeId]] = []
         """The memberships requested in the current epoch, any of which may still be decided."""
         self._entered_storage_ids: set[str] = set()  # Storage IDs that have entered the current epoch.
-        self._cluster = cluster
+
+    def _make_checker(self, members: Sequence[NodeId]) -> Invariants:
+        spec = self._spec
+        return spec.adapter.make_invariants(
+            members, self._model, spec.workload.make_application(), spec.engine_settings
+        )
 
     @property
     def epoch(self) -> int:
@@ -36,23 +50,20 @@ class MembershipTracker:
 
     def on_reconfiguration(self, reconfiguration: Reconfiguration) -> None:
         """Start the next epoch, or check that a replica applied the same reconfiguration as the others."""
-        cluster = self._cluster
         if reconfiguration.epoch == self.epoch:
-            cluster.log(lambda: f"epoch {reconfiguration.epoch + 1} begins: {reconfiguration!r}")
+            self._tracer.log(lambda: f"epoch {reconfiguration.epoch + 1} begins: {reconfiguration!r}")
             members = sorted(member.node for member in reconfiguration.members)
-            next_checker = cluster.adapter.make_invariants(
-                members, cluster.model, cluster.workload.make_application(), cluster.settings
-            )
-            next_checker.inherit_from(cluster.invariants)
+            next_checker = self._make_checker(members)
+            next_checker.inherit_from(self.invariants)
             self.requested, self._entered_storage_ids = [], set()
             self.epochs.append(next_checker)
-            cluster.invariants = next_checker
+            self.invariants = next_checker
             self.reconfigurations.append(reconfiguration)
-            cluster.model.application.format = reconfiguration.format
-            for node in cluster.ids:
+            self._model.application.format = reconfiguration.format
+            for node in self._spec.ids:
                 if node not in members:
-                    cluster.banned.add(node)
-                    cluster.allowed_stops.add(node)
+                    self.banned.add(node)
+                    self._stops.allowed.add(node)
         elif self.reconfigurations[reconfiguration.epoch] != reconfiguration:
             actual, expected = (
                 [member.node for member in command.members]
@@ -63,20 +74,19 @@ class MembershipTracker:
                 f"nodes {actual} and {expected}"
             )
 
-    def on_epoch_entered(self, node: NodeId, metadata: NodeMetadata, slot: Slot) -> None:
+    def on_epoch_entered(self, node: NodeId, storage_id: str, metadata: NodeMetadata, slot: Slot) -> None:
         """Observe that a node has durably entered an epoch with the state at `slot`."""
-        cluster = self._cluster
-        cluster.log(lambda: f"node {node} enters epoch {metadata.epoch}")
+        self._tracer.log(lambda: f"node {node} enters epoch {metadata.epoch}")
         if metadata.epoch == self.epoch:
-            self._entered_storage_ids.add(cluster.disk(node).storage_id)
+            self._entered_storage_ids.add(storage_id)
         if metadata.is_member:
             members = self.reconfigurations[metadata.epoch - 1].members if metadata.epoch else ()
-            if (node, cluster.disk(node).storage_id) not in [(member.node, member.storage_id) for member in members]:
+            if (node, storage_id) not in [(member.node, member.storage_id) for member in members]:
                 raise InvariantError(
                     f"agreement: node {node} participates in epoch {metadata.epoch}, but no reconfiguration admitted it"
                 )
             self.epochs[metadata.epoch].view(node).snapshot = slot
-            cluster.banned.discard(node)
+            self.banned.discard(node)
 
     def is_changing(self) -> bool:
         """Return whether a membership change is decided but not yet complete by the criterion of `paxosctl member`."""

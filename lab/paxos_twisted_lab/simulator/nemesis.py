@@ -355,9 +355,9 @@ class Nemesis:
             return
         self._mark_damaged(node)
         self._corrupted_node = node
-        self.cluster.allowed_stops.add(node)  # If the record cannot be identified, the node must refuse to start.
+        self.cluster.stops.allowed.add(node)  # If the record cannot be identified, the node must refuse to start.
         self.cluster.disk(node).corrupt(self._rng)
-        self.cluster.trace_change(node, "has a corrupt record on its disk")
+        self.cluster.tracer.on_change(node, "has a corrupt record on its disk")
         self.cluster.kill(node)
         self._schedule_heal(lambda: self.cluster.restart(node))
 
@@ -451,9 +451,9 @@ class Nemesis:
         ):
             cluster.operator.set_members(cluster.members, NEXT_FORMAT)
         if self._rng.random() < 0.2:  # Downgrade, possibly while the upgrade is being finalized.
-            cluster.operator.change_version(self._choose_node(), LATEST_FORMAT)
+            cluster.nodes[self._choose_node()].change_version(LATEST_FORMAT)
         elif outdated:
-            cluster.operator.change_version(self._rng.choice(outdated), NEXT_FORMAT)
+            cluster.nodes[self._rng.choice(outdated)].change_version(NEXT_FORMAT)
 
     def _inject_backups(self) -> None:
         cluster, host = self.cluster, self.cluster.nodes[self._choose_node()]
@@ -462,7 +462,7 @@ class Nemesis:
         state = host.driver.state
         expected_digest, restored_state = (
             make_initial_state(state).snapshot.digest,
-            cluster.make_empty_state(state.application.format),
+            cluster.spec.make_empty_state(state.application.format),
         )
         records, file = host.backup(), bytearray()
 

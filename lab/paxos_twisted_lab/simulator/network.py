@@ -15,7 +15,7 @@ A node learns only what TCP would report about a peer:
 import random
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import msgspec
 
@@ -23,10 +23,8 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.server.peers.faults import FaultLayer
 from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.scheduler import Scheduler
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.recorder import Recorder
 
 RECONNECT_MS = 20
 """The initial reconnection backoff, which doubles up to `RECONNECT_MS_MAX`."""
@@ -103,7 +101,15 @@ class MessageFilter(Protocol):
 class SimNetwork:
     """The links between all simulated nodes."""
 
-    def __init__(self, scheduler: Scheduler, rng: random.Random, latency_ms: tuple[int, int], frame_bytes: int) -> None:
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        rng: random.Random,
+        latency_ms: tuple[int, int],
+        frame_bytes: int,
+        on_trace: Callable[[str], None] | None = None,
+        recorder: Recorder | None = None,
+    ) -> None:
         self.scheduler = scheduler
         self._frame_bytes = frame_bytes
         self._random = rng.random
@@ -116,8 +122,8 @@ class SimNetwork:
         """A hook that replaces messages in transit, to simulate a faulty peer."""
         self.intercept: Callable[[Link, Any, bytes], bool] | None = None
         """A hook that returns True to hold a message until `release` is called. Used for manual delivery in lessons."""
-        self.on_trace: Callable[[str], None] | None = None
-        self.recorder: Recorder | None = None
+        self.on_trace = on_trace
+        self.recorder = recorder
         self.sent = 0
         self.dropped = 0
         self._encode = msgspec.msgpack.Encoder().encode

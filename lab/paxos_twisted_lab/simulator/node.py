@@ -1,9 +1,9 @@
 """A simulated host that runs the production driver in place of the Twisted server."""
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -13,7 +13,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError, StoredState
 from paxos_twisted.consensus.events import Event, NodeFenced, PeerRejected
 from paxos_twisted.consensus.node_metadata import JoinHandshake
-from paxos_twisted.consensus.records import RecordHeader
+from paxos_twisted.consensus.records import EpochTransitionRecord, Record, RecordHeader
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.trace_types import Transition
@@ -31,8 +31,9 @@ from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.storage.directory import make_initial_state
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import RecoveryResult
-from paxos_twisted_lab.simulator.applications import InjectedError
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, InjectedError
 from paxos_twisted_lab.simulator.disk import SimDisk
+from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.epochs import SimEpochManager
 from paxos_twisted_lab.simulator.instrumented import InstrumentedProposerTime, InstrumentedState
 from paxos_twisted_lab.simulator.invariants import InvariantError
@@ -40,16 +41,23 @@ from paxos_twisted_lab.simulator.port import InstrumentedPort
 from paxos_twisted_lab.simulator.scheduler import Action, HostClock
 from paxos_twisted_lab.simulator.sockets import SimSocket
 
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
-
 
 class SimNode:
     """A simulated host and its node process. `driver` is None while the process is down or switching epochs."""
 
-    def __init__(self, node: NodeId, cluster: "SimCluster", disk: SimDisk, rng: random.Random) -> None:
+    def __init__(self, node: NodeId, env: SimEnvironment) -> None:
+        spec, rng = env.spec, env.make_rng(f"node {node}")
         self.node = node
-        self.disk = disk
+        self.disk = SimDisk(
+            node,
+            env.scheduler,
+            env.make_rng(f"disk {node}"),
+            self._on_durable,
+            spec.disk_ms,
+            spec.limits,
+            env.tracer.on_text,
+        )
+        self.disk.format(f"identity-{node}")
         self.is_running = False
         self.is_powered = True
         self.is_paused = False
@@ -65,7 +73,7 @@ class SimNode:
         """The reason that the process stopped itself, or ""."""
         self.version = LATEST_FORMAT
         """The newest format version that the installed release supports."""
-        self.clock = HostClock(cluster.scheduler, rng.randrange(10**6))
+        self.clock = HostClock(env.scheduler, rng.randrange(10**6))
         self.cluster_time: Callable[[], int] = lambda: 0
         """Returns the cluster's wall-clock time in milliseconds, or 0 if the application does not use time."""
         self.events: EventReporter | None = None
@@ -74,16 +82,14 @@ class SimNode:
         """The headers of the records that crash recovery could not read at the last start."""
         self.torn_record_count = 0
         """The number of torn records that crash recovery discarded at the last start."""
-        self.invariants = cluster.invariants
+        self.invariants = env.membership.invariants
         """The invariant checker for this node's epoch."""
         self.epoch = 0
         self.members: tuple[MemberInfo, ...] = ()
         """The members of this node's epoch. If empty, all nodes are members."""
-        self.epochs = SimEpochManager(self, cluster, rng)
-        self.rejections = 0
-        """The number of times that this node's data directory was rejected."""
-        self._cluster = cluster
-        self._scheduler = cluster.scheduler
+        self.epochs = SimEpochManager(self, env, rng)
+        self._env = env
+        self._scheduler = env.scheduler
         self._rng = rng
         self._deferred_actions: list[Callable[[], object]] = []
         self._sockets: list[SimSocket] = []
@@ -101,31 +107,31 @@ class SimNode:
         self.is_powered = True
         self.is_paused = False
         self.stop_reason = ""
-        cluster = self._cluster
+        env = self._env
         self.version = max(self.version, self.disk.format_version)  # An older release would refuse to start.
         try:
             metadata = self.disk.read_metadata()
             self.epoch, self.members, self.epochs.has_epoch_mismatch = metadata.epoch, metadata.members, False
             self.invariants = [
-                checker for checker in cluster.membership.epochs[: self.epoch + 1] if self.node in checker.nodes
+                checker for checker in env.membership.epochs[: self.epoch + 1] if self.node in checker.nodes
             ][-1]
-            members = cluster.ids
+            members = env.spec.ids
             if any(member.node == self.node for member in self.members):
                 members = tuple(sorted(member.node for member in self.members))
             recovered = self.disk.open(self)
             state, engine = self._restore(recovered, members)
         except (StoreError, LogCorruptError) as error:
             self.start_error = str(error)
-            cluster.log(lambda: f"node {self.node} fails to start: {self.start_error}")
+            env.tracer.log(lambda: f"node {self.node} fails to start: {self.start_error}")
             return False
         self.start_error = ""
         self.lost_headers, self.torn_record_count = list(recovered.lost_headers), recovered.torn_record_count
         self.incarnation += 1
         self.started_ms = self._scheduler.now_ms
         self.is_running = True
-        cluster.log(lambda: f"node {self.node} starts: {len(recovered.records)} records, {recovered.findings!r}")
-        if cluster.message_trace is not None:
-            cluster.message_trace.on_fault(
+        env.tracer.log(lambda: f"node {self.node} starts: {len(recovered.records)} records, {recovered.findings!r}")
+        if env.tracer.messages is not None:
+            env.tracer.messages.on_fault(
                 self.node, description, Transition.NEW_EPOCH if is_epoch_transition else Transition.STARTED
             )
         self.state, self.engine = state, engine
@@ -134,20 +140,20 @@ class SimNode:
         time = None
         self.cluster_time = lambda: 0
         if application.uses_timestamps or application.has_deadlines:
-            rng = cluster.make_rng(f"time {self.node} {self.incarnation}")
+            rng = env.make_rng(f"time {self.node} {self.incarnation}")
             self.cluster_time = cluster_time = ClusterClock(
-                self.clock.wall_ms, lambda: int(self.clock.local_ms()), len(cluster.ids)
+                self.clock.wall_ms, lambda: int(self.clock.local_ms()), len(env.spec.ids)
             )
             time = InstrumentedProposerTime(application, cluster_time, rng, self.invariants, self.clock.true_ms)
         inputs = FailStopDriver(_reraise)
-        self.port = port = InstrumentedPort(self, cluster, inputs)
+        self.port = port = InstrumentedPort(self, env, inputs)
         port.turn.flush = self._flush
         self.driver = inputs.driver = build_replica(
             ReplicaConfig(
                 node=self.node,
-                addresses={member: cluster.addresses[member] for member in members},
-                snapshot_interval_slots=cluster.get_tuning(self.node, self.incarnation).snapshot_interval_slots,
-                limits=cluster.limits,
+                addresses={member: env.spec.addresses[member] for member in members},
+                snapshot_interval_slots=env.get_tuning(self.node, self.incarnation).snapshot_interval_slots,
+                limits=env.spec.limits,
             ),
             RecoveredState(
                 engine=self.engine,
@@ -171,29 +177,27 @@ class SimNode:
             ),
             ReplicaObservers(
                 subscriptions=port.subscriptions,
-                on_applied=None
-                if cluster.message_trace is None
-                else partial(cluster.message_trace.on_applied, self.node),
+                on_applied=None if env.tracer.messages is None else partial(env.tracer.messages.on_applied, self.node),
             ),
         )
         self._decode_message = msgspec.msgpack.Decoder(self.driver.message_type).decode
         self._scheduler.after(int(self._rng.random() * TICK_MS), partial(self._tick, self.incarnation))
-        cluster.network.on_started(self.node)
+        env.network.on_started(self.node)
         return True
 
     def _restore(self, recovered: RecoveryResult, members: tuple[NodeId, ...]) -> tuple[InstrumentedState, Engine]:
         """Rebuild the replicated state and the engine from the recovered records."""
-        cluster = self._cluster
+        env = self._env
         self.invariants.on_started(self.node, self.incarnation + 1)
         application = self._make_application()
-        engine_spec = ENGINES[cluster.adapter.name]
+        engine_spec = ENGINES[env.spec.adapter.name]
         state = InstrumentedState(
             self.node,
             self.invariants,
             application,
-            cluster.session_ttl_slots,
+            env.spec.session_ttl_slots,
             is_ordered=engine_spec.is_totally_ordered,
-            limits=cluster.limits,
+            limits=env.spec.limits,
         )
         if recovered.transition is None:
             recovered.restore_state(state)
@@ -202,9 +206,9 @@ class SimNode:
             plain_application = self._make_application()
             plain_state = ReplicatedState(
                 plain_application,
-                cluster.session_ttl_slots,
+                env.spec.session_ttl_slots,
                 is_ordered=engine_spec.is_totally_ordered,
-                limits=cluster.limits,
+                limits=env.spec.limits,
             )
             recovered.restore_state(plain_state)
             initial_state = make_initial_state(plain_state)
@@ -221,7 +225,7 @@ class SimNode:
         engine = engine_spec.factory(
             self.node,
             members,
-            cluster.get_tuning(self.node, self.incarnation + 1).settings,
+            env.get_tuning(self.node, self.incarnation + 1).settings,
             random.Random(self._rng.getrandbits(64)),
             stored,
             application,
@@ -229,9 +233,25 @@ class SimNode:
         return state, engine
 
     def _make_application(self) -> Application:
-        application = self._cluster.workload.make_application(self.version)
+        application = self._env.spec.workload.make_application(self.version)
         application.format = self.disk.format_version
         return application
+
+    def ensure_running(self) -> bool:
+        """Start the process if it is down, and return whether it is running."""
+        if not self.is_running and not self.start():
+            self._env.stops.on_start_failed(self.node, self.start_error)
+        return self.is_running
+
+    def change_version(self, version: int) -> None:
+        """Restart with a release whose newest supported format is `version`."""
+        if self.is_running:
+            self._env.tracer.on_fault(self.node, "is killed")
+            self.kill()
+        description = "is upgraded" if version == NEXT_FORMAT else "is downgraded"
+        self._env.tracer.on_change(self.node, description, Transition.VERSION_CHANGED)
+        self.version = version
+        self.ensure_running()
 
     def kill(self) -> None:
         """Crash the process while the host stays up."""
@@ -250,7 +270,7 @@ class SimNode:
         for socket in self._sockets:
             socket.abandon(notify_peer=self.is_powered)
         self._sockets.clear()
-        self._cluster.network.on_stopped(self.node)
+        self._env.network.on_stopped(self.node)
 
     def dispatch(self, action: Callable[[], object]) -> None:
         """Run `action` in the process, deferring it while the process is paused."""
@@ -313,16 +333,16 @@ class SimNode:
             return
         assert self._decode_message is not None
         message = self._decode_message(payload)
-        cluster = self._cluster
-        if cluster.trace is not None:
-            cluster.log(lambda: f"{src}->{self.node} {message!r}")
+        env = self._env
+        if env.tracer.on_text is not None:
+            env.tracer.log(lambda: f"{src}->{self.node} {message!r}")
         if self.driver is not None:
             self.driver.on_message(src, message)
             self._after_input()
 
     def on_link_changed(self, peer: NodeId, state: LinkState) -> None:
-        if self._cluster.message_trace is not None:
-            self._cluster.message_trace.on_link(self.node, peer, state.value)
+        if self._env.tracer.messages is not None:
+            self._env.tracer.messages.on_link(self.node, peer, state.value)
 
         def notify() -> None:
             if self.driver is not None and peer in self.driver.addresses:
@@ -336,7 +356,7 @@ class SimNode:
         """Return whether this node can reach the admin API of `other`."""
         if other is self or other.driver is None or other.is_paused:
             return False
-        network = self._cluster.network
+        network = self._env.network
         return not (network.is_cut(other.node, self.node) or network.is_cut(self.node, other.node))
 
     def accepts_peer(self, peer: "SimNode") -> bool:
@@ -364,11 +384,19 @@ class SimNode:
         """Stop the process, as a real node does, and leave recovery to the next start."""
         self.stop(reason)
 
+    def _on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
+        if self._env.recorder is not None:  # Record first, because the invariant check may raise.
+            self._env.recorder.on_durable(node, records)
+        self.invariants.on_durable(node, records)
+        if records and type(transition := records[-1]) is EpochTransitionRecord:
+            metadata = transition.metadata
+            self._env.membership.on_epoch_entered(node, self.disk.storage_id, metadata, metadata.epoch_base_slot)
+
     # Driver interfaces
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
         """Check an outgoing message against the invariants, then send it."""
-        invariants, network = self.invariants, self._cluster.network
+        invariants, network = self.invariants, self._env.network
         if type(message) is JoinHandshake:
             network.send(self.node, receivers, message)
             return
@@ -376,8 +404,8 @@ class SimNode:
             if not any(network.links[self.node, receiver].is_up for receiver in receivers):
                 return
             invariants.unmute(self.node)
-        if self._cluster.message_trace is not None:  # Trace first, because the invariant check may raise.
-            self._cluster.message_trace.on_send(self.node, receivers, message)
+        if self._env.tracer.messages is not None:  # Trace first, because the invariant check may raise.
+            self._env.tracer.messages.on_send(self.node, receivers, message)
         invariants.on_send(self.node, message)
         network.send(self.node, receivers, message)
 
@@ -419,7 +447,7 @@ class SimNode:
             return
         self.driver.flush()
         self._flushes += 1
-        if self.engine is not None and not self._flushes % self._cluster.self_check_interval:
+        if self.engine is not None and not self._flushes % self._env.spec.self_check_interval:
             self.engine.check_invariants()
 
     def on_event(self, event: Event) -> None:
@@ -432,16 +460,16 @@ class SimNode:
             raise InvariantError(f"an exception in the application ({event.phase}): {event.text}")
         # Omit the traceback, whose paths and line numbers would make the trace digest unstable.
         summary = event.phase if isinstance(event, ApplicationFailed) else event
-        self._cluster.log(lambda: f"node {self.node}: {summary!r}")
-        if self._cluster.message_trace is not None:
-            self._cluster.message_trace.on_event(self.node, event)
+        self._env.tracer.log(lambda: f"node {self.node}: {summary!r}")
+        if self._env.tracer.messages is not None:
+            self._env.tracer.messages.on_event(self.node, event)
         if self.events is not None:
             self.events.on_event(event)
         if isinstance(event, PeerRejected):
-            if self.node not in self._cluster.banned:
-                self._cluster.on_rejected(event.node, event.reason)
+            if self.node not in self._env.membership.banned:
+                self._on_rejected(event.node, event.reason)
         elif isinstance(event, NodeFenced):
-            self._cluster.on_rejected(self.node, event.reason)
+            self._on_rejected(self.node, event.reason)
         self.invariants.on_event(self.node, event)
 
     def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
@@ -450,15 +478,22 @@ class SimNode:
     def stop(self, reason: str) -> None:
         """Stop the process after a fatal driver or disk error."""
         self.stop_reason = reason
-        self._cluster.on_self_stop(self.node, reason)
+        is_member = self.node in self._env.membership.invariants.nodes
+        self._env.tracer.on_fault(self.node, f"stops: {reason}", None if is_member else Transition.REMOVED)
+        self.kill()
+        self._env.stops.on_stopped(self.node, reason, has_disk_failed=self.disk.has_failed)
+
+    def _on_rejected(self, node: NodeId, reason: str) -> None:
+        self._env.tracer.log(lambda: f"node {node} is rejected: {reason}")
+        self._env.stops.on_rejected(node, reason)
 
     # Clients
 
     def backup(self) -> Iterator[bytes]:
         """Return an iterator over a backup of the current state, unaffected by later commands."""
-        cluster, driver = self._cluster, self.driver
+        env, driver = self._env, self.driver
         assert driver is not None
-        state, names = driver.state, (cluster.name, cluster.adapter.name, cluster.workload.name)
+        state, names = driver.state, (env.spec.name, env.spec.adapter.name, env.spec.workload.name)
         head = BackupHeader(LATEST_FORMAT, __version__, *names, state.applied, 0, state.epoch, driver.tail.log_id)
         return stream_backup(head, state.begin_snapshot())
 

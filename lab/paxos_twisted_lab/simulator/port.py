@@ -15,22 +15,22 @@ from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.scheduler import Action, Timer
 from paxos_twisted_lab.simulator.sockets import SimSocket
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
     from paxos_twisted_lab.simulator.node import SimNode
 
 
 class ProcessClock:
     """An `IReactorTime` subset whose calls wait while the process is paused and are dropped when it exits."""
 
-    def __init__(self, node: "SimNode", cluster: "SimCluster") -> None:
+    def __init__(self, node: "SimNode", env: SimEnvironment) -> None:
         self._node = node
         self._incarnation = node.incarnation
-        self._scheduler = cluster.scheduler
-        self.seconds = cluster.clock.seconds
+        self._scheduler = env.scheduler
+        self.seconds = env.clock.seconds
 
     def callLater(self, delay: float, callable: Callable[..., object], /, *args: Any) -> Timer:
         """Schedule a call after `delay` seconds, or at the end of this turn if `delay` is 0."""
@@ -62,8 +62,8 @@ class _StubMetrics:
 class InstrumentedPort(ClientPort):
     """The client port of one simulated process."""
 
-    def __init__(self, node: "SimNode", cluster: "SimCluster", inputs: FailStopDriver) -> None:
-        clock = ProcessClock(node, cluster)
+    def __init__(self, node: "SimNode", env: SimEnvironment, inputs: FailStopDriver) -> None:
+        clock = ProcessClock(node, env)
         self.turn = TurnScheduler(clock)
         state = node.state
         assert state is not None
@@ -71,26 +71,26 @@ class InstrumentedPort(ClientPort):
         super().__init__(
             local_node=LocalNode(
                 node=node.node,
-                members=cluster.ids,
-                cluster=cluster.name,
+                members=env.spec.ids,
+                cluster=env.spec.name,
                 application=application.name,
                 settings={},
             ),
             application=application,
-            addresses=cluster.addresses,
+            addresses=env.spec.addresses,
             connections=ConnectionRegistry(clock, self.turn, {}),
             request_sink=inputs,
             applied_slot=lambda: state.session_start,
             metrics=_StubMetrics(operation_labels(application)),
-            supports_read_index=cluster.get_tuning(node.node, node.incarnation).uses_read_index,
+            supports_read_index=env.get_tuning(node.node, node.incarnation).uses_read_index,
             users=state.users,
-            limits=cluster.limits,
+            limits=env.spec.limits,
         )
         self.turn.before_flush = self.turn.after_flush = self.admit_pending
         self._listener = Listener(self.connections, cast(Any, None), self)  # Peers use SimNetwork instead.
         self.announce_members(node.members)
         self._node = node
-        self._cluster = cluster
+        self._env = env
         self._on_reply = partial(node.invariants.on_reply, node.node)
 
     def accept(self, socket: SimSocket) -> None:
@@ -111,13 +111,13 @@ class InstrumentedPort(ClientPort):
 
     def _on_read(self, read: ReadRequest[Any], arrival_ms: int, max_staleness_ms: int, result: Any) -> None:
         """Check and record a read that was just served from the current state."""
-        node, cluster = self._node, self._cluster
+        node, env = self._node, self._env
         assert node.state is not None
-        model, slot = cluster.model, node.state.applied
+        model, slot = env.model, node.state.applied
         # Use the same timestamp as `ReplicatedState.read`.
         stamped_op = node.state.application.stamp(read.op, node.cluster_time())
-        if cluster.recorder is not None and cluster.message_trace is not None:
-            cluster.message_trace.on_read(node.node, slot, f"{read.client}/{read.seq}", f"@{arrival_ms}")
+        if env.recorder is not None and env.tracer.messages is not None:
+            env.tracer.messages.on_read(node.node, slot, f"{read.client}/{read.seq}", f"@{arrival_ms}")
         node.invariants.on_read(node.node, slot, stamped_op, read.client, result)
         if max_staleness_ms > 0:
             model.stale_reads.append((arrival_ms, max_staleness_ms, slot))

@@ -1,13 +1,15 @@
 """Recording of simulation runs for replay in the web UI."""
 
 from bisect import insort
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
+from paxos_twisted.checker.history import History
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
+from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.multipaxos import messages as paxos
 from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
 from paxos_twisted.consensus.records import AppendRecord, Record, VoteRecord
@@ -25,13 +27,14 @@ from paxos_twisted.observability.trace_formatter import describe_commands
 from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES, UNRECORDED_MESSAGES
 from paxos_twisted.observability.trace_types import CHANGE, DECIDED, FAULT, READ, TraceLine, Transition
 from paxos_twisted.protocol.command import Command, wrap_in_array
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
-from paxos_twisted_lab.simulator.message_trace import MessageTrace
+from paxos_twisted_lab.simulator.membership import MembershipTracker
+from paxos_twisted_lab.simulator.scheduler import Scheduler
+from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.trace import RecordingOptions
 from paxos_twisted_lab.simulator.trace_filter import RECOVERIES
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 HIDDEN_KINDS: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
 """Trace line kinds that are left out of the event list, because the diagrams already show them."""
@@ -50,34 +53,47 @@ class TaggedPayload(bytes):
     message_index = 0
 
 
-class Recorder:
-    """Builder of a `Recording`. Pass it to a `Trace`, and call `get_recording` during or after the run."""
+class RecordedHost(Protocol):
+    """The state of a host that a recording samples."""
 
-    def __init__(self, title: str, *, include_heartbeats: bool = True) -> None:
+    is_paused: bool
+    driver: Driver | None
+    engine: Engine | None
+    state: ReplicatedState | None
+
+
+class Recorder:
+    """Builder of a `Recording`. Call `get_recording` during or after the run."""
+
+    def __init__(
+        self,
+        options: RecordingOptions,
+        spec: ClusterSpec,
+        scheduler: Scheduler,
+        hosts: Mapping[NodeId, RecordedHost],
+        history: History[Any, Any],
+        membership: MembershipTracker,
+    ) -> None:
         self.lines: list[TraceLine] = []
         """The complete message trace of the run."""
-        self._title = title
-        self._include_heartbeats = include_heartbeats
-        self._cluster: SimCluster
-        self._recording: Recording
+        self._include_heartbeats = options.include_heartbeats
+        self._workload = spec.workload
+        self._scheduler = scheduler
+        self._hosts = hosts
+        self._history = history
+        self._membership = membership
+        self._recording = Recording(options.title, spec.engine, spec.workload.name, spec.ids, 0)
         self._refused_links: set[tuple[int, int]] = set()
         self._pending_text = ""  # Description of the message that is being sent.
         # Maps (node, type, slot) to the index of the latest message received.
         self._last_received: dict[tuple[int, type, int], int] = {}
         self._states: dict[int, RecordedState] = {}
 
-    def attach(self, cluster: "SimCluster") -> MessageTrace:
-        """Start recording `cluster`, and return the message trace that it must report to."""
-        self._cluster = cluster
-        self._recording = Recording(self._title, cluster.adapter.name, cluster.workload.name, cluster.ids, 0)
-        cluster.network.recorder = self
-        return MessageTrace(cluster, self._on_line)
-
     @property
     def _now(self) -> int:
-        return self._cluster.scheduler.now_ms
+        return self._scheduler.now_ms
 
-    def _on_line(self, line: TraceLine) -> None:
+    def on_line(self, line: TraceLine) -> None:
         """Store a trace line as an event, or as the description of the message that is about to be sent."""
         self.lines.append(line)
         if line.to:
@@ -172,7 +188,7 @@ class Recorder:
 
     def sample_states(self) -> None:
         """Record the state of each node whose role or progress has changed."""
-        for node, host in self._cluster.nodes.items():
+        for node, host in self._hosts.items():
             engine, state = host.engine, host.state
             if engine is not None and state is not None:
                 is_fenced = host.driver is not None and host.driver.join_guard.metadata.fence_reason
@@ -193,10 +209,10 @@ class Recorder:
 
     def get_proposals(self, slot: Slot) -> list[tuple[int, int, str]]:
         """Return (slot, round, description) for each Multi-Paxos proposal in `slot`."""
-        checker = self._cluster.invariants
+        checker = self._membership.invariants
         if not isinstance(checker, MultiPaxosInvariants):
             return []
-        application = self._cluster.workload.make_application()
+        application = self._workload.make_application()
         state = ReplicatedState(application, 1)
         return [
             (slot, rnd, describe_commands(application, state.decoder.decode(wrap_in_array(value, 1)), 1).strip('"'))
@@ -206,14 +222,14 @@ class Recorder:
 
     def get_recording(self) -> Recording:
         """Return the recording up to the current virtual time."""
-        cluster, recording = self._cluster, self._recording
+        recording = self._recording
         recording.end_ms = self._now
         client_indexes: dict[int, int] = {}
-        application = cluster.workload.make_application()
+        application = self._workload.make_application()
         recording.calls.clear()
-        for operation in cluster.history.operations:
+        for operation in self._history.operations:
             client = client_indexes.setdefault(operation.client, len(client_indexes))
-            execution = cluster.model.first_executions.get((operation.client, operation.seq))
+            execution = self._membership.invariants.model.first_executions.get((operation.client, operation.seq))
             end_ms = None if operation.end is None else operation.end // 1_000_000
             command = Command(ClientId(operation.client), Slot(-1), operation.seq, 1, operation.op)
             is_batch = isinstance(operation.op, tuple)

@@ -10,9 +10,11 @@ from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster, describe, make_rng
+from paxos_twisted_lab.simulator.cluster import SimCluster, describe
+from paxos_twisted_lab.simulator.environment import make_rng
 from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
 from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import RunResult
 from paxos_twisted_lab.simulator.trace import Trace
 
@@ -118,18 +120,20 @@ class Harness:
             nodes: The cluster size.
             overrides: Engine settings to change.
             wait: Whether to run until the cluster can serve clients.
-            **options: Further arguments for `SimCluster`.
+            **options: Further arguments for `ClusterSpec`.
         """
         adapter = ADAPTERS[self.scenario.engine]
         cluster = SimCluster(
             self.seed,
-            nodes=nodes,
-            engine=self.scenario.engine,
-            application=self.scenario.application,
-            limits=self.scenario.limits,
-            settings=msgspec.structs.replace(adapter.settings, **(overrides or {})),
-            trace=self.trace,
-            **options,
+            ClusterSpec(
+                nodes=nodes,
+                engine=self.scenario.engine,
+                application=self.scenario.application,
+                limits=self.scenario.limits,
+                settings=msgspec.structs.replace(adapter.settings, **(overrides or {})),
+                **options,
+            ),
+            self.trace,
         )
         self.cluster = cluster
         cluster.start()
@@ -183,6 +187,7 @@ def run_scenario(definition: Scenario, seed: int | str, trace: Trace | None = No
     cluster = harness.cluster
     if cluster is not None:
         run.nodes = len(cluster.ids)
+        run.recorder = cluster.env.recorder
         run.slots = len(cluster.model.results)
         run.events = cluster.scheduler.events
         run.leader_changes = cluster.leader_changes()

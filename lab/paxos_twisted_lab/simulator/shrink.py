@@ -24,7 +24,9 @@ from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
 from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant
+from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS, make_reduced_limits
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import Trace
 
 RUNS_MAX: Final = 40
@@ -86,6 +88,8 @@ class ShrinkResult(NamedTuple):
     """The removable events that occurred."""
     end_ms: int = 0
     """The virtual time at which the run ended."""
+    recorder: Recorder | None = None
+    """The recorder, if the trace requested a recording."""
 
 
 class FailingCase(NamedTuple):
@@ -179,16 +183,18 @@ class _SmallSimulation:
         """The probability that a node loses power between sending a message and its next fsync."""
         self.cluster = SimCluster(
             f"small {seed}",
-            nodes=NODES,
-            engine=mutant.engine,
-            application=mutant.application,
-            settings=msgspec.structs.replace(ADAPTERS[mutant.engine].settings, **SHORT_TIMEOUTS),
-            latency_ms=(1, 1),
-            disk_ms=(4, 4) if is_slow else (1, 1),
-            self_check_interval=1_000_000,
-            limits=overrides.limits,
-            trace=trace,
-            **overrides.cluster,
+            ClusterSpec(
+                nodes=NODES,
+                engine=mutant.engine,
+                application=mutant.application,
+                settings=msgspec.structs.replace(ADAPTERS[mutant.engine].settings, **SHORT_TIMEOUTS),
+                latency_ms=(1, 1),
+                disk_ms=(4, 4) if is_slow else (1, 1),
+                self_check_interval=1_000_000,
+                limits=overrides.limits,
+                **overrides.cluster,
+            ),
+            trace,
         )
         self.cluster.network.filter = self._filter_message
         rng = random.Random(f"world {seed}")
@@ -209,7 +215,7 @@ class _SmallSimulation:
             violation = error.violation
         except Exception:  # A node that stops on its own assertion is not a counterexample.
             return ShrinkResult(None, ())
-        return ShrinkResult(violation, tuple(self._events), cluster.scheduler.now_ms)
+        return ShrinkResult(violation, tuple(self._events), cluster.scheduler.now_ms, cluster.env.recorder)
 
     def _make_rng(self, *name: object) -> random.Random:
         """Create a random generator that depends only on the seed and `name`."""

@@ -19,11 +19,14 @@ from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster, make_rng
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.environment import make_rng
 from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
 from paxos_twisted_lab.simulator.linearizability import expand_batches, search_order
 from paxos_twisted_lab.simulator.nemesis import MAINTENANCE_MIX, FaultMix, Nemesis
+from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import Trace
 
 SEARCH_INTERVAL = 20
@@ -31,7 +34,7 @@ SEARCH_INTERVAL = 20
 
 
 SELF_CHECK_INTERVAL = 16
-"""The value of `SimCluster.self_check_interval`, which gives about 20 checks per replica and virtual second."""
+"""The value of `ClusterSpec.self_check_interval`, which gives about 20 checks per replica and virtual second."""
 
 
 class SimConfig(msgspec.Struct, frozen=True):
@@ -78,6 +81,8 @@ class RunResult(msgspec.Struct):
     """The last lines of the raw trace, if tracing was enabled."""
     notes: tuple[str, ...] = ()
     """The human-readable notes of a scenario."""
+    recorder: Recorder | None = None
+    """The recorder, if the trace requested a recording."""
 
 
 SMALL_FRAMES = {
@@ -216,18 +221,20 @@ def run_seed(
     run = RunResult(seed, nodes=plan.nodes)
     cluster = SimCluster(
         seed,
-        nodes=plan.nodes,
-        engine=plan.engine,
-        application=plan.application,
-        settings=plan.settings,
-        snapshot_interval_slots=plan.snapshot_interval_slots,
-        session_ttl_slots=plan.session_ttl_slots,
-        latency_ms=plan.latency_ms,
-        self_check_interval=SELF_CHECK_INTERVAL,
-        reads_use_log=plan.reads_use_log,
-        has_mixed_tuning=plan.has_mixed_tuning,
-        limits=plan.limits,
-        trace=trace,
+        ClusterSpec(
+            nodes=plan.nodes,
+            engine=plan.engine,
+            application=plan.application,
+            settings=plan.settings,
+            snapshot_interval_slots=plan.snapshot_interval_slots,
+            session_ttl_slots=plan.session_ttl_slots,
+            latency_ms=plan.latency_ms,
+            self_check_interval=SELF_CHECK_INTERVAL,
+            reads_use_log=plan.reads_use_log,
+            has_mixed_tuning=plan.has_mixed_tuning,
+            limits=plan.limits,
+        ),
+        trace,
     )
     try:
         cluster.start()
@@ -254,6 +261,7 @@ def run_seed(
         run.error = str(error) if isinstance(error, InvariantError) else f"crash: {error!r}"
         run.violation = Violation.from_exception(error)
         run.traceback = traceback.format_exc()
+    run.recorder = cluster.env.recorder
     run.slots = len(cluster.model.results)
     run.events = cluster.scheduler.events
     run.leader_changes = cluster.leader_changes()

@@ -3,12 +3,16 @@
 import hashlib
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from paxos_twisted.observability.trace_types import TraceLine
 
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.recorder import Recorder
+
+class RecordingOptions(NamedTuple):
+    """Options for recording a run for the web UI."""
+
+    title: str
+    include_heartbeats: bool = True
 
 
 class Trace:
@@ -19,7 +23,7 @@ class Trace:
         tail_length: int = 200,
         listener: Callable[[str], None] | None = None,
         on_line: Callable[[TraceLine], object] | None = None,
-        recorder: "Recorder | None" = None,
+        recording: RecordingOptions | None = None,
     ) -> None:
         """Create an empty trace.
 
@@ -27,7 +31,7 @@ class Trace:
             tail_length: The number of recent lines to retain.
             listener: Receives every raw line.
             on_line: Receives the human-readable message trace.
-            recorder: Records the run for replay. It takes precedence over `on_line`.
+            recording: If given, the run is recorded for replay. This takes precedence over `on_line`.
         """
         self.tail: deque[str] = deque(maxlen=tail_length)
         """The most recent lines, for failure reports."""
@@ -35,7 +39,7 @@ class Trace:
         self._hash = hashlib.sha256()
         self._listener = listener
         self.on_line = on_line
-        self.recorder = recorder
+        self.recording = recording
 
     def add(self, now_ms: int, line: str) -> None:
         """Record `line` at virtual time `now_ms`."""

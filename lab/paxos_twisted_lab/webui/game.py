@@ -24,8 +24,8 @@ from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant
 from paxos_twisted_lab.simulator.network import Link
-from paxos_twisted_lab.simulator.recorder import Recorder
-from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
 
 EVENTS_MAX: Final = 30_000
 """The event limit of a game, enough for a few hundred actions. It bounds the recording sent after each action."""
@@ -106,9 +106,10 @@ class Game:
         self._partitioned: set[NodeId] = set()
         self._pending_clients: list[SimClient] = []
         self._mutant = mutant
-        self._recorder = Recorder(title, include_heartbeats=False)
         with self._apply_mutant():
-            self.cluster = self._start_cluster()
+            self.cluster = self._start_cluster(title)
+            assert self.cluster.env.recorder is not None
+            self._recorder = self.cluster.env.recorder
             self.cluster.run_until(self.cluster.is_serving, 10_000, "the cluster is serving")
             self._add_clients(config.clients, requests=10**6)
             self.cluster.run(IDLE_MS)
@@ -117,7 +118,7 @@ class Game:
         self._start_ms = self.cluster.scheduler.now_ms - IDLE_MS
         self._initial_leader = self.cluster.leader()
 
-    def _start_cluster(self) -> SimCluster:
+    def _start_cluster(self, title: str) -> SimCluster:
         settings = ADAPTERS[self.config.engine].settings
         if self.config.manual_delivery:  # Disable retransmission, pipelining and thrifty mode.
             settings = msgspec.structs.replace(settings, phase1_ms=NEVER_MS, phase2_ms=NEVER_MS, alpha=1, thrifty=False)
@@ -125,12 +126,14 @@ class Game:
         workload.generate = lambda rand, profile, client: BankOp(DEPOSIT, ACCOUNT, 10 * (client + 1))
         cluster = SimCluster(
             "game",
-            nodes=self.config.nodes,
-            engine=self.config.engine,
-            application=workload,
-            settings=msgspec.structs.replace(settings, **self.config.settings),
-            latency_ms=(3, 5),
-            trace=Trace(0, recorder=self._recorder),
+            ClusterSpec(
+                nodes=self.config.nodes,
+                engine=self.config.engine,
+                application=workload,
+                settings=msgspec.structs.replace(settings, **self.config.settings),
+                latency_ms=(3, 5),
+            ),
+            Trace(0, recording=RecordingOptions(title, include_heartbeats=False)),
         )
         cluster.invariants.is_lenient = True
         cluster.start()

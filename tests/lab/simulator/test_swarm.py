@@ -9,14 +9,15 @@ from click.testing import CliRunner
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import OpBatch
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.adapters.multipaxos import get_engine, highest_round_counter
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.gallery import build_entries
+from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
 from paxos_twisted_lab.simulator.invariants import LogInvariants
 from paxos_twisted_lab.simulator.main import cli
 from paxos_twisted_lab.simulator.scenario import Scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import SimConfig, generate_plan, run_seed, run_swarm
 from paxos_twisted_lab.simulator.trace import Trace
 from paxos_twisted_lab.simulator.trace_filter import narrow_description
@@ -90,7 +91,7 @@ def test_generated_plans_cover_edge_cases() -> None:
 
 
 def test_leader_is_stable_without_faults() -> None:
-    cluster = SimCluster(1, nodes=5)
+    cluster = SimCluster(1, ClusterSpec(nodes=5))
     cluster.start()
     cluster.add_clients(3)
     cluster.run(20_000)
@@ -106,10 +107,12 @@ def test_memory_stays_bounded() -> None:
 
     cluster = SimCluster(
         1,
-        nodes=3,
-        snapshot_interval_slots=100,
-        self_check_interval=16,
-        limits=make_reduced_limits(log_retention_slots=50),
+        ClusterSpec(
+            nodes=3,
+            snapshot_interval_slots=100,
+            self_check_interval=16,
+            limits=make_reduced_limits(log_retention_slots=50),
+        ),
     )
     cluster.start()
     cluster.add_clients(4, WorkloadProfile(requests=10**6, outstanding=8, think_ms=10))
@@ -117,7 +120,7 @@ def test_memory_stays_bounded() -> None:
     for _ in range(3):
         cluster.run(4000)
         rows = max(len(disk.image.rows) for disk in map(cluster.disk, cluster.ids) if disk.image is not None)
-        engines = [get_engine(cluster, node) for node in cluster.ids]
+        engines = [get_multipaxos_engine(cluster, node) for node in cluster.ids]
         retained = max(
             len(engine.runs) + len(engine.acceptor.votes) + len(engine.learner.tallies) for engine in engines
         )
@@ -233,7 +236,7 @@ def test_exercise_solution_matches_sheet() -> None:
 @pytest.mark.parametrize("engine", sorted(ADAPTERS))
 def test_each_batch_operation_takes_one_slot(engine: str) -> None:
     """Run without faults, because other commands may take a batch's padding slots after a failover."""
-    cluster = SimCluster(1, engine=engine)
+    cluster = SimCluster(1, ClusterSpec(engine=engine))
     cluster.start()
     clients = cluster.add_clients(
         3, WorkloadProfile(requests=20, batch_share=0.7, private_key_share=0.5, restart_share=0.0)

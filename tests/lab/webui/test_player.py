@@ -12,10 +12,9 @@ import pytest
 
 from paxos_twisted_lab.simulator.gallery import build_entries, render_gallery
 from paxos_twisted_lab.simulator.mutants import MUTANTS
-from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
-from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
 from tests.lab.webui.browser import CHROMIUM, Browser
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -23,8 +22,8 @@ ROOT = Path(__file__).resolve().parents[3]
 
 def render_failover() -> str:
     """Record the failover scenario and render it as HTML."""
-    recorder = Recorder("failover")
-    run_scenario(SCENARIOS["failover"], 0, Trace(recorder=recorder))
+    recorder = run_scenario(SCENARIOS["failover"], 0, Trace(recording=RecordingOptions("failover"))).recorder
+    assert recorder is not None
     return recorder.get_recording().render_html()
 
 

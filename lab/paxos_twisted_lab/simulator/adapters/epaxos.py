@@ -10,7 +10,7 @@
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -52,9 +52,6 @@ from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants, get_operations
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants
 from paxos_twisted_lab.simulator.model import ReferenceModel
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 SETTINGS = Settings(
     heartbeat_ms=60,
@@ -536,16 +533,3 @@ class EPaxosAdapter(EngineAdapter[EPaxos, Settings]):
             heartbeat_ms=50 + int(rand() * 50),
             retransmit_timeout_ms=60 + int(rand() * 100),
         )
-
-
-def get_invariants(cluster: "SimCluster") -> EPaxosInvariants:
-    """Return the invariant checker of an EPaxos cluster."""
-    assert isinstance(cluster.invariants, EPaxosInvariants)
-    return cluster.invariants
-
-
-def get_engine(cluster: "SimCluster", node: NodeId) -> EPaxos:
-    """Return the engine of a running node."""
-    engine = cluster.nodes[node].engine
-    assert isinstance(engine, EPaxos)
-    return engine

@@ -6,7 +6,7 @@
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -37,9 +37,6 @@ from paxos_twisted_lab.simulator.invariants import (
     encode_command,
 )
 from paxos_twisted_lab.simulator.model import ReferenceModel
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 SETTINGS = Settings(
     alpha=64,
@@ -369,21 +366,3 @@ class MultiPaxosAdapter(EngineAdapter[MultiPaxos, Settings]):
     def tolerates_corruption(self, settings: Settings) -> bool:
         """Return False for the monarchical policy, which cannot replace a leader that must abstain."""
         return settings.policy != "monarchical"
-
-
-def get_invariants(cluster: "SimCluster") -> MultiPaxosInvariants:
-    """Return the invariant checker of a Multi-Paxos cluster."""
-    assert isinstance(cluster.invariants, MultiPaxosInvariants)
-    return cluster.invariants
-
-
-def get_engine(cluster: "SimCluster", node: NodeId) -> MultiPaxos:
-    """Return the engine of a running node."""
-    engine = cluster.nodes[node].engine
-    assert isinstance(engine, MultiPaxos)
-    return engine
-
-
-def highest_round_counter(cluster: "SimCluster") -> int:
-    """Return the counter part of the highest round that any node has used."""
-    return max(get_invariants(cluster).round_incarnations, default=0) // ROUND_STRIDE

@@ -10,7 +10,7 @@ The embedded view log is checked with the Multi-Paxos invariants.
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -44,9 +44,6 @@ from paxos_twisted_lab.simulator.adapters.multipaxos import SETTINGS as VIEW_SET
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
 from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants, LogInvariants, encode_command
 from paxos_twisted_lab.simulator.model import ReferenceModel
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.cluster import SimCluster
 
 SETTINGS = Settings(**{name: getattr(VIEW_SETTINGS, name) for name in VIEW_SETTINGS.__struct_fields__})
 """Simulation settings, copied from those for Multi-Paxos."""
@@ -381,9 +378,3 @@ class PrimaryBackupAdapter(EngineAdapter[PrimaryBackup, Settings]):
     def window_size(self, settings: Settings) -> int:
         """Return the pipeline window, `alpha`."""
         return settings.alpha
-
-
-def get_invariants(cluster: "SimCluster") -> PrimaryBackupInvariants:
-    """Return the invariant checker of a primary-backup cluster."""
-    assert isinstance(cluster.invariants, PrimaryBackupInvariants)
-    return cluster.invariants

@@ -128,7 +128,7 @@ def _learner_votes(patch: Any) -> None:
         result = learn(self, driver)
         if self.learner is not None and (state := self.learner._state) is not None:
             initial_members = max(
-                sim_node.disk.read_metadata().initial_members for sim_node in self._cluster.nodes.values()
+                sim_node.disk.read_metadata().initial_members for sim_node in self._env.hosts.values()
             )
             self._call_later(
                 0,
@@ -212,7 +212,7 @@ def _keep_old_quorum_size(patch: Any, get_role: Callable[[Any], Any]) -> None:
     def mutated(self: SimNode, *args: Any) -> Any:
         state, engine = restore(self, *args)
         if self.epoch:
-            get_role(engine).quorum_size = self._cluster.membership.epochs[self.epoch - 1].quorum_size
+            get_role(engine).quorum_size = self._env.membership.epochs[self.epoch - 1].quorum_size
         return state, engine
 
     patch(SimNode, "_restore", mutated)
@@ -346,7 +346,7 @@ def _first_round_reused(patch: Any) -> None:
     def mutated(self: SimNode, description: str = "starts", *, is_epoch_transition: bool = False) -> bool:
         has_started = start(self, description, is_epoch_transition=is_epoch_transition)
         if self.engine is not None and self.epoch and not is_epoch_transition:
-            self.engine.set_initial_leader(self._cluster.membership.reconfigurations[self.epoch - 1].leader)
+            self.engine.set_initial_leader(self._env.membership.reconfigurations[self.epoch - 1].leader)
         return has_started
 
     patch(SimNode, "start", mutated)
@@ -446,7 +446,7 @@ def _new_format_used_early(patch: Any) -> None:
     """Use the new bank version's accounting rules before the cluster has finalized the upgrade."""
 
     def mutated(self: SimNode) -> Application:
-        application = self._cluster.workload.make_application(self.version)
+        application = self._env.spec.workload.make_application(self.version)
         application.format = self.version
         return application
 

@@ -20,7 +20,7 @@ def wrong_year(harness: Harness) -> None:
     def set_clocks(skew_ms: int, *nodes: NodeId) -> None:
         for node in nodes:
             cluster.nodes[node].clock.wall_skew_ms = skew_ms
-            cluster.trace_change(
+            cluster.tracer.on_change(
                 node,
                 f"has its clock set {'to another year' if skew_ms else 'back to the true time'}",
                 None if skew_ms else Transition.CLOCK_CORRECTED,

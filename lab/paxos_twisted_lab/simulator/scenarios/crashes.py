@@ -5,9 +5,9 @@ from typing import Any
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, Prepare
 from paxos_twisted.protocol.command import NOOP
-from paxos_twisted_lab.simulator.adapters.multipaxos import get_invariants
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.inspection import get_multipaxos_invariants
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
 
@@ -134,9 +134,9 @@ def leading_gap(harness: Harness) -> None:
 
 
 def _check_gap(harness: Harness, cluster: SimCluster, gap_slots: list[int], later_slots: list[int]) -> None:
-    votes = get_invariants(cluster).voters
+    votes = get_multipaxos_invariants(cluster).voters
     for slot in gap_slots:
-        chosen = get_invariants(cluster).chosen.get(slot)
+        chosen = get_multipaxos_invariants(cluster).chosen.get(slot)
         harness.check(chosen is not None and chosen[1] == NOOP, f"slot {slot} is a no-op")
     voted_slots = [
         slot
@@ -144,12 +144,12 @@ def _check_gap(harness: Harness, cluster: SimCluster, gap_slots: list[int], late
         if any(votes.get((slot, rnd), 0).bit_count() > 1 for rnd in _get_first_round(cluster))
     ]
     for slot in voted_slots:
-        chosen = get_invariants(cluster).chosen.get(slot)
+        chosen = get_multipaxos_invariants(cluster).chosen.get(slot)
         harness.check(chosen is not None and chosen[1] != NOOP, f"slot {slot} keeps its command")
 
 
 def _get_first_round(cluster: SimCluster) -> list[int]:
-    return sorted(get_invariants(cluster).round_incarnations)[:1]
+    return sorted(get_multipaxos_invariants(cluster).round_incarnations)[:1]
 
 
 @scenario(6, "f-crashes-in-a-row", "liveness, durability")

@@ -129,14 +129,14 @@ def fsync_error_once(harness: Harness) -> None:
     for _ in range(3):
         harness.wait_for_replies(cluster, 15)
         node = cluster.wait_for_leader() if harness.rng.random() < 0.5 else cluster.followers()[0]
-        stops = len(cluster.stops)
+        stops = len(cluster.stops.stopped)
         cluster.disk(node).fails_next = True
         cluster.run_until(
-            lambda stops=stops: len(cluster.stops) > stops,  # type: ignore[misc]
+            lambda stops=stops: len(cluster.stops.stopped) > stops,  # type: ignore[misc]
             3000,
             "the node stops",
         )
-        harness.check(cluster.stops[-1][0] == node, "the node with the failed disk stops")
+        harness.check(cluster.stops.stopped[-1][0] == node, "the node with the failed disk stops")
         cluster.run(harness.rng.randrange(300))
         cluster.restart(node)
     cluster.finish()
@@ -202,13 +202,13 @@ def lost_disk(harness: Harness) -> None:
     node = cluster.followers()[0]
     cluster.cut_power(node)
     cluster.disk(node).erase()
-    cluster.allowed_stops.add(node)
+    cluster.stops.allowed.add(node)
     harness.check(not cluster.restart(node), "the node does not start on an uninitialized disk")
     cluster.lose_disk(node)
     cluster.restart(node)
     cluster.run(2000)
     harness.wait_for_replies(cluster, 20)
-    harness.check(cluster.nodes[node].rejections > 0, "peers reject the reinitialized node")
+    harness.check(cluster.stops.rejections[node] > 0, "peers reject the reinitialized node")
     harness.check(cluster.adu(node) == -1, "the node applies nothing")
     cluster.finish()
 
@@ -229,6 +229,6 @@ def old_disk(harness: Harness) -> None:
     cluster.ban(node)
     cluster.restart(node)
     cluster.run(2000)
-    harness.check(cluster.nodes[node].rejections > 0, "peers reject the restored node")
+    harness.check(cluster.stops.rejections[node] > 0, "peers reject the restored node")
     harness.wait_for_replies(cluster, 20)
     cluster.finish()

@@ -23,10 +23,11 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.consensus.epaxos.recovery import InstanceValue, Recovery
 from paxos_twisted.consensus.records import InstanceRecord
 from paxos_twisted.protocol.command import NOOP
-from paxos_twisted_lab.simulator.adapters.epaxos import EPaxosInvariants, InstanceId, get_engine, get_invariants
+from paxos_twisted_lab.simulator.adapters.epaxos import EPaxosInvariants, InstanceId
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.disk import flip_bit
+from paxos_twisted_lab.simulator.inspection import get_epaxos_engine, get_epaxos_invariants
 from paxos_twisted_lab.simulator.linearizability import search_order
 from paxos_twisted_lab.simulator.scenario import PIPELINED, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.snapshots import COMPACTING_LIMITS
@@ -48,7 +49,7 @@ def _add_client_per_replica(cluster: SimCluster, profile: WorkloadProfile) -> No
 def _list_instances(cluster: SimCluster, node: NodeId) -> list[InstanceId]:
     """Return the instances that `node` has started, in slot order."""
     replica = cluster.ids.index(node)
-    return sorted(instance for instance in get_invariants(cluster).initial_proposals if instance[0] == replica)
+    return sorted(instance for instance in get_epaxos_invariants(cluster).initial_proposals if instance[0] == replica)
 
 
 def _has_converged(cluster: SimCluster) -> bool:
@@ -72,9 +73,9 @@ def corruption(harness: Harness) -> None:
         rows = [seq for seq, record in cluster.disk(node).read_log() if isinstance(record, InstanceRecord)]
         cluster.disk(node).corrupt(harness.rng, rows[min(int(position * len(rows)), len(rows) - 1)])
         cluster.restart(node)
-        harness.check(get_engine(cluster, node).recovering is not None, f"node {node} detects the corruption")
+        harness.check(get_epaxos_engine(cluster, node).recovering is not None, f"node {node} detects the corruption")
         cluster.run_until(
-            lambda node=node: get_engine(cluster, node).is_serving,  # type: ignore[misc]
+            lambda node=node: get_epaxos_engine(cluster, node).is_serving,  # type: ignore[misc]
             cluster.liveness_timeout_ms(),
             "the replica is serving again",
         )
@@ -94,9 +95,11 @@ def corrupt_snapshot(harness: Harness) -> None:
     assert image is not None
     image.chunks = {key: (flip_bit(data, harness.rng), crc) for key, (data, crc) in image.chunks.items()}
     cluster.restart(node)
-    harness.check(get_engine(cluster, node).recovering is not None, f"node {node} detects the corruption")
+    harness.check(get_epaxos_engine(cluster, node).recovering is not None, f"node {node} detects the corruption")
     cluster.run_until(
-        lambda: get_engine(cluster, node).is_serving, cluster.liveness_timeout_ms(), "the replica is serving again"
+        lambda: get_epaxos_engine(cluster, node).is_serving,
+        cluster.liveness_timeout_ms(),
+        "the replica is serving again",
     )
     harness.wait_for_replies(cluster, 40)
     cluster.finish()
@@ -117,8 +120,10 @@ def divergent_snapshots(harness: Harness) -> None:
 
     def is_ahead(node: NodeId) -> bool:
         replica = cluster.ids.index(node)
-        others = [get_engine(cluster, other).instances.executed[replica] for other in cluster.ids if other != node]
-        return get_engine(cluster, node).instances.executed[replica] > max(others)
+        others = [
+            get_epaxos_engine(cluster, other).instances.executed[replica] for other in cluster.ids if other != node
+        ]
+        return get_epaxos_engine(cluster, node).instances.executed[replica] > max(others)
 
     cluster.run_until(lambda: all(map(is_ahead, cluster.ids)), 5000, "each replica is ahead on its own instances")
     for node in cluster.ids:
@@ -146,7 +151,7 @@ def fast_and_slow(harness: Harness) -> None:
     _add_client_per_replica(cluster, MIXED_KEYS)
     harness.wait_for_replies(cluster, 200)
     cluster.finish()
-    invariants = get_invariants(cluster)
+    invariants = get_epaxos_invariants(cluster)
     harness.check(invariants.fast_commit_count > 0, "some commands took the fast path")
     harness.check(invariants.fast_commit_count < len(invariants.decided), "some commands took the slow path")
     _check_linearizable(cluster)
@@ -191,17 +196,17 @@ def command_leader_crash_early(harness: Harness) -> None:
     undecided = [
         instance
         for instance in _list_instances(cluster, command_leader)
-        if instance not in get_invariants(cluster).decided
+        if instance not in get_epaxos_invariants(cluster).decided
     ]
     harness.wait_for_replies(cluster, 30)
     cluster.run_until(lambda: _has_converged(cluster), cluster.liveness_timeout_ms(), "the live replicas converge")
     pre_accepted = [
         instance
         for instance in undecided
-        if get_invariants(cluster).pre_accepts.get(instance, {}).keys() - {command_leader}
+        if get_epaxos_invariants(cluster).pre_accepts.get(instance, {}).keys() - {command_leader}
     ]
     harness.check(
-        all(instance in get_invariants(cluster).decided for instance in pre_accepted),
+        all(instance in get_epaxos_invariants(cluster).decided for instance in pre_accepted),
         "every instance that reached a peer is decided",
     )
     cluster.finish()
@@ -226,7 +231,7 @@ def command_leader_crash_after_commit(harness: Harness) -> None:
     cluster.run_until(lambda: len(dropped_commits) >= 4, 3000, "four Commits are dropped")
     cluster.kill(command_leader)
     cluster.network.filter = None
-    invariants = get_invariants(cluster)
+    invariants = get_epaxos_invariants(cluster)
     committed = {(commit.replica, commit.slot) for commit in dropped_commits}
     decisions = {instance: invariants.decided[instance] for instance in committed}
     harness.wait_for_replies(cluster, 30)
@@ -385,7 +390,8 @@ def slow_command_leader(harness: Harness) -> None:
     cluster.network.filter = delay_messages
     cluster.run(3000)
     harness.check(
-        any(ballot for _, _, ballot in get_invariants(cluster).ballot_incarnations), "a replica starts a recovery"
+        any(ballot for _, _, ballot in get_epaxos_invariants(cluster).ballot_incarnations),
+        "a replica starts a recovery",
     )
     cluster.network.filter = None
     harness.wait_for_replies(cluster, 20)
@@ -446,7 +452,7 @@ def recovered_as_noop(harness: Harness) -> None:
     cluster.run(5)
     cluster.pause(command_leader)
     instance = _list_instances(cluster, command_leader)[started]
-    decided = get_invariants(cluster).decided
+    decided = get_epaxos_invariants(cluster).decided
     cluster.network.filter = lambda src, dst, message: None if command_leader in (src, dst) else 0
     cluster.run_until(lambda: instance in decided, 15_000, "the other replicas decide the instance")
     if not decided[instance].is_noop:
@@ -515,7 +521,7 @@ def tie_in_component(harness: Harness) -> None:
     cluster.network.filter = reorder
     harness.wait_for_replies(cluster, 60)
     cluster.run_until(
-        lambda: _has_tie(get_invariants(cluster)), 20_000, "two instances with equal seq depend on each other"
+        lambda: _has_tie(get_epaxos_invariants(cluster)), 20_000, "two instances with equal seq depend on each other"
     )
     cluster.network.filter = None
     cluster.finish()
@@ -640,7 +646,7 @@ def n7_fast_quorum(harness: Harness) -> None:
     cluster.run(40)
     new = [instance for instance in _list_instances(cluster, command_leader) if instance not in started]
     harness.check(
-        not any(instance in get_invariants(cluster).decided for instance in new[1:]),
+        not any(instance in get_epaxos_invariants(cluster).decided for instance in new[1:]),
         "four pre-accepts do not commit an instance",
     )
     cluster.kill(command_leader)
@@ -656,12 +662,12 @@ def compacted_instance(harness: Harness) -> None:
     _add_client_per_replica(cluster, PIPELINED)
     harness.wait_for_replies(cluster, 20)
     isolated = cluster.ids[harness.rng.randrange(5)]
-    missed = [last + 20 for last in get_engine(cluster, isolated).instances.executed]
+    missed = [last + 20 for last in get_epaxos_engine(cluster, isolated).instances.executed]
     others = [node for node in cluster.ids if node != isolated]
     cluster.isolate(isolated)
 
     def has_compacted(node: NodeId) -> bool:
-        instance_logs = get_engine(cluster, node).instances.logs
+        instance_logs = get_epaxos_engine(cluster, node).instances.logs
         return any(instance_log.is_compacted(slot) for instance_log, slot in zip(instance_logs, missed, strict=True))
 
     cluster.run_until(lambda: all(map(has_compacted, others)), 20_000, "peers compact the missed instances")

@@ -10,9 +10,9 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.settings import Settings
-from paxos_twisted_lab.simulator.adapters.epaxos import get_invariants
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.inspection import get_epaxos_invariants
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
 
 ROUND_TRIP_MS = 80
@@ -93,7 +93,7 @@ def _measure_crash(harness: Harness, profile: WorkloadProfile, *, resets_connect
 
 def _watch_recovery(cluster: SimCluster, failed_node: NodeId) -> int:
     """Run for `OBSERVATION_MS`, and return the time at which the failed replica's last instance was decided."""
-    replica, decided = cluster.ids.index(failed_node), get_invariants(cluster).decided
+    replica, decided = cluster.ids.index(failed_node), get_epaxos_invariants(cluster).decided
     decided_count, last_decision_ms = 0, cluster.scheduler.now_ms
     for _ in range(OBSERVATION_MS):
         cluster.run(1)

@@ -5,10 +5,9 @@ from functools import partial
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.adapters.multipaxos import get_invariants
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
 from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.final_checks import heal
+from paxos_twisted_lab.simulator.inspection import get_multipaxos_invariants
 from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
@@ -69,7 +68,7 @@ def two_operators(harness: Harness) -> None:
     harness.wait_for_replies(cluster, 10)
     for members in cluster.ids[:3], cluster.ids[2:]:
         member_infos = tuple(
-            MemberInfo(node, cluster.addresses[node], "", cluster.disk(node).storage_id) for node in members
+            MemberInfo(node, cluster.spec.addresses[node], "", cluster.disk(node).storage_id) for node in members
         )
         proposer = cluster.wait_for_leader() if cluster.adapter.has_leader else members[1]
         cluster.nodes[proposer].run_admin_request(partial(Driver.propose_reconfiguration, members=member_infos))
@@ -125,12 +124,12 @@ def versions_change_under_faults(harness: Harness) -> None:
     }
     Nemesis(cluster, FaultMix(**mix), cluster.make_rng("nemesis"), 150, cluster.scheduler.now_ms + 1000)
     cluster.run(1000)
-    heal(cluster)
+    cluster.heal_all()
     for node in cluster.ids:
-        cluster.operator.change_version(node, NEXT_FORMAT)
+        cluster.nodes[node].change_version(NEXT_FORMAT)
     cluster.operator.set_members(cluster.ids, NEXT_FORMAT)
     for version in LATEST_FORMAT, NEXT_FORMAT:
-        cluster.operator.change_version(cluster.ids[1], version)
+        cluster.nodes[cluster.ids[1]].change_version(version)
         cluster.run(500)
     cluster.run_until(
         lambda: all(cluster.disk(node).format_version == NEXT_FORMAT for node in cluster.ids),
@@ -184,7 +183,7 @@ def initial_leader_crash(harness: Harness) -> None:
     cluster.operator.set_members(cluster.ids)
     reconfigurations = cluster.membership.reconfigurations
     cluster.run_until(
-        lambda: bool(reconfigurations and get_invariants(cluster).proposed),
+        lambda: bool(reconfigurations and get_multipaxos_invariants(cluster).proposed),
         cluster.liveness_timeout_ms(),
         "the next epoch has a leader",
     )

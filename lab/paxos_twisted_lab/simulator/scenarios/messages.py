@@ -5,8 +5,8 @@ from typing import Any
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, PreVote
 from paxos_twisted.server.peers.faults import FaultRule
-from paxos_twisted_lab.simulator.adapters.multipaxos import get_engine, get_invariants
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, get_multipaxos_invariants
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
 
@@ -68,7 +68,7 @@ def late_old_accept(harness: Harness) -> None:
             return 1000 + harness.rng.randrange(1500)
         return 0
 
-    first_round = get_engine(cluster, old_leader).round
+    first_round = get_multipaxos_engine(cluster, old_leader).round
     cluster.network.filter = delay
     cluster.run_until(lambda: delayed_count >= 8, 3000, "the old leader proposes")
     cluster.kill(old_leader)
@@ -88,7 +88,7 @@ def mixed_round_learns(harness: Harness) -> None:
     cluster = harness.start_cluster(5)
     leader = cluster.wait_for_leader()
     first_round, (slow_voter, other_voter) = (
-        get_engine(cluster, leader).round,
+        get_multipaxos_engine(cluster, leader).round,
         harness.rng.sample(cluster.followers(), 2),
     )
 
@@ -102,7 +102,9 @@ def mixed_round_learns(harness: Harness) -> None:
     cluster.network.filter = filter_message
     cluster.add_clients(1, WorkloadProfile(requests=20, reads=False))
     cluster.run_until(
-        lambda: get_invariants(cluster).voters.get((0, first_round), 0).bit_count() == 2, 2000, "two nodes have voted"
+        lambda: get_multipaxos_invariants(cluster).voters.get((0, first_round), 0).bit_count() == 2,
+        2000,
+        "two nodes have voted",
     )
     cluster.run(5)
     cluster.kill(leader)
@@ -134,7 +136,7 @@ def decided_again(harness: Harness) -> None:
     )
     cluster.resume(old_leader)
     harness.wait_for_replies(cluster, 20)
-    rounds = [rnd for slot, rnd in get_invariants(cluster).proposed if start < slot < stop]
+    rounds = [rnd for slot, rnd in get_multipaxos_invariants(cluster).proposed if start < slot < stop]
     harness.check(len(set(rounds)) > 1, "old slots were proposed again")
     cluster.finish()
 
@@ -149,9 +151,9 @@ def same_command_two_slots(harness: Harness) -> None:
         harness.wait_for_replies(cluster, 10)
         old_leader = cluster.wait_for_leader()
         cluster.network.filter = lambda src, dst, message: None if isinstance(message, Learn) else 0
-        proposed = len(get_invariants(cluster).proposed)
+        proposed = len(get_multipaxos_invariants(cluster).proposed)
         cluster.run_until(
-            lambda proposed=proposed: len(get_invariants(cluster).proposed) >= proposed + len(clients),  # type: ignore[misc]
+            lambda proposed=proposed: len(get_multipaxos_invariants(cluster).proposed) >= proposed + len(clients),  # type: ignore[misc]
             2000,
             "the leader has undecided proposals",
         )
@@ -160,7 +162,9 @@ def same_command_two_slots(harness: Harness) -> None:
         cluster.network.filter = None
         harness.wait_for_replies(cluster, 10)
         cluster.restart(old_leader)
-    commands = [(command.client, command.seq) for command in get_invariants(cluster).commands if command is not None]
+    commands = [
+        (command.client, command.seq) for command in get_multipaxos_invariants(cluster).commands if command is not None
+    ]
     duplicate_count = len(commands) - len(set(commands))
     harness.check(duplicate_count > 0, "some command was decided in two slots")
     cluster.finish()

@@ -8,9 +8,9 @@ from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest
 from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply
-from paxos_twisted_lab.simulator.adapters.multipaxos import highest_round_counter
 from paxos_twisted_lab.simulator.clients import SimClient
 from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.inspection import highest_round_counter
 from paxos_twisted_lab.simulator.linearizability import search_order
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
@@ -87,7 +87,7 @@ def old_leader_read(harness: Harness) -> None:
 
         cluster.set_clock_rate(old_leader, 0.02)
         cluster.network.filter = allow_only_confirmations
-        cluster.trace_change(
+        cluster.tracer.on_change(
             old_leader, "is partitioned, except for leadership confirmations, whose replies may be delayed"
         )
         cluster.run_until(

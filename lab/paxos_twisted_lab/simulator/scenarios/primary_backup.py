@@ -7,9 +7,9 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup.messages import Commit, NewView, Update, ViewPreVote
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
-from paxos_twisted_lab.simulator.adapters.primary_backup import get_invariants
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.inspection import get_primary_backup_invariants
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
 PRIMARY_BACKUP = "primary-backup"
@@ -26,7 +26,10 @@ def _wait_for_new_primary(cluster: SimCluster, old_primary: NodeId) -> None:
 def _wait_for_full_view(cluster: SimCluster) -> NodeId:
     """Run until all nodes are in the view, and return the primary."""
     cluster.run_until(
-        lambda: len(get_invariants(cluster).newest_view().members) == len(cluster.ids) and cluster.leader() is not None,
+        lambda: (
+            len(get_primary_backup_invariants(cluster).newest_view().members) == len(cluster.ids)
+            and cluster.leader() is not None
+        ),
         4 * cluster.liveness_timeout_ms(),
         "all nodes are in the view",
     )
@@ -61,7 +64,7 @@ def initial_primary_crash(harness: Harness) -> None:
     cluster.kill(absent)
     cluster.operator.set_members(cluster.ids)
     cluster.run_until(
-        lambda: bool(cluster.membership.reconfigurations and get_invariants(cluster).assigned),
+        lambda: bool(cluster.membership.reconfigurations and get_primary_backup_invariants(cluster).assigned),
         cluster.liveness_timeout_ms(),
         "an update is sent",
     )
@@ -195,11 +198,13 @@ def pb_split(harness: Harness) -> None:
         ]
 
     cluster.run_until(
-        lambda: bool(get_invariants(cluster).split_brain_error), 30_000, "two primaries decide differently"
+        lambda: bool(get_primary_backup_invariants(cluster).split_brain_error),
+        30_000,
+        "two primaries decide differently",
     )
     cluster.run(1500)
     harness.check(all(map(describe_successful_bids, sides)), "both sides accept bids")
-    split = get_invariants(cluster).split_brain_error
+    split = get_primary_backup_invariants(cluster).split_brain_error
     harness.check(split is not None and split.violation.invariant == "agreement", f"the two logs diverge: {split}")
     harness.add_note(f"node {old_primary}, the partitioned primary, accepts bids from the clients on its side:")
     harness.notes.extend(describe_successful_bids(sides[0])[:4])

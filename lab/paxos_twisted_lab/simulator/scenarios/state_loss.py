@@ -62,7 +62,7 @@ def stale_copy_without_witness(harness: Harness) -> None:
     _check_no_progress(harness, cluster, "a peer that was isolated cannot admit the copy alone")
     cluster.restart(witness)
     harness.wait_for_replies(cluster, 20)
-    harness.check(cluster.nodes[rolled_back].rejections > 0, "the witness rejects the copy")
+    harness.check(cluster.stops.rejections[rolled_back] > 0, "the witness rejects the copy")
     cluster.finish()
 
 
@@ -71,7 +71,7 @@ def fencing_survives_restart(harness: Harness) -> None:
     """Fence a node after a block-level rollback, then restart it while the witness is down."""
     cluster, isolated, witness, rolled_back = _roll_back_disk(harness, keep_file_id=True)
     cluster.restart(rolled_back)
-    cluster.run_until(lambda: cluster.nodes[rolled_back].rejections > 0, 3000, "the witness rejects the node")
+    cluster.run_until(lambda: cluster.stops.rejections[rolled_back] > 0, 3000, "the witness rejects the node")
     cluster.run(200)
     cluster.kill(witness)
     cluster.kill(rolled_back)
@@ -87,7 +87,7 @@ def fencing_survives_restart(harness: Harness) -> None:
 def disk_loss_during_bootstrap(harness: Harness) -> None:
     """Lose disks during bootstrap. The cluster may fail to bootstrap, but must not do so twice."""
     cluster = harness.start_cluster(3, wait=False)
-    cluster.allowed_stops.update(cluster.ids)
+    cluster.stops.allowed.update(cluster.ids)
     cluster.add_clients(3, LOAD)
     for _ in range(harness.rng.randrange(1, 4)):
         cluster.run(harness.rng.randrange(150))
@@ -122,7 +122,7 @@ def recent_copy(harness: Harness) -> None:
     cluster.disk(node).restore(copy)
     for other in cluster.ids:
         cluster.restart(other)
-    cluster.run_until(lambda: cluster.nodes[node].rejections > 0, 3000, "the copy is rejected")
+    cluster.run_until(lambda: cluster.stops.rejections[node] > 0, 3000, "the copy is rejected")
     harness.wait_for_replies(cluster, 20)
     cluster.finish()
 
@@ -143,7 +143,7 @@ def disk_loss_after_reconfiguration(harness: Harness) -> None:
     for node in lost:
         cluster.lose_disk(node)
         cluster.restart(node)
-    cluster.run_until(lambda: all(cluster.nodes[node].rejections for node in lost), 3000, "both nodes are fenced")
+    cluster.run_until(lambda: all(cluster.stops.rejections[node] for node in lost), 3000, "both nodes are fenced")
     harness.wait_for_replies(cluster, 10)
     cluster.operator.set_members(cluster.ids)
     cluster.run_until(lambda: not cluster.banned, 10_000, "both nodes are readmitted")

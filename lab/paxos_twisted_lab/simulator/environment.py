@@ -1,0 +1,72 @@
+"""The simulated world in which nodes and clients run."""
+
+import random
+from collections.abc import Mapping
+from typing import Any
+
+from paxos_twisted.checker.history import History
+from paxos_twisted.common.types import NodeId
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
+from paxos_twisted_lab.simulator.invariants import StopChecker
+from paxos_twisted_lab.simulator.membership import MembershipTracker
+from paxos_twisted_lab.simulator.message_trace import Tracer
+from paxos_twisted_lab.simulator.model import ReferenceModel
+from paxos_twisted_lab.simulator.network import Host, SimNetwork
+from paxos_twisted_lab.simulator.recorder import Recorder
+from paxos_twisted_lab.simulator.scheduler import Scheduler, VirtualClock
+from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.tuning import Tuning
+
+
+def make_rng(seed: int | str, name: str) -> random.Random:
+    """Create an independent random generator. String seeds are not affected by hash randomization."""
+    return random.Random(f"{seed}/{name}")
+
+
+class SimEnvironment:
+    """Virtual time, randomness, the network and the observers of one run. It starts without nodes or clients."""
+
+    def __init__(self, seed: int | str, spec: ClusterSpec, trace: Trace | None = None) -> None:
+        self.seed = seed
+        self.spec = spec
+        self.scheduler = Scheduler()
+        self.clock = VirtualClock(self.scheduler)
+        """The reactor clock that simulated clients use."""
+        self.tracer = Tracer(spec, self.scheduler, trace)
+        self.model = ReferenceModel(spec.workload.make_application(NEXT_FORMAT))
+        self.history: History[Any, Any] = History()
+        self.stops = StopChecker()
+        self.membership = MembershipTracker(spec, self.model, self.stops, self.tracer)
+        self.hosts: dict[NodeId, Any] = {}
+        """The hosts on the network."""
+        self.recorder = None
+        if trace is not None and trace.recording is not None:
+            self.recorder = Recorder(trace.recording, spec, self.scheduler, self.hosts, self.history, self.membership)
+            self.tracer.trace_messages(self.recorder.on_line)
+        self.network = SimNetwork(
+            self.scheduler,
+            self.make_rng("network"),
+            spec.latency_ms,
+            spec.limits.frame_bytes,
+            self.tracer.on_text,
+            self.recorder,
+        )
+        self.unreachable: set[tuple[int, NodeId]] = set()
+        """The (client index, node) pairs between which packets are dropped."""
+        self.client_rng = self.make_rng("clients")
+
+    def make_rng(self, name: str) -> random.Random:
+        """Create a random generator that depends only on the seed and `name`."""
+        return make_rng(self.seed, name)
+
+    def get_tuning(self, node: NodeId, incarnation: int) -> Tuning:
+        """Return a node's tuning values. With mixed tuning, every restart changes them."""
+        spec = self.spec
+        tuning = Tuning(spec.engine_settings, spec.snapshot_interval_slots, spec.uses_read_index)
+        return tuning.vary(self.make_rng(f"tuning {node} {incarnation}")) if spec.has_mixed_tuning else tuning
+
+    def add_hosts(self, hosts: Mapping[NodeId, Host]) -> None:
+        """Connect all hosts to the network. Call this only once."""
+        self.hosts.update(hosts)
+        self.network.add_hosts(hosts)
