@@ -130,12 +130,12 @@ class EPaxosMetrics(EngineMetrics):
             engine.command_leader.queue.parked_count,
             len(engine.index),
         )
-        for size in engine.execution_tracker.component_sizes:
+        for size in engine.component_sizes:
             self.components.observe(size)
-        for lag_ms in engine.execution_tracker.execution_lags_ms:
+        for lag_ms in engine.execution_lags_ms:
             self.lag.observe(lag_ms / 1000)
-        engine.execution_tracker.component_sizes.clear()
-        engine.execution_tracker.execution_lags_ms.clear()
+        engine.component_sizes.clear()
+        engine.execution_lags_ms.clear()
 
 
 ENGINE_GROUPS: dict[type[Any], type[EngineMetrics]] = {PrimaryBackup: PrimaryBackupMetrics, EPaxos: EPaxosMetrics}

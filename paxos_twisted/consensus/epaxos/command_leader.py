@@ -1,43 +1,66 @@
 """The command leader role, which drives this replica's instances from proposal to commit."""
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import Batch, ReturnedBatch
+from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.instance import Instance
-from paxos_twisted.consensus.epaxos.interference import AccessSet, FootprintDecoder
+from paxos_twisted.consensus.epaxos.interference import AccessSet
+from paxos_twisted.consensus.epaxos.journal import Journal
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, Accept, AcceptReply, PreAccept, PreAcceptReply
+from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.proposal import Proposal, ProposalStep
 from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
 from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
+from paxos_twisted.consensus.epaxos.quorums import next_replicas
+from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.protocol.command import BARRIER_PREFIX
-
-if TYPE_CHECKING:
-    from paxos_twisted.consensus.epaxos.replica import EPaxos
 
 
 class CommandLeader:
-    """The component that proposes and commits a replica's own instances."""
+    """The component that proposes and commits a replica's own instances.
 
-    def __init__(self, replica: "EPaxos", footprints: FootprintDecoder, lost_records: int) -> None:
-        self.replica = replica
-        self.replica_index = replica.replica_index
-        self.outbox = replica.epaxos_outbox
-        self.acceptor = replica.acceptor
-        self.queue = ProposalQueue(footprints, replica.limits)
-        self.quorum_selector = QuorumSelector(
-            replica.members,
-            replica.replica_index,
-            replica.failure_detector,
-            replica.links_up,
-            is_thrifty=replica.settings.thrifty,
-        )
+    Args:
+        members: Node IDs by replica index.
+        acceptor: The local acceptor, which also supplies the engine time.
+        journal: The writer for local votes.
+        outbox: The destination for messages, returned batches and counters.
+        queue: The commands that are waiting for an instance.
+        quorum_selector: The selector of each request's recipients.
+        settings: The engine settings.
+        on_decided: Called with each committed instance and whether its commit is already written.
+    """
+
+    def __init__(
+        self,
+        members: tuple[NodeId, ...],
+        *,
+        acceptor: Acceptor,
+        journal: Journal,
+        outbox: EPaxosOutbox,
+        queue: ProposalQueue,
+        quorum_selector: QuorumSelector,
+        settings: Settings,
+        on_decided: Callable[[Instance, bool], None],
+    ) -> None:
+        self.node = acceptor.node
+        self.n = len(members)
+        self.replica_index = members.index(self.node)
+        self.peers = tuple(members[index] for index in next_replicas(self.replica_index, self.n))
+        self.acceptor = acceptor
+        self.journal = journal
+        self.outbox = outbox
+        self.queue = queue
+        self.quorum_selector = quorum_selector
+        self.settings = settings
+        self._on_decided = on_decided
         self.proposals: dict[Slot, Proposal] = {}
         """Active proposals by slot."""
-        # Slots are never reused, even across restarts. Each lost record may have used one. [rule 59]
-        self.next_slot: Slot = replica.instances.logs[replica.replica_index].highest + 1 + lost_records
+        # Slots are never reused, even across restarts. [rule 59]
+        self.next_slot: Slot = self.acceptor.instances.logs[self.replica_index].highest + 1
         self.in_flight: dict[Slot, tuple[int, bytes, AccessSet]] = {}
         """The `(count, body, access)` of each unexecuted instance started in this incarnation."""
         self._in_flight_commands = 0
@@ -48,29 +71,26 @@ class CommandLeader:
         return self.queue.queued_count + self._in_flight_commands
 
     def advance_past(self, slot: Slot) -> None:
-        """Ensure that new instances use slots after `slot`, which a peer has already seen."""
+        """Ensure that new instances use slots after `slot`, which may already be in use."""
         self.next_slot = max(self.next_slot, slot + 1)
 
     def propose_queued(self) -> None:
         """Start instances for as many queued commands as the limits allow."""
-        if not self.queue.queued_count or not self.replica.is_serving:
-            return
         while (entry := self.queue.take()) is not None:
             self._start_instance(*entry)
 
     def _start_instance(self, batch: Batch, access: AccessSet) -> None:
         # Peers may know of slots that this replica started before a crash and has no record of. [rule 59]
-        replica = self.replica
-        slot = max(self.next_slot, replica.instances.logs[self.replica_index].highest + 1)
+        slot = max(self.next_slot, self.acceptor.instances.logs[self.replica_index].highest + 1)
         self.next_slot = slot + 1
         instance = self.acceptor.start(self.replica_index, slot, batch.body, batch.count, access)
         self.queue.on_started(batch, access)
         self.in_flight[slot] = (batch.count, batch.body, access)
         self._in_flight_commands += batch.count
-        recipients = self.quorum_selector.select_fast_quorum(replica.now_ms)
-        proposal = Proposal(instance, recipients, replica.n, replica.now_ms, replica.settings.retransmit_timeout_ms)
+        recipients = self.quorum_selector.select_fast_quorum(self.acceptor.now_ms)
+        proposal = Proposal(instance, recipients, self.n, self.acceptor.now_ms, self.settings.retransmit_timeout_ms)
         self.proposals[slot] = proposal
-        replica.journal.write_dirty()
+        self.journal.write_dirty()
         self.outbox.send_after(recipients, self._make_pre_accept(instance))
         self.outbox.when_durable(self._on_local_vote, proposal)
 
@@ -78,13 +98,13 @@ class CommandLeader:
         deps = instance.init_deps
         assert deps is not None
         return PreAccept(
-            self.replica.node, self.replica_index, instance.slot, deps, instance.init_seq, instance.body, instance.count
+            self.node, self.replica_index, instance.slot, deps, instance.init_seq, instance.body, instance.count
         )
 
     # Replies
 
     def _on_local_vote(self, proposal: Proposal) -> None:
-        proposal.on_local_vote_durable(self.replica.now_ms)
+        proposal.on_local_vote_durable(self.acceptor.now_ms)
         self._advance(proposal)
 
     def on_pre_accept_reply(self, reply: PreAcceptReply) -> None:
@@ -109,18 +129,18 @@ class CommandLeader:
         if instance.bal != 0:
             del self.proposals[instance.slot]  # A recovery has preempted ballot 0.
             return
-        match proposal.next_step(self.replica.now_ms):
+        match proposal.next_step(self.acceptor.now_ms):
             case ProposalStep.COMMIT_FAST:
                 # A fast-path commit must be durable before it is announced. Otherwise, this replica could acknowledge
                 # the commands, crash, and then report the instance as uncommitted to a recovery, which would replace it
                 # with a no-op. [rule 69 c]
                 instance.is_commit_pending = True
-                self.replica.journal.write(instance, COMMITTED)
+                self.journal.write(instance, COMMITTED)
                 self.outbox.when_durable(self._commit_fast, proposal)
             case ProposalStep.ACCEPT:
                 self._start_slow_path(proposal)
             case ProposalStep.COMMIT_SLOW:
-                self.replica.counters["slow"] += 1
+                self.outbox.counters["slow"] += 1
                 self._commit(proposal, is_written=False)
             case ProposalStep.WAIT:
                 pass
@@ -128,18 +148,18 @@ class CommandLeader:
     def _commit_fast(self, proposal: Proposal) -> None:
         if proposal.instance.status >= COMMITTED:
             return  # A recovery has already committed the same value.
-        self.replica.counters["fast"] += 1
+        self.outbox.counters["fast"] += 1
         self._commit(proposal, is_written=True)
 
     def _commit(self, proposal: Proposal, *, is_written: bool) -> None:
         instance = proposal.instance
         self.acceptor.commit(instance, instance.deps, instance.seq, False)
         self._broadcast_commit(proposal)
-        self.replica.on_decided(instance, is_written=is_written)
+        self._on_decided(instance, is_written)
 
     def _broadcast_commit(self, proposal: Proposal) -> None:
         """Send the Commit to all peers, omitting the commands for those that pre-accepted them."""
-        with_body, peers = self.acceptor.make_commit(proposal.instance), self.replica.peers
+        with_body, peers = self.acceptor.make_commit(proposal.instance), self.peers
         without_body = msgspec.structs.replace(with_body, body=None)
         pre_acceptors = tuple(node for node in peers if proposal.has_pre_accepted(node))
         self.outbox.send(tuple(node for node in peers if node not in pre_acceptors), with_body)
@@ -147,20 +167,20 @@ class CommandLeader:
 
     def _start_slow_path(self, proposal: Proposal) -> None:
         """Send an Accept with the union of the reported dependencies [rule 64]."""
-        replica, instance = self.replica, proposal.instance
+        instance = proposal.instance
         deps, seq = proposal.merge_attributes()
-        recipients = self.quorum_selector.select_slow_quorum(replica.now_ms)
-        proposal.start_accept_phase(recipients, replica.now_ms, replica.settings.retransmit_timeout_ms)
+        recipients = self.quorum_selector.select_slow_quorum(self.acceptor.now_ms)
+        proposal.start_accept_phase(recipients, self.acceptor.now_ms, self.settings.retransmit_timeout_ms)
         local_reply = self.acceptor.handle_accept(
-            Accept(replica.node, self.replica_index, instance.slot, 0, deps, seq, None, instance.count)
+            Accept(self.node, self.replica_index, instance.slot, 0, deps, seq, None, instance.count)
         )
         assert isinstance(local_reply, AcceptReply)
-        replica.journal.write_dirty()
+        self.journal.write_dirty()
         self._send_accepts(proposal, recipients)
         self.outbox.when_durable(self._on_local_vote, proposal)
 
     def _send_accepts(self, proposal: Proposal, receivers: tuple[NodeId, ...]) -> None:
-        instance, node = proposal.instance, self.replica.node
+        instance, node = proposal.instance, self.node
         without_body = Accept(
             node, self.replica_index, instance.slot, 0, instance.deps, instance.seq, None, instance.count
         )
@@ -175,7 +195,7 @@ class CommandLeader:
 
     def check_timeouts(self) -> None:
         """Retransmit timed-out requests to all peers, because a selected peer may be down [rule 68]."""
-        now_ms = self.replica.now_ms
+        now_ms = self.acceptor.now_ms
         for proposal in [
             pending
             for pending in self.proposals.values()
@@ -196,15 +216,14 @@ class CommandLeader:
 
     def _retransmit_to_all(self, proposal: Proposal) -> None:
         """Send the current request to every peer that has not replied to it."""
-        replica = self.replica
         if proposal.instance.is_commit_pending:
             return
-        if not proposal.is_broadcast and len(proposal.recipients) < len(replica.peers):
-            replica.counters["thrifty_fallbacks"] += 1
+        if not proposal.is_broadcast and len(proposal.recipients) < len(self.peers):
+            self.outbox.counters["thrifty_fallbacks"] += 1
         proposal.fall_back_to_broadcast(
-            self.quorum_selector.responsive_peers(replica.now_ms), replica.now_ms, replica.settings.delay_ms
+            self.quorum_selector.responsive_peers(self.acceptor.now_ms), self.acceptor.now_ms, self.settings.delay_ms
         )
-        peers = tuple(node for node in replica.peers if not proposal.has_replied(node))
+        peers = tuple(node for node in self.peers if not proposal.has_replied(node))
         if proposal.is_accepting:
             self._send_accepts(proposal, peers)
         else:
@@ -212,13 +231,14 @@ class CommandLeader:
 
     # Completion
 
-    def repropose(self, instance: Instance) -> None:
-        """Requeue the commands of a local instance that was recovered as a no-op [rule 71]."""
+    def requeue(self, instance: Instance) -> bool:
+        """Requeue the commands of a local instance that became a no-op, and return whether there were any [rule 71]."""
         was_in_flight = self.release(instance.slot)
         if instance.body and instance.body[:2] != BARRIER_PREFIX and was_in_flight:
-            self.replica.counters["reproposals"] += 1
+            self.outbox.counters["reproposals"] += 1
             self.queue.add_first(Batch(instance.body, instance.count))
-            self.propose_queued()
+            return True
+        return False
 
     def release(self, slot: Slot) -> bool:
         """Release the capacity of an executed or no-op instance, and return whether it was in flight."""

@@ -4,26 +4,32 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.messages import FetchCommits, HighestInstanceQuery, Message
 from paxos_twisted.consensus.outbox import Outbox
 
+COUNTERS = (
+    "fast", "slow", "recovered", "recovered_noop", "reproposals", "recoveries", "recoveries_failed",
+    "thrifty_fallbacks", "executed", "messages",
+)  # fmt: skip
+
 
 class EPaxosOutbox(Outbox):
-    """The outbox of an EPaxos replica. It counts sent messages in `counters["messages"]`."""
+    """The outbox of an EPaxos replica, which also collects its metric counters."""
 
-    def __init__(self, counters: dict[str, int], *, is_abstaining: bool) -> None:
+    def __init__(self, *, is_abstaining: bool) -> None:
         super().__init__()
         self.is_abstaining = is_abstaining
         """Whether to drop all messages except `FetchCommits` and `HighestInstanceQuery`."""
-        self._counters = counters
+        self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)
+        """Event counts since startup, for metrics."""
 
     def send(self, receivers: tuple[NodeId, ...], message: Message) -> None:
         """Queue a message, unless it is suppressed because the replica is abstaining."""
         if self.is_abstaining and not isinstance(message, FetchCommits | HighestInstanceQuery):
             return
-        self._counters["messages"] += len(receivers)
+        self.counters["messages"] += len(receivers)
         super().send(receivers, message)
 
     def send_after(self, receivers: tuple[NodeId, ...], message: Message) -> None:
         """Queue a message to be sent once all records so far are durable."""
         assert not self.is_abstaining
         if self.required_write_no > self.durable_write_no:  # Otherwise, `send` counts it.
-            self._counters["messages"] += len(receivers)
+            self.counters["messages"] += len(receivers)
         super().send_after(receivers, message)

@@ -34,21 +34,18 @@ class RecoveryManager:
     """Coordinator of a replica's active recoveries.
 
     Args:
-        node: This node's ID.
         members: Node IDs by replica index.
         acceptor: The local acceptor.
         journal: The writer for local votes.
-        outbox: The destination for messages and events.
+        outbox: The destination for messages, events and counters.
         overdue: The tracker that schedules new attempts.
         settings: The engine settings.
         rng: The source of backoff jitter and ballot offsets.
-        counters: Metric counters to update.
         on_decided: Called when a recovery commits an instance.
     """
 
     def __init__(
         self,
-        node: NodeId,
         members: tuple[NodeId, ...],
         *,
         acceptor: Acceptor,
@@ -57,12 +54,11 @@ class RecoveryManager:
         overdue: OverdueTracker,
         settings: Settings,
         rng: Random,
-        counters: dict[str, int],
         on_decided: Callable[[Instance], None],
     ) -> None:
-        self.node = node
+        self.node = acceptor.node
         self.members = members
-        self.peers = tuple(member for member in members if member != node)
+        self.peers = tuple(member for member in members if member != self.node)
         self.active: dict[InstanceId, Recovery] = {}
         self._acceptor = acceptor
         self._instances = acceptor.instances
@@ -71,7 +67,7 @@ class RecoveryManager:
         self._overdue = overdue
         self._settings = settings
         self._rng = rng
-        self._counters = counters
+        self._counters = outbox.counters
         self._on_decided = on_decided
         self._ballot_offset = rng.getrandbits(24) if outbox.is_abstaining else 0
         """A random offset that makes it unlikely that a ballot from a lost record is reused."""

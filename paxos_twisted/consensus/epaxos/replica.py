@@ -4,23 +4,25 @@ The rules cited in comments are listed in `docs/protocol-rules.md`.
 """
 
 from collections.abc import Sequence
+from hashlib import sha256
 from random import Random
 from typing import Any, assert_never
 
+import msgspec
+
+from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX, EPAXOS_KEYS_MAX
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.base_replica import BaseReplica
-from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DiskState, LinkState, Output, StoredState
+from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DecidedRun, DiskState, LinkState, Output, StoredState
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
+from paxos_twisted.consensus.epaxos.catch_up import ReplyBudget
 from paxos_twisted.consensus.epaxos.command_leader import CommandLeader
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
 from paxos_twisted.consensus.epaxos.corruption_recovery import RecoveringState
 from paxos_twisted.consensus.epaxos.execution import Executor
-from paxos_twisted.consensus.epaxos.execution_tracker import ExecutionTracker
-from paxos_twisted.consensus.epaxos.gap_repair import GapRepair
 from paxos_twisted.consensus.epaxos.gossip import Gossip
-from paxos_twisted.consensus.epaxos.heartbeats import HeartbeatManager
 from paxos_twisted.consensus.epaxos.instance import Instance, InstanceId, InstanceSpace
-from paxos_twisted.consensus.epaxos.interference import make_footprint_decoder
+from paxos_twisted.consensus.epaxos.interference import EMPTY_ACCESS, make_footprint_decoder
 from paxos_twisted.consensus.epaxos.journal import Journal
 from paxos_twisted.consensus.epaxos.messages import (
     COMMITTED,
@@ -29,6 +31,7 @@ from paxos_twisted.consensus.epaxos.messages import (
     AcceptReply,
     Commit,
     Compacted,
+    Deps,
     FetchCommits,
     Heartbeat,
     HeartbeatReply,
@@ -46,11 +49,13 @@ from paxos_twisted.consensus.epaxos.messages import (
 )
 from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.overdue import OverdueTracker
-from paxos_twisted.consensus.epaxos.peer_requests import PeerRequestHandler
+from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
+from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.epaxos.recovery_manager import RecoveryManager
 from paxos_twisted.consensus.epaxos.restore import count_lost_votes, restore
 from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.consensus.epaxos.snapshot_state import (
+    ExecutedSet,
     decode_snapshot_state,
     empty_executed_set,
     encode_snapshot_state,
@@ -58,7 +63,25 @@ from paxos_twisted.consensus.epaxos.snapshot_state import (
 )
 from paxos_twisted.consensus.events import Restored, Suspected
 from paxos_twisted.consensus.read_index import LeaderClaim
+from paxos_twisted.consensus.records import DepsPromiseRecord
 from paxos_twisted.statemachine.application import Application
+
+SLOTS_AHEAD_MAX = 10_000_000
+"""Messages for slots further than this beyond the executed prefix are treated as invalid."""
+
+VoteRequest = PreAccept | Accept | Prepare | Validate
+
+SAMPLES_MAX = 10_000
+"""Maximum number of metric samples buffered between scrapes."""
+
+SNAPSHOT_REQUEST_INTERVAL_MS = 500
+"""Interval between requests from a replica that needs a snapshot."""
+
+SERVING_LAG_MAX = 256
+"""Maximum lag, in executed instances, at which a replica starts to serve clients."""
+
+SWEEP_KEYS = 4096
+"""Number of conflict index keys scanned per heartbeat interval."""
 
 
 class EPaxos(BaseReplica):
@@ -79,6 +102,7 @@ class EPaxos(BaseReplica):
     name = "epaxos"
     message_type: Any = Message
     settings: Settings
+    outbox: EPaxosOutbox
     round: Round = NO_ROUND
     leader_claim: LeaderClaim | None = None
     """Always None. EPaxos has no leader, so reads are replicated like other commands."""
@@ -94,10 +118,8 @@ class EPaxos(BaseReplica):
         application: Application,
     ) -> None:
         lost_votes = count_lost_votes(stored.lost_headers, stored.snapshot, stored.applied, len(members))
-        self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)
-        """Event counts since startup, for metrics."""
-        self.epaxos_outbox = EPaxosOutbox(self.counters, is_abstaining=bool(lost_votes))
-        super().__init__(node, members, settings, self.epaxos_outbox)
+        super().__init__(node, members, settings, EPaxosOutbox(is_abstaining=bool(lost_votes)))
+        self.counters = self.outbox.counters
         self.n = len(self.members)
         self.replica_index = self.members.index(node)
         self.instances = InstanceSpace(self.n)
@@ -117,26 +139,48 @@ class EPaxos(BaseReplica):
         self._was_serving = False
 
         snapshot_executed = decoded.executed if decoded is not None else empty_executed_set(self.n)
-        self.journal = Journal(
-            self.acceptor, self.gossip, self.epaxos_outbox, stored.applied, snapshot_executed, self.limits
-        )
+        self.journal = Journal(self.acceptor, self.gossip, self.outbox, stored.applied, snapshot_executed, self.limits)
         self.recoveries = RecoveryManager(
-            node,
             self.members,
             acceptor=self.acceptor,
             journal=self.journal,
-            outbox=self.epaxos_outbox,
+            outbox=self.outbox,
             overdue=self.overdue,
             settings=settings,
             rng=rng,
-            counters=self.counters,
-            on_decided=self.on_decided,
+            on_decided=self._on_decided,
         )
-        self.command_leader = CommandLeader(self, footprints, lost_votes)
-        self.peer_requests = PeerRequestHandler(self)
-        self.gap_repair = GapRepair(self)
-        self.execution_tracker = ExecutionTracker(self)
-        self.heartbeats = HeartbeatManager(self)
+        self.command_leader = CommandLeader(
+            self.members,
+            acceptor=self.acceptor,
+            journal=self.journal,
+            outbox=self.outbox,
+            queue=ProposalQueue(footprints, self.limits),
+            quorum_selector=QuorumSelector(
+                self.members, self.replica_index, self.failure_detector, self.links_up, is_thrifty=settings.thrifty
+            ),
+            settings=settings,
+            on_decided=self._on_decided,
+        )
+        # Each lost record may have used a slot. [rule 59]
+        self.command_leader.advance_past(self.instances.logs[self.replica_index].highest + lost_votes)
+
+        self.awaiting_snapshot: dict[InstanceId, None] = {}
+        """Missing instances that the peers have compacted.
+
+        Execution pauses while there are any, because the snapshot must cover everything executed locally.
+        """
+        self._next_scan_ms = 0
+        self._next_snapshot_request_ms = 0
+        self.component_sizes: list[int] = []
+        """Sizes of the components executed since the last scrape."""
+        self.execution_lags_ms: list[int] = []
+        """Commit-to-execution latencies of local instances since the last scrape."""
+        self._cached_hash = ""
+        self.is_caught_up = self.n == 1
+        self.responsive_peers: set[NodeId] = set()
+        """Peers that have replied since they were last suspected."""
+        self._reporting_peers: set[NodeId] = set()  # Peers that have reported progress since they were last suspected.
         for instance in ready:
             self.executor.on_committed(instance)
 
@@ -151,12 +195,12 @@ class EPaxos(BaseReplica):
     def is_serving(self) -> bool:
         """Whether the replica is caught up, connected to a majority, able to write and not recently resigned."""
         return (
-            self.heartbeats.is_caught_up
+            self.is_caught_up
             and self.recovering is None
-            and not self.gap_repair.awaiting_snapshot
+            and not self.awaiting_snapshot
             and self.disk is not DiskState.FULL
             and self.now_ms >= self._serve_from_ms
-            and self.heartbeats.has_majority()
+            and self._has_majority()
         )
 
     @property
@@ -179,7 +223,7 @@ class EPaxos(BaseReplica):
         """The reason this replica has not caught up, or "" if it has."""
         if self.recovering is not None:
             return "this node has lost votes and is abstaining until all peers have executed the affected instances"
-        if self.gap_repair.awaiting_snapshot:
+        if self.awaiting_snapshot:
             return "peers have compacted instances that this node is missing, so it needs a snapshot"
         return self.readiness.not_ready_reason
 
@@ -188,30 +232,28 @@ class EPaxos(BaseReplica):
     def on_message(self, src: NodeId, message: Message) -> None:
         """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
         if isinstance(message, Heartbeat):
-            self.heartbeats.on_heartbeat(message)
+            self._on_heartbeat(message)
         elif isinstance(message, HeartbeatReply):
-            self.heartbeats.on_reply(message)
+            self._on_heartbeat_reply(message)
         elif isinstance(message, FetchCommits):
-            self.peer_requests.on_fetch_commits(message)
+            self._on_fetch_commits(message)
         elif isinstance(message, HighestInstanceQuery):
-            self.epaxos_outbox.send(
-                (message.sender,), HighestInstanceReply(self.node, message.nonce, self.instances.highest)
-            )
+            self.outbox.send((message.sender,), HighestInstanceReply(self.node, message.nonce, self.instances.highest))
         elif isinstance(message, HighestInstanceReply):
-            self.heartbeats.on_highest_instance_reply(message)
-        elif self.peer_requests.is_valid(message):
+            self._on_highest_instance_reply(message)
+        elif self._is_valid(message):
             self._on_instance_message(message)
 
     def _on_instance_message(self, message: Any) -> None:
         is_compacted = self.instances.logs[message.replica].is_compacted(message.slot)
         if is_compacted:
-            self.peer_requests.on_request_for_compacted(message)
+            self._on_request_for_compacted(message)
             return
-        if isinstance(message, PreAccept | Commit) and self.gap_repair.should_drop(message):
+        if isinstance(message, PreAccept | Commit) and self._should_drop(message):
             return
         match message:
             case PreAccept() | Accept() | Prepare() | Validate():
-                self.peer_requests.on_vote_request(message)
+                self._on_vote_request(message)
             case PreAcceptReply():
                 self.command_leader.on_pre_accept_reply(message)
             case AcceptReply():
@@ -227,7 +269,7 @@ class EPaxos(BaseReplica):
             case Preempted():
                 self._on_preempted(message)
             case Compacted():
-                self.gap_repair.on_compacted(message)
+                self._on_compacted(message)
             case _:
                 assert_never(message)
 
@@ -236,23 +278,27 @@ class EPaxos(BaseReplica):
         command_leader = self.command_leader
         if self.is_serving and command_leader.pending_count + batch.count <= self.limits.proposals:
             command_leader.queue.add(batch)
-            command_leader.propose_queued()
+            self._propose_queued()
         else:
             self.reject_batch(batch)
+
+    def _propose_queued(self) -> None:
+        if self.command_leader.queue.queued_count and self.is_serving:
+            self.command_leader.propose_queued()
 
     def on_tick(self, now_ms: int) -> None:
         """Advance the clock and run the heartbeat, retransmission and repair timers."""
         self.advance_time(now_ms)
         self.acceptor.now_ms = self.now_ms
         if self.poll_heartbeat_timer():
-            self.heartbeats.send_heartbeat()
+            self._send_heartbeat()
         if self.disk is not DiskState.FULL:
             self.command_leader.check_timeouts()
             self.recoveries.check_timeouts()
-            self.gap_repair.on_tick()
-        self.check_serving()
-        self.command_leader.propose_queued()
-        self.heartbeats.update_readiness()
+            self._scan_if_due()
+        self._check_serving()
+        self._propose_queued()
+        self._update_readiness()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """Handle a change in the connection to `node`."""
@@ -267,12 +313,12 @@ class EPaxos(BaseReplica):
         if self.disk is not DiskState.FULL:
             self.command_leader.on_link_lost(node)
         if state is LinkState.REFUSED:
-            self.check_serving()
+            self._check_serving()
 
     def on_disk(self, state: DiskState) -> None:
         """Update the disk state. A replica with a full disk stops voting and proposing, but still serves catch-up."""
         self.disk = state
-        self.check_serving()
+        self._check_serving()
 
     def set_initial_leader(self, leader: NodeId) -> None:
         """Do nothing, because EPaxos has no leader."""
@@ -281,7 +327,7 @@ class EPaxos(BaseReplica):
         """Reject proposals for two failure detector timeouts, so that clients move to other replicas."""
         del cause
         self._serve_from_ms = self.now_ms + 2 * self.failure_detector.delay_ms
-        self.check_serving()
+        self._check_serving()
 
     def on_snapshot(self, slot: Slot) -> None:
         """Compact the log now that the local snapshot at `slot` is durable."""
@@ -292,7 +338,7 @@ class EPaxos(BaseReplica):
         decoded = decode_snapshot_state(engine_state, self.n)
         if slot > self.journal.position:
             self.journal.position = slot
-            self.execution_tracker.install_executed(decoded.executed)
+            self._install_executed(decoded.executed)
             self.index.merge(decoded.index)
         for log, highest in zip(self.instances.logs, decoded.highest, strict=True):
             log.highest = max(log.highest, highest)
@@ -313,13 +359,9 @@ class EPaxos(BaseReplica):
         except ValueError:
             return False
 
-    def executed_set_hash(self) -> str:
-        """Return a hash of the set of executed instances."""
-        return self.execution_tracker.executed_set_hash()
-
     # Preemption
 
-    def yield_to_ballot(self, instance: InstanceId, ballot: int) -> None:
+    def _yield_to_ballot(self, instance: InstanceId, ballot: int) -> None:
         """Stop working on an instance that a peer is recovering in `ballot`."""
         self.recoveries.yield_to_ballot(instance, ballot)
         if instance[0] == self.replica_index:
@@ -340,34 +382,30 @@ class EPaxos(BaseReplica):
             return
         instance = self.acceptor.handle_commit(commit)
         if instance is not None:
-            self.on_decided(instance)
+            self._on_decided(instance)
         if self.overdue.catch_up.is_awaited(commit) and self.instances.is_committed(commit.replica, commit.slot):
-            self.gap_repair.on_fetched_commit(commit)
+            self._on_fetched_commit(commit)
 
-    def on_decided(self, instance: Instance, *, is_written: bool = False) -> None:
+    def _on_decided(self, instance: Instance, is_written: bool = False) -> None:
         """Schedule a committed instance for execution and notify the components that track it."""
         instance_id = instance.id
         if not is_written:
             self.journal.on_decided(instance)
-        self.gap_repair.awaiting_snapshot.pop(instance_id, None)
+        self.awaiting_snapshot.pop(instance_id, None)
         self.overdue.discard(instance_id)
         self.recoveries.discard(instance_id)
         self.executor.on_committed(instance)
         if instance.replica == self.replica_index:
             self.command_leader.proposals.pop(instance.slot, None)
-            if instance.is_noop:
-                self.command_leader.repropose(instance)
+            if instance.is_noop and self.command_leader.requeue(instance):
+                self._propose_queued()
         self.recoveries.on_decided(instance_id)
 
-    # Heartbeats
-
-    def make_heartbeat(self) -> Heartbeat:
-        """Build a heartbeat with this replica's progress vectors."""
-        return self.heartbeats.make_heartbeat()
+    # Peer liveness
 
     def on_peer_alive(self, node: NodeId) -> None:
         """Record a reply from `node`."""
-        self.heartbeats.responsive_peers.add(node)
+        self.responsive_peers.add(node)
         super().on_peer_alive(node)
 
     def on_restored(self, restored: Restored) -> None:
@@ -376,18 +414,21 @@ class EPaxos(BaseReplica):
         self.overdue.on_restored(restored.node)
 
     def on_suspected(self, suspicion: Suspected) -> None:
-        """Schedule recovery of a suspected peer's uncommitted instances."""
+        """Stop counting a suspected peer toward the quorum, and schedule recovery of its uncommitted instances."""
         super().on_suspected(suspicion)
-        self.heartbeats.on_suspected(suspicion.node)
+        self.responsive_peers.discard(suspicion.node)
+        self._reporting_peers.discard(suspicion.node)
+        if not self._has_majority():
+            self.is_caught_up = False  # The majority may make progress without this replica.
         self.overdue.on_suspected(suspicion.node, self.now_ms)
-        self.gap_repair.schedule_scan()
+        self._schedule_scan()
 
-    def mark_lagging(self) -> None:
+    def _mark_lagging(self) -> None:
         """Stop serving clients until the replica has caught up again."""
-        self.heartbeats.is_caught_up = False
-        self.check_serving()
+        self.is_caught_up = False
+        self._check_serving()
 
-    def check_serving(self) -> None:
+    def _check_serving(self) -> None:
         """Return the pending commands if the replica has just stopped serving, so that clients can retry elsewhere."""
         is_serving = self.is_serving
         if self._was_serving and not is_serving:
@@ -398,11 +439,11 @@ class EPaxos(BaseReplica):
 
     def take_output(self, *, urgent_only: bool = False) -> Output:
         """Execute committed instances, start queued proposals and return the pending output."""
-        self.epaxos_outbox.run_durable_callbacks()
-        self.execution_tracker.run()
-        self.command_leader.propose_queued()
+        self.outbox.run_durable_callbacks()
+        self._execute()
+        self._propose_queued()
         self.journal.write_commits()
-        return self.epaxos_outbox.take(self.now_ms)
+        return self.outbox.take(self.now_ms)
 
     # Diagnostics
 
@@ -448,8 +489,330 @@ class EPaxos(BaseReplica):
             len(instance.body) for instance in self.instances if instance.status < EXECUTED
         )
 
+    # Requests from peers
 
-COUNTERS = (
-    "fast", "slow", "recovered", "recovered_noop", "reproposals", "recoveries", "recoveries_failed",
-    "thrifty_fallbacks", "executed", "messages",
-)  # fmt: skip
+    def _is_valid(self, message: Any) -> bool:
+        """Return whether a message's replica indexes, slot and vector lengths are valid for this cluster."""
+        n, logs = self.n, self.instances.logs
+        if message.replica >= n or message.slot > logs[message.replica].executed + SLOTS_AHEAD_MAX:
+            return False
+        deps: Deps | None = getattr(message, "deps", None)
+        if deps is not None and len(deps) != n:
+            return False
+        conflicts = getattr(message, "conflicts", ())
+        return all(conflict.replica < n for conflict in conflicts) and (
+            not isinstance(message, PrepareReply) or len(message.init_deps) == n
+        )
+
+    def _on_vote_request(self, message: VoteRequest) -> None:
+        """Pass a request to the acceptor and send its reply once the new state is durable."""
+        acceptor = self.acceptor
+        if self.disk is DiskState.FULL or self.recovering is not None:
+            return
+        match message:
+            case PreAccept():
+                if message.sender != self.members[message.replica]:
+                    return
+                reply: Any = acceptor.handle_pre_accept(message)
+            case Accept():
+                reply = acceptor.handle_accept(message)
+            case Prepare():
+                reply = acceptor.handle_prepare(message)
+            case Validate():
+                reply = acceptor.handle_validate(message)
+        self.journal.write_dirty()
+        if reply is None:
+            return
+        if isinstance(reply, PrepareReply | AcceptReply | ValidateReply) and reply.ballot:
+            self._yield_to_ballot((message.replica, message.slot), reply.ballot)
+        self.outbox.send_after((message.sender,), reply)
+
+    def _on_request_for_compacted(self, message: Any) -> None:
+        """Reply with `Compacted` to a vote request for a compacted instance."""
+        if isinstance(message, VoteRequest):
+            self.outbox.send((message.sender,), Compacted(self.node, message.replica, message.slot))
+
+    def _on_fetch_commits(self, request: FetchCommits) -> None:
+        """Send the requested commits, and offer a snapshot if any of them are compacted."""
+        if len(request.executed) != self.n:
+            return
+        budget = ReplyBudget(self.limits.catch_up_bytes)
+        last_compacted: dict[int, Slot] = {}  # Keyed by replica index.
+        for replica_index, start, stop in request.ranges:
+            if replica_index >= self.n or stop - start > SLOTS_AHEAD_MAX:
+                return
+            log = self.instances.logs[replica_index]
+            for slot in range(start, min(stop, log.highest + 1)):
+                if budget.is_full:
+                    break
+                instance = log.entries.get(slot)
+                if instance is None:
+                    if log.is_executed(slot):
+                        last_compacted[replica_index] = slot
+                elif instance.status >= COMMITTED:
+                    decision = self.acceptor.make_commit(instance)
+                    budget.add(decision)
+                    self.outbox.send((request.sender,), decision)
+        if budget.is_full:
+            self.catch_up_bytes_sent += budget.size
+        for replica_index, slot in last_compacted.items():
+            self.outbox.send((request.sender,), Compacted(self.node, replica_index, slot))
+        if last_compacted:
+            self._offer_snapshot(request.sender, request.executed)
+
+    def _offer_snapshot(self, node: NodeId, executed: Deps) -> None:
+        """Offer the snapshot if it covers the peer's executed set, or request a new one if that would."""
+        output = self.outbox.output
+        if self.journal.has_snapshot_for(executed):
+            if node not in output.snapshot_requesters:
+                output.snapshot_requesters.append(node)
+        elif all(slot >= peer_slot for slot, peer_slot in zip(self.instances.executed, executed, strict=True)):
+            output.is_snapshot_stale = True
+
+    # Execution
+
+    def executed_set_hash(self) -> str:
+        """Return a hash of the set of executed instances."""
+        if not self._cached_hash:
+            self._cached_hash = sha256(msgspec.msgpack.encode(get_executed_set(self.instances))).hexdigest()[:32]
+        return self._cached_hash
+
+    def _execute(self) -> None:
+        """Append the commands of all executable instances to the output."""
+        if self.awaiting_snapshot:
+            return  # Pause until the snapshot arrives, because it must cover everything executed locally.
+        executor, journal = self.executor, self.journal
+        executed = executor.run(self.now_ms)
+        if not executed:
+            return
+        self._cached_hash = ""
+        for instance in executed:
+            body, count = instance.value
+            self.outbox.output.decided.append(DecidedRun(journal.position + 1, count, body))
+            journal.position += count
+            self.acceptor.unexecuted_bytes -= len(instance.body)
+            if not instance.is_noop:
+                self.index.on_executed(instance.replica, instance.slot, instance.access)
+            if instance.replica == self.replica_index:
+                if len(self.execution_lags_ms) < SAMPLES_MAX:
+                    self.execution_lags_ms.append(self.now_ms - instance.commit_ms)
+                self.command_leader.release(instance.slot)
+            instance.access = EMPTY_ACCESS
+        self.counters["executed"] += len(executed)
+        if len(self.component_sizes) < SAMPLES_MAX:
+            self.component_sizes += executor.component_sizes
+        executor.component_sizes.clear()
+
+    def _install_executed(self, executed: ExecutedSet) -> None:
+        """Mark the instances covered by an installed snapshot as executed."""
+        self._cached_hash = ""
+        for replica_index, log in enumerate(self.instances.logs):
+            log.executed = max(log.executed, executed.prefix[replica_index])
+            log.executed_above.update(executed.above[replica_index])
+            log.executed_above = {slot for slot in log.executed_above if slot > log.executed}
+            while log.executed + 1 in log.executed_above:
+                log.executed += 1
+                log.executed_above.discard(log.executed)
+            for slot in [slot for slot in log.entries if log.is_executed(slot)]:
+                self._discard_instance(log.entries.pop(slot))
+        # The snapshot's sender can supply any remaining gaps, or will report them as compacted.
+        self.awaiting_snapshot.clear()
+        self.journal.drop_executed_commits()
+        self.executor.reset()
+
+    def _discard_instance(self, instance: Instance) -> None:
+        """Stop tracking an instance that a snapshot covers. Its clients get their replies when they retry."""
+        if instance.status < EXECUTED:
+            instance.status = EXECUTED
+            self.acceptor.unexecuted_bytes -= len(instance.body)
+        self.recoveries.discard(instance.id)
+        self.overdue.discard(instance.id)
+        if instance.replica == self.replica_index:
+            self.command_leader.proposals.pop(instance.slot, None)
+            self.command_leader.release(instance.slot)
+
+    # Gap repair: fetching commits, recovering instances or requesting a snapshot
+
+    def _schedule_scan(self) -> None:
+        """Scan for overdue instances on the next tick."""
+        self._next_scan_ms = self.now_ms
+
+    def _scan_if_due(self) -> None:
+        """Scan for overdue instances if a scan is due."""
+        if self.now_ms >= self._next_scan_ms or self.overdue.is_urgent:
+            self._next_scan_ms = self.now_ms + self.settings.catch_up_ms
+            self._scan()
+
+    def _scan(self) -> None:
+        """Fetch or recover overdue instances, and throttle proposals while execution is stalled."""
+        now_ms = self.now_ms
+        connected = self.failure_detector.connected() - {self.node}
+        plan = self.overdue.scan(now_ms, connected, self._is_in_progress)
+        request = self.overdue.catch_up.next_request(plan.missed, now_ms, connected)
+        for node, ranges in (*plan.to_fetch.items(), *([request] if request is not None else ())):
+            self.outbox.send((node,), FetchCommits(self.node, tuple(ranges), get_executed_set(self.instances).highest))
+        for instance in plan.to_recover if self.recovering is None else ():
+            self.recoveries.start(instance)
+        if self.awaiting_snapshot and now_ms >= self._next_snapshot_request_ms:
+            self._next_snapshot_request_ms = now_ms + SNAPSHOT_REQUEST_INTERVAL_MS
+            self._request_snapshot(connected)
+        oldest_block_ms = min(self.executor.blocking_since_ms.values(), default=now_ms)
+        self.command_leader.queue.set_throttled(now_ms - oldest_block_ms > self.settings.execution_stall_timeout_ms)
+
+    def _is_in_progress(self, instance: InstanceId) -> bool:
+        if instance in self.recoveries.active:
+            return True
+        if instance[0] != self.replica_index:
+            return False
+        local_instance = self.instances.get(*instance)
+        return instance[1] in self.command_leader.proposals or (
+            local_instance is not None and local_instance.is_commit_pending
+        )
+
+    def _on_fetched_commit(self, commit: Commit) -> None:
+        """Handle a commit that is part of a catch-up reply."""
+        # Count the reply as a heartbeat, since real heartbeats may be queued behind megabytes of commits.
+        self.on_peer_alive(commit.sender)
+        if self.overdue.catch_up.on_reply(commit, self.now_ms):
+            # Wait for the local disk before fetching more, so that the write queue stays bounded.
+            self.journal.write_commits()
+            self.outbox.when_durable(self._continue_catch_up, commit.sender)
+
+    def _continue_catch_up(self, _: NodeId) -> None:
+        """Fetch more commits, unless the disk is full or a pending snapshot will supply most of them."""
+        if self.disk is not DiskState.FULL and not self.awaiting_snapshot:
+            self._scan()
+
+    def _should_drop(self, message: PreAccept | Commit) -> bool:
+        """Return whether to drop a message with new commands because the execution backlog is too large.
+
+        Requested commits and instances that block execution are exempt, unless the replica is waiting for a snapshot.
+        """
+        if self.acceptor.unexecuted_bytes <= (self.n + 1) * self.limits.window_bytes or not message.body:
+            return False
+        instance_id = (message.replica, message.slot)
+        instance = self.instances.get(*instance_id)
+        if instance is not None and instance.body:
+            return False
+        if self.awaiting_snapshot:
+            return True
+        is_awaited = isinstance(message, Commit) and self.overdue.catch_up.is_awaited(message)
+        return not is_awaited and instance_id not in self.executor.blocking_since_ms
+
+    def _on_compacted(self, message: Compacted) -> None:
+        """Handle a peer's report of a compacted instance by trying another peer or requesting a snapshot."""
+        instance_id = (message.replica, message.slot)
+        self.gossip.on_compacted(message.sender, *instance_id)
+        if self.instances.is_committed(*instance_id):
+            return
+        source = self.gossip.select_source(*instance_id, self.failure_detector.connected() - {self.node})
+        if not self.awaiting_snapshot and source is not None and self.gossip.can_serve(source, *instance_id):
+            if message.replica == self.replica_index:  # Stop requesting votes from peers that have compacted it.
+                self.command_leader.proposals.pop(message.slot, None)
+            self.overdue.catch_up.on_compacted(message.sender)
+            self._schedule_scan()
+            return
+        if not self.awaiting_snapshot:
+            self._next_scan_ms = self._next_snapshot_request_ms = self.now_ms  # Request the snapshot immediately.
+        self.awaiting_snapshot[instance_id] = None
+        self._mark_lagging()
+
+    def _request_snapshot(self, connected: frozenset[NodeId]) -> None:
+        ranges = tuple(
+            (replica_index, slot, slot + 1)
+            for replica_index, slot in list(self.awaiting_snapshot)[:EPAXOS_FETCH_RANGES_MAX]
+        )
+        replica_index, slot, _ = ranges[0]
+        node = self.gossip.select_source(replica_index, slot, connected)
+        receivers = (node,) if node is not None else tuple(sorted(connected))
+        self.outbox.send(receivers, FetchCommits(self.node, ranges, get_executed_set(self.instances).highest))
+
+    # Heartbeats
+
+    def make_heartbeat(self) -> Heartbeat:
+        """Build a heartbeat with this replica's progress vectors."""
+        gossip = self.gossip
+        return Heartbeat(
+            self.node,
+            self.now_ms,
+            gossip.durable_executed,
+            tuple(self.index.settled),
+            gossip.durable_promised,
+            self.instances.highest,
+            self.disk_lag_ms,
+        )
+
+    def _send_heartbeat(self) -> None:
+        """Garbage-collect the conflict index and broadcast a heartbeat."""
+        gossip, index = self.gossip, self.index
+        if self.recovering is not None:
+            self._try_to_resume(self.recovering)
+        elif self.disk is not DiskState.FULL:
+            promise = gossip.next_promise()
+            if promise is not None:
+                self._persist_promise(promise)
+        self.journal.write_commits()
+        gossip.update_durable(self.outbox.durable_write_no, self.outbox.required_write_no)
+        gossip.advance_floor()
+        index.sweep(SWEEP_KEYS)
+        if len(index) > EPAXOS_KEYS_MAX:
+            index.start_eviction(self.instances.executed)
+        self.outbox.send(self.peers, self.make_heartbeat())
+        self._update_caught_up()
+
+    def _persist_promise(self, promise: Deps) -> None:
+        self.outbox.persist(DepsPromiseRecord(self.journal.position, promise))
+        self.gossip.record_promise(promise, self.outbox.required_write_no)
+
+    def _on_heartbeat(self, heartbeat: Heartbeat) -> None:
+        """Record a peer's progress and reply."""
+        vectors = (heartbeat.executed, heartbeat.settled, heartbeat.promised, heartbeat.highest)
+        if any(len(vector) != self.n for vector in vectors):
+            return
+        self.gossip.on_heartbeat(heartbeat)
+        if heartbeat.sender not in self.failure_detector.suspected:
+            self._reporting_peers.add(heartbeat.sender)
+        self.command_leader.advance_past(heartbeat.highest[self.replica_index])
+        self.peer_lag_ms[heartbeat.sender] = heartbeat.lag_ms
+        self.outbox.send((heartbeat.sender,), HeartbeatReply(self.node, heartbeat.stamp))
+
+    def _on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
+        """Record a peer's liveness and round-trip time."""
+        self.overdue.record_rtt(reply.sender, self.now_ms - reply.stamp)
+        self.on_peer_alive(reply.sender)
+        self._update_caught_up()  # Check immediately, because clients are waiting when an epoch starts.
+        self._check_serving()
+
+    # Readiness
+
+    def _has_majority(self) -> bool:
+        """Return whether a majority, including this replica, is unsuspected and has replied."""
+        return len((self.failure_detector.connected() & self.responsive_peers) | {self.node}) >= self.quorum_size
+
+    def _update_caught_up(self) -> None:
+        if not self.is_caught_up and self._has_majority():
+            self.is_caught_up = self.gossip.lag(self.failure_detector.connected()) <= SERVING_LAG_MAX
+
+    def _update_readiness(self) -> None:
+        """Compare this replica's progress with the progress reported by its peers."""
+        peer_progress = [self.gossip.executed[node] for node in self.peers if node in self._reporting_peers]
+        self.readiness.update(self.instances.executed, peer_progress, self.quorum_size - 1, self.now_ms)
+
+    # Corruption recovery
+
+    def _try_to_resume(self, recovering: RecoveringState) -> None:
+        """Stop abstaining once all replicas have executed every instance that a lost vote could apply to."""
+        target = recovering.target
+        if target is None or not self.gossip.has_executed_all(target) or self.disk is DiskState.FULL:
+            self.outbox.send(self.peers, recovering.query)
+            return
+        self.recovering = None
+        self.outbox.is_abstaining = False
+        self._persist_promise(target)
+        self.outbox.output.is_snapshot_stale = True  # A new snapshot allows the corrupt records to be deleted.
+
+    def _on_highest_instance_reply(self, reply: HighestInstanceReply) -> None:
+        """Record the highest slots known to a peer."""
+        if self.recovering is not None and len(reply.highest) == self.n and self.recovering.on_reply(reply):
+            self.command_leader.advance_past(reply.highest[self.replica_index])
+            self.on_peer_alive(reply.sender)

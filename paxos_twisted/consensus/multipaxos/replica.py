@@ -1,4 +1,13 @@
-"""The Multi-Paxos engine, which combines the acceptor, learner, proposer and leader role.
+"""The Multi-Paxos engine, which combines the acceptor, learner and proposer and elects a leader.
+
+::
+
+    follower ── pre-vote won ──> candidate (phase 1) ── quorum of promises ──> leader
+       ^                              │                                          │
+       └──── timeout or preemption ───┴───────────────── step down ──────────────┘
+
+The reconfiguration command designates the first leader of an epoch, which skips both the pre-vote and phase 1. After
+that, `StickyElection` (the default) or `MonarchicalDetector` determines which node runs for leader.
 
 The rules cited in comments are listed in `docs/protocol-rules.md`.
 """
@@ -8,12 +17,32 @@ from random import Random
 from typing import Any, assert_never
 
 from paxos_twisted.common.limits import ALPHA_MAX, ROUND_STRIDE
-from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
+from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.base_replica import LogReplica
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
-from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DecidedRun, DiskState, LinkState, Output, StoredState
-from paxos_twisted.consensus.events import RecordRepaired, Restored, Suspected
-from paxos_twisted.consensus.multipaxos.leader import FOLLOWER, LEADER, LeaderRole
+from paxos_twisted.consensus.detectors.monarchical import MonarchicalDetector
+from paxos_twisted.consensus.engine import (
+    NOTHING_STORED,
+    Batch,
+    DecidedRun,
+    DiskState,
+    LinkState,
+    Output,
+    ReturnedBatch,
+    StoredState,
+)
+from paxos_twisted.consensus.events import (
+    CampaignStarted,
+    LeaderChanged,
+    Phase1Ended,
+    Phase1Started,
+    RecordRepaired,
+    ReproposalFinished,
+    Restored,
+    SteppedDown,
+    Suspected,
+)
+from paxos_twisted.consensus.multipaxos.election import StickyElection
 from paxos_twisted.consensus.multipaxos.learner import Learner
 from paxos_twisted.consensus.multipaxos.messages import (
     Accept,
@@ -32,6 +61,7 @@ from paxos_twisted.consensus.multipaxos.messages import (
 )
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.consensus.multipaxos.restore import restore
+from paxos_twisted.consensus.multipaxos.thrifty import ThriftySender
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.read_index import LeaderClaim
 from paxos_twisted.consensus.records import DecisionRecord, PromiseRecord, VoteRecord
@@ -44,6 +74,11 @@ DEFERRED_ACCEPTS_MAX = 4
 
 FULL_DISK_LAG_MS = 10**9
 """The lag reported for a full disk, which is effectively infinite."""
+
+CAMPAIGN_LAG_SLOTS_MAX = 256
+"""A node that lags by more than this many decided slots lets its peers campaign first."""
+
+FOLLOWER, CANDIDATE, LEADER = "follower", "candidate", "leader"
 
 
 class MultiPaxos(LogReplica):
@@ -81,7 +116,6 @@ class MultiPaxos(LogReplica):
         self.proposer = Proposer(
             node, len(self.members), restored.adu, stride=ROUND_STRIDE, alpha=alpha, limits=self.limits
         )
-        self.leader_role = LeaderRole(self, rng)
         self.runs = RunMap()
         self.first_log_slot = stored.applied + 1
         self.deferred_accepts: list[Accept] = []
@@ -96,22 +130,40 @@ class MultiPaxos(LogReplica):
                 self.outbox.output.decided.append(run)
         self.learner.skip_to(self.adu + 1)
 
-    # Properties
-
-    @property
-    def role(self) -> str:
+        self.role = FOLLOWER
         """One of "follower", "candidate" or "leader"."""
-        return self.leader_role.role
+        self.election = StickyElection(self.node, len(self.members), settings.phase1_ms, rng)
+        self.monarchical = MonarchicalDetector(self.members) if settings.policy == "monarchical" else None
+        if self.monarchical is not None:
+            self.monarchical.subscribe(self._on_trust)
+        is_thrifty = settings.thrifty and self.monarchical is None
+        required_peers = self.quorum_size - 1 if is_thrifty else len(self.peers)
+        self.thrifty_sender = ThriftySender(self.peers, required_peers, settings.limits.run_bytes)
+        self._rng = rng
+        self._phase1_deadline_ms = 0
+        self._phase1_failures = 0
+        self._progress_ms = 0  # Start of the retransmission timer: the last decision or the first proposal.
+        self._resend_ms = settings.phase2_ms
+        self._is_reproposing = False
+        self._electable_from_ms = 0
+        self._disk_full_grace_until_ms = 0
+        self._round_hint: Round = NO_ROUND
+        self._is_initial_leader = False
+        self._announced_adu = NO_SLOT
+
+    # Properties
 
     @property
     def leader(self) -> NodeId:
         """The current leader, or `NO_NODE` if none is known."""
-        return self.leader_role.leader
+        if self.role == LEADER:
+            return self.node
+        return self.election.leader if self.monarchical is None else self.monarchical.leader
 
     @property
     def accepts_proposals(self) -> bool:
         """Whether this node accepts proposals. A candidate queues them until phase 1 completes."""
-        return self.leader_role.role != FOLLOWER
+        return self.role != FOLLOWER
 
     @property
     def pending_count(self) -> int:
@@ -121,14 +173,14 @@ class MultiPaxos(LogReplica):
     @property
     def round(self) -> Round:
         """The round that this node leads, or else the highest round that it has promised or followed."""
-        if self.leader_role.role == LEADER:
+        if self.role == LEADER:
             return self.proposer.crnd
-        return max(self.acceptor.rnd, self.leader_role.election.leader_rnd)
+        return max(self.acceptor.rnd, self.election.leader_rnd)
 
     @property
     def leader_claim(self) -> LeaderClaim | None:
         """The leader's ReadIndex claim. It includes bound slots, which a previous leader may have acknowledged."""
-        if self.leader_role.role != LEADER:
+        if self.role != LEADER:
             return None
         slot = max(self.adu, self.proposer.bound_to)
         return LeaderClaim(self.proposer.crnd, slot, self.peers, self.quorum_size - 1)
@@ -154,7 +206,7 @@ class MultiPaxos(LogReplica):
 
     def on_message(self, src: NodeId, message: Message) -> None:
         """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
-        if type(message) is Accept and self.leader_role.role == FOLLOWER:
+        if type(message) is Accept and self.role == FOLLOWER:
             self._on_accept(message)
             return
         self._process_deferred_accepts()
@@ -164,7 +216,7 @@ class MultiPaxos(LogReplica):
             case Learn():
                 self._on_learn(message)
             case Decided():
-                self.leader_role.yield_to_round(message.rnd)
+                self._yield_to_round(message.rnd)
                 self._on_decided(message.rnd, message.adu)
             case HeartbeatRequest():
                 self._on_heartbeat_request(message)
@@ -173,33 +225,33 @@ class MultiPaxos(LogReplica):
                 self.peer_lag_ms[message.sender] = message.lag_ms
                 self.on_peer_alive(message.sender)
             case Prepare():
-                self.leader_role.on_prepare(message)
+                self._on_prepare(message)
             case Promise():
-                self.leader_role.on_promise(message)
+                self._on_promise(message)
             case Reject():
-                self.leader_role.on_reject(message)
+                self._on_reject(message)
             case PreVote():
-                self.leader_role.on_pre_vote(message)
+                self._on_pre_vote(message)
             case PreVoteReply():
-                self.leader_role.on_pre_vote_reply(message)
+                self._on_pre_vote_reply(message)
             case CatchUpRequest():
                 self.on_catch_up_request(message)
             case CatchUpReply():
                 self._on_catch_up_reply(message)
             case Resign():
-                self.leader_role.on_resign(message)
+                self._on_resign(message)
             case _:
                 assert_never(message)
 
     def on_propose(self, batch: Batch) -> None:
         """Queue a batch if this node is a leader or candidate with capacity, and reject it otherwise."""
         if (
-            self.leader_role.role != FOLLOWER
+            self.role != FOLLOWER
             and self.disk is not DiskState.FULL
             and self.proposer.pending_count + batch.count <= self.limits.proposals
         ):
             self.proposer.propose(batch)
-            self.leader_role.propose_queued()
+            self._propose_queued()
         else:
             self.reject_batch(batch)
 
@@ -207,7 +259,25 @@ class MultiPaxos(LogReplica):
         """Handle a change in the connection to `node`."""
         self._process_deferred_accepts()
         super().on_link(node, state)
-        self.leader_role.on_link(node, state)
+        if state is LinkState.UP:
+            self._lead_if_designated()
+            connected = len(self.links_up) + 1
+            if connected == self.quorum_size and self.leader == NO_NODE and self.role == FOLLOWER:
+                # A quorum has just become reachable. In the first election, do not wait for suspected nodes.
+                is_first_election = self.election.leader_rnd == NO_ROUND
+                candidates = self.failure_detector.connected() if is_first_election else self.members
+                self.election.on_leader_lost(self.now_ms, candidates)
+            if node == self.election.leader:
+                self.election.link_lost = False
+            return
+        self._flush_thrifty()
+        if node != self.election.leader:
+            return
+        if state is LinkState.LOST:
+            self.election.link_lost = True
+            self._reconsider_pre_vote()
+        elif self.monarchical is None:
+            self._replace_leader("suspect")
 
     def on_disk(self, state: DiskState) -> None:
         """Update the disk state.
@@ -216,18 +286,20 @@ class MultiPaxos(LogReplica):
         cannot replace it.
         """
         self._process_deferred_accepts()
-        if state is not self.disk:
-            self.disk = state
-            self.leader_role.on_disk()
-
-    def set_initial_leader(self, leader: NodeId) -> None:
-        """Designate the first leader of a new log, which needs no election."""
-        self.leader_role.set_initial_leader(leader)
+        if state is self.disk:
+            return
+        self.disk = state
+        # Wait for the peers' disk status before resigning, since they may share this disk or be full as well.
+        self._disk_full_grace_until_ms = self.now_ms + 2 * self.settings.heartbeat_ms
+        if self.disk is DiskState.FULL and (self.role != LEADER or self.monarchical is not None):
+            self._step_down("disk-full")
 
     def resign(self, cause: str) -> None:
         """Step down and do not campaign for two failure detector timeouts."""
         self._process_deferred_accepts()
-        self.leader_role.resign(cause)
+        self._electable_from_ms = self.now_ms + 2 * self.failure_detector.delay_ms
+        if self.role != FOLLOWER:
+            self._step_down(cause)
 
     def on_snapshot(self, slot: Slot) -> None:
         """Compact the votes and decisions that the durable snapshot at `slot` covers, except for a short tail."""
@@ -241,9 +313,9 @@ class MultiPaxos(LogReplica):
         """Resume from a peer's durable snapshot at `slot`."""
         self._process_deferred_accepts()
         if slot > self.adu:
-            if self.leader_role.role != FOLLOWER:
+            if self.role != FOLLOWER:
                 # Return the in-flight commands, whose slots will not be applied individually.
-                self.leader_role.step_down("round")
+                self._step_down("round")
             self.adu = slot
             self.runs.clear()
             self.first_log_slot = slot + 1
@@ -264,15 +336,15 @@ class MultiPaxos(LogReplica):
         """Advance the clock and run the heartbeat, election and catch-up timers."""
         self._process_deferred_accepts()
         if not self.has_started:
-            self.leader_role.start()
+            self._start_first_election()
         self.advance_time(now_ms)
         is_heartbeat_due = self.poll_heartbeat_timer()
         # Flush before a heartbeat, which would otherwise make the deferred peers think that they are lagging.
-        if self.leader_role.thrifty_sender.poll_flush(self.adu) or is_heartbeat_due:
-            self.leader_role.flush_thrifty()
+        if self.thrifty_sender.poll_flush(self.adu) or is_heartbeat_due:
+            self._flush_thrifty()
         if is_heartbeat_due:
             self.outbox.send(self.peers, self.make_heartbeat())
-        self.leader_role.on_tick()
+        self._tick_role()
         self.catch_up_if_behind()
         self._unapplied_bytes_bound = self.unapplied_bytes
         self.update_readiness(self.failure_detector.connected(), self.quorum_size - 1)
@@ -311,7 +383,11 @@ class MultiPaxos(LogReplica):
         assert self.learner.decided.missing(0, self.adu + 1) == []
         assert not self.learner.tallies or self.learner.tallies.first > self.adu
         assert self.acceptor.first <= max(self.adu, self.acceptor.first - 1) + 1
-        self.leader_role.check_invariants()
+        if self.role == LEADER:
+            assert self.proposer.phase1_done
+            assert self.acceptor.rnd == self.proposer.crnd
+        if not self.proposer.phase1_done:
+            assert not self.proposer.in_flight
 
     # Votes
 
@@ -331,8 +407,8 @@ class MultiPaxos(LogReplica):
             outbox.send((accept.sender,), Reject(self.node, acceptor.rnd, self.adu))
             return
         if not is_local:
-            self.leader_role.yield_to_round(accept.rnd)
-            self.leader_role.follow(accept.sender, accept.rnd)
+            self._yield_to_round(accept.rnd)
+            self._follow(accept.sender, accept.rnd)
         if learn is not None:
             if acceptor.unwritten_votes:
                 for vote in acceptor.unwritten_votes:
@@ -389,8 +465,8 @@ class MultiPaxos(LogReplica):
                 self._handle_decisions(decisions)
 
     def _on_learn(self, learn: Learn) -> None:
-        self.leader_role.yield_to_round(learn.rnd)  # A vote in a higher round implies another leader.
-        thrifty_sender = self.leader_role.thrifty_sender
+        self._yield_to_round(learn.rnd)  # A vote in a higher round implies another leader.
+        thrifty_sender = self.thrifty_sender
         if learn.slot == thrifty_sender.probe_slot and learn.sender != self.node:
             thrifty_sender.on_vote(learn.sender)
         stop = learn.slot + learn.count
@@ -411,9 +487,9 @@ class MultiPaxos(LogReplica):
             return
         decisions = self.learner.handle_decided(reply.slot, reply.count, reply.values)
         if decisions is not None:
-            if self.leader_role.role == LEADER and self.proposer.conflicts_with(decisions):
+            if self.role == LEADER and self.proposer.conflicts_with(decisions):
                 # Step down first, so that clients learn that their outcome is unknown.
-                self.leader_role.step_down("round")
+                self._step_down("round")
             self._handle_decisions(decisions)
         self.continue_catch_up()
 
@@ -427,8 +503,8 @@ class MultiPaxos(LogReplica):
                 self._buffered_decisions.put(decision)
         self._deliver_buffered()
         self.proposer.advance(self.adu)
-        if self.leader_role.role == LEADER:
-            self.leader_role.on_decided(adu_before)
+        if self.role == LEADER:
+            self._advance_window(adu_before)
 
     def _deliver_buffered(self) -> None:
         while self._buffered_decisions and self._buffered_decisions.first == self.adu + 1:
@@ -455,7 +531,7 @@ class MultiPaxos(LogReplica):
 
     def make_heartbeat(self) -> HeartbeatRequest:
         """Build a heartbeat with this node's progress and leadership status."""
-        leader_rnd = self.proposer.crnd if self.leader_role.role == LEADER else NO_ROUND
+        leader_rnd = self.proposer.crnd if self.role == LEADER else NO_ROUND
         return HeartbeatRequest(self.node, self.now_ms, leader_rnd, self.adu, self.first_log_slot, self.disk_lag_ms)
 
     def _on_heartbeat_request(self, request: HeartbeatRequest) -> None:
@@ -466,8 +542,8 @@ class MultiPaxos(LogReplica):
         if request.leader_rnd == NO_ROUND:
             return
         if request.leader_rnd >= self.acceptor.rnd:
-            self.leader_role.yield_to_round(request.leader_rnd)
-            self.leader_role.follow(request.sender, request.leader_rnd)
+            self._yield_to_round(request.leader_rnd)
+            self._follow(request.sender, request.leader_rnd)
             self._on_decided(request.leader_rnd, request.adu)
         else:
             # This node promised a higher round that never elected a leader. It can neither vote for this leader nor win
@@ -481,11 +557,361 @@ class MultiPaxos(LogReplica):
         """
         self.proposer.catch_up_target = NO_SLOT
         super().on_suspected(suspicion)
-        if self.leader_role.monarchical is not None:
-            self.leader_role.monarchical.suspect(suspicion.node)
+        if self.monarchical is not None:
+            self.monarchical.suspect(suspicion.node)
 
     def on_restored(self, restored: Restored) -> None:
         """Handle a peer that is no longer suspected."""
         super().on_restored(restored)
-        if self.leader_role.monarchical is not None:
-            self.leader_role.monarchical.restore(restored.node)
+        if self.monarchical is not None:
+            self.monarchical.restore(restored.node)
+
+    # Leadership
+
+    def _start_first_election(self) -> None:
+        """Start the first election when the first tick arrives."""
+        if self.monarchical is None:
+            self.election.on_leader_lost(0, self.members)
+        elif self.monarchical.leader == self.node:
+            self._start_phase1()
+
+    def set_initial_leader(self, leader: NodeId) -> None:
+        """Accept `leader` as the epoch's first leader. An election follows if it does not make contact in time."""
+        if self.monarchical is not None:
+            return
+        self._is_initial_leader = leader == self.node
+        if self._is_initial_leader:
+            self._lead_if_designated()
+        else:
+            self.election.yield_to_candidate(self.now_ms, self.settings.delay_ms)
+
+    def _lead_if_designated(self) -> None:
+        """Lead in the lowest round, if this is the initial leader and a quorum is connected [rule 33].
+
+        Nothing needs to be persisted. The designation does not survive a restart, so the round is used only once.
+        """
+        if not self._is_initial_leader or len(self.links_up) + 1 < self.quorum_size:
+            return
+        self._is_initial_leader = False
+        if self.acceptor.rnd == self.election.leader_rnd == NO_ROUND and self.disk is not DiskState.FULL:
+            self.proposer.skip_phase1()
+            self.acceptor.rnd = self.proposer.crnd
+            self.outbox.output.events.append(Phase1Started(self.proposer.crnd, self.adu + 1))
+            self._become_leader()
+
+    def _tick_role(self) -> None:
+        """Run the timers of the current role."""
+        now_ms = self.now_ms
+        if self.role == LEADER:
+            self._tick_leader()
+        elif self.role == CANDIDATE:
+            if now_ms >= self._phase1_deadline_ms:
+                self._fail_phase1("timeout")
+        elif self.monarchical is None:
+            if self.election.leader not in (NO_NODE, self.node) and (
+                now_ms - self.election.last_contact_ms > self.failure_detector.delay_ms
+            ):
+                self._lose_leader("suspect")
+            self._campaign_if_due()
+        elif self.monarchical.leader == self.node and now_ms >= self._electable_from_ms:
+            self._start_phase1()
+
+    # Sticky policy
+
+    def _follow(self, leader: NodeId, rnd: Round) -> None:
+        """Record contact from the leader of `rnd`."""
+        if self.election.follow(leader, rnd, self.now_ms):
+            self.outbox.output.events.append(LeaderChanged(leader, rnd, "round"))
+
+    def _lose_leader(self, cause: str) -> None:
+        is_behind = self.catch_up.target > self.adu + CAMPAIGN_LAG_SLOTS_MAX
+        unresponsive_ms = self.now_ms - self.election.last_contact_ms
+        self.election.on_leader_lost(self.now_ms, self.failure_detector.connected(), is_behind)
+        self.outbox.output.events.append(LeaderChanged(NO_NODE, self.election.leader_rnd, cause, unresponsive_ms))
+
+    def _replace_leader(self, cause: str) -> None:
+        self._lose_leader(cause)
+        self._reconsider_pre_vote()
+        self._campaign_if_due()
+
+    def _reconsider_pre_vote(self) -> None:
+        if (pre_vote := self.election.pop_recent_denial(self.now_ms)) is not None:
+            self._on_pre_vote(pre_vote)
+
+    def _campaign_if_due(self) -> None:
+        if (
+            self.role == FOLLOWER
+            and self.now_ms >= self._electable_from_ms
+            and self.disk is not DiskState.FULL
+            and not self.acceptor.corrupt_slots
+            and self.proposer.catch_up_target <= self.adu
+            and len(self.links_up) + 1 >= self.quorum_size
+            and self.election.is_due(self.now_ms)
+        ):
+            self.outbox.output.events.append(CampaignStarted())
+            self.outbox.send(self.peers, self.election.start_campaign(self.now_ms, self.adu))
+            if self.election.record_vote():
+                self._start_phase1()  # Single-node cluster.
+
+    def _on_pre_vote(self, pre_vote: PreVote) -> None:
+        """Grant a pre-vote unless another leader is live, the candidate is too far behind or this node cannot vote."""
+        self.catch_up.record_peer_progress(pre_vote.sender, pre_vote.adu)
+        has_other_leader = self.role != FOLLOWER or self._has_live_leader_other_than(pre_vote.sender)
+        is_candidate_behind = pre_vote.adu + 1 < self.acceptor.first or self._is_far_behind(pre_vote.adu + 1)
+        granted = (
+            not (has_other_leader or is_candidate_behind)
+            and self.disk is not DiskState.FULL
+            and not self.acceptor.corrupt_slots
+        )
+        if granted:
+            self.election.yield_to_candidate(self.now_ms)
+        elif self._has_live_leader_other_than(pre_vote.sender):
+            self.election.record_denial(pre_vote, self.now_ms)
+        reply = PreVoteReply(self.node, pre_vote.campaign_id, granted, self.leader, self.acceptor.rnd, self.adu)
+        self.outbox.send((pre_vote.sender,), reply)
+
+    def _on_pre_vote_reply(self, reply: PreVoteReply) -> None:
+        """Count a pre-vote reply and start phase 1 on a majority."""
+        self.catch_up.record_peer_progress(reply.sender, reply.adu)
+        if self.role != FOLLOWER or self.monarchical is not None:
+            return
+        if self.election.record_vote(reply):
+            self._start_phase1()
+        elif self.election.is_lost(len(self.members)):
+            self.election.back_off(self.now_ms, self.settings.delay_ms)
+
+    def _on_resign(self, resign: Resign) -> None:
+        """Start an election if the current leader has resigned."""
+        if (
+            self.monarchical is None
+            and resign.sender == self.election.leader
+            and resign.rnd >= self.election.leader_rnd
+        ):
+            self._replace_leader("handover")
+
+    def _on_prepare(self, prepare: Prepare) -> None:
+        """Reply to a Prepare with a durable promise or a rejection.
+
+        An acceptor may always decline to promise. This one does so while another leader is live, and when the candidate
+        is so far behind that catching up is cheaper than a large promise.
+        """
+        acceptor = self.acceptor
+        if self.disk is DiskState.FULL:
+            return
+        is_ignored = self._is_far_behind(prepare.slot) or (
+            self.monarchical is None and self._has_live_leader_other_than(prepare.sender)
+        )
+        promise = None if is_ignored else acceptor.handle_prepare(prepare)
+        if promise is None:
+            if is_ignored or prepare.crnd <= acceptor.rnd:
+                self.outbox.send((prepare.sender,), Reject(self.node, acceptor.rnd, self.adu))
+            return
+        self._yield_to_round(prepare.crnd)
+        self.outbox.persist(PromiseRecord(prepare.crnd))
+        self.outbox.send_after((prepare.sender,), promise)
+
+    def _has_live_leader_other_than(self, candidate: NodeId) -> bool:
+        return self.election.leader != candidate and self.election.has_live_leader(
+            self.now_ms, self.failure_detector.delay_ms
+        )
+
+    def _is_far_behind(self, slot: Slot) -> bool:
+        """Return whether the decided slots from `slot` onward are too many or too large to list in a promise."""
+        adu, runs = self.adu, self.runs
+        if slot + self.limits.candidate_lag_slots < adu:
+            return True
+        size = 0
+        while slot <= adu and (run := runs.find(slot)) is not None:
+            slot = run.slot + run.count
+            size += len(run.body)
+            if size > self.limits.catch_up_bytes:
+                return True
+        return False
+
+    # Monarchical policy
+
+    def _on_trust(self, leader: NodeId) -> None:
+        """Handle a new leader from the monarchical detector, before it has won a round [Lab: trust event]."""
+        if self.election.leader != NO_NODE:
+            self._lose_leader("suspect" if leader < self.election.leader else "restore")
+        if leader == self.node:
+            if self.role == FOLLOWER and self.has_started:
+                self._start_phase1()
+        elif self.role != FOLLOWER:
+            self._step_down("round")
+
+    # Phase 1
+
+    def _start_phase1(self) -> None:
+        """Increase the round and send a Prepare once the local promise is durable."""
+        acceptor, settings = self.acceptor, self.settings
+        if self.disk is DiskState.FULL or acceptor.corrupt_slots:  # Corrupt votes must be repaired first.
+            return
+        self.proposer.increase_crnd(max(acceptor.rnd, self.election.leader_rnd, self._round_hint))
+        prepare: Prepare = self.proposer.prepare()
+        promise = acceptor.handle_prepare(prepare)
+        assert promise is not None
+        self.role = CANDIDATE
+        self.outbox.persist(PromiseRecord(prepare.crnd))
+        self.outbox.output.events.append(Phase1Started(prepare.crnd, prepare.slot))
+        self.outbox.send_after(self.peers, prepare)
+        self.outbox.when_durable(self._on_promise, promise)
+        timeout_ms = settings.phase1_ms << min(self._phase1_failures, 3)
+        self._phase1_deadline_ms = self.now_ms + timeout_ms + self._rng.randrange(timeout_ms // 4 + 1)
+
+    def _on_promise(self, promise: Promise) -> None:
+        """Count a promise and become the leader on a quorum."""
+        proposer = self.proposer
+        if promise.to != self.node or self.role != CANDIDATE:
+            return
+        if not all(is_valid_run(vote.vval, vote.count) for vote in promise.votes):
+            return
+        accepts = proposer.handle_promise(promise)
+        if promise.first - 1 == proposer.catch_up_target > self.adu:
+            self.catch_up.record_peer_progress(promise.sender, proposer.catch_up_target)
+        if accepts is not None:
+            self._become_leader()
+
+    def _become_leader(self) -> None:
+        proposer = self.proposer
+        self.role = LEADER
+        self._phase1_failures = 0
+        self._progress_ms = 0
+        self._resend_ms = self.settings.phase2_ms
+        bound_to, rnd = proposer.bound_to, proposer.crnd
+        self.outbox.output.events.append(Phase1Ended(rnd, "quorum", bound_to, proposer.noops_bound))
+        self._is_reproposing = bound_to > self.adu
+        if not self._is_reproposing:
+            self.outbox.output.events.append(ReproposalFinished(rnd))
+        self._follow(self.node, rnd)
+        self.outbox.send(self.peers, self.make_heartbeat())  # Let the peers redirect their clients immediately.
+        self._propose_queued()
+
+    def _fail_phase1(self, outcome: str) -> None:
+        settings, now_ms = self.settings, self.now_ms
+        self.outbox.output.events.append(Phase1Ended(self.proposer.crnd, outcome, NO_SLOT, 0))
+        self._phase1_failures += 1
+        self._become_follower()
+        self._return_commands("not-leader")
+        self.election.back_off(now_ms, settings.delay_ms)
+        if self.monarchical is not None:
+            self._electable_from_ms = now_ms + (self._rng.randrange(settings.phase1_ms) if outcome != "timeout" else 0)
+
+    def _become_follower(self) -> None:
+        self.role = FOLLOWER
+        self.proposer.reset_phase1()
+
+    # Phase 2
+
+    def _propose_queued(self) -> None:
+        """Send Accepts for as many queued commands as fit in the window."""
+        accepts = self.proposer.take_accepts()
+        if accepts and not self._progress_ms:
+            self._progress_ms = self.now_ms
+        for accept in accepts:
+            self._propose(accept)
+
+    def _propose(self, accept: Accept) -> None:
+        """Send an Accept with the current `adu`. The local vote is deferred until the message is sent."""
+        self._announced_adu = self.adu
+        should_flush = self.thrifty_sender.propose(accept)
+        self._send_accept(self.thrifty_sender.receivers, accept)
+        if should_flush:
+            self._flush_thrifty()
+        self.deferred_accepts.append(accept)
+
+    def _flush_thrifty(self) -> None:
+        """Send the buffered Accepts to the peers outside the thrifty quorum."""
+        deferred_peers, accepts = self.thrifty_sender.flush(self.adu)
+        for accept in accepts:
+            self._send_accept(deferred_peers, accept)
+
+    def _send_accept(self, receivers: tuple[NodeId, ...], accept: Accept) -> None:
+        message = Accept(accept.sender, accept.slot, accept.rnd, accept.values, accept.count, self.adu)
+        self.outbox.send(receivers, message)
+
+    def _advance_window(self, adu_before: Slot) -> None:
+        """Update the retransmission timer after a decision and refill the window."""
+        adu = self.adu
+        if adu > adu_before:  # Decisions after a gap do not count, because the gap still needs retransmission.
+            self._progress_ms = self.now_ms if self.proposer.in_flight else 0
+            self._resend_ms = self.settings.phase2_ms
+        if self._is_reproposing and adu >= self.proposer.bound_to:
+            self._is_reproposing = False
+            self.outbox.output.events.append(ReproposalFinished(self.proposer.crnd))
+        self._propose_queued()
+
+    def _tick_leader(self) -> None:
+        """Run check-quorum and the slow-disk check, retransmit, and announce `adu` if no Accept has carried it."""
+        if not self.is_quorum_active() and self.monarchical is None:
+            self._step_down("quorum")
+        elif self.monarchical is None and self._is_disk_slower_than_peers():
+            self._electable_from_ms = self.now_ms + 4 * self.failure_detector.delay_ms
+            self._step_down("disk-full" if self.disk is DiskState.FULL else "disk-slow")
+        elif self.proposer.in_flight and self.now_ms - self._progress_ms >= self._resend_ms:
+            self._resend()
+        else:
+            self.election.follow(self.node, self.proposer.crnd, self.now_ms)
+        if self._announced_adu < self.adu and self.role == LEADER:
+            self._announced_adu = self.adu
+            self.outbox.send(self.peers, Decided(self.node, self.proposer.crnd, self.adu))
+
+    def _resend(self) -> None:
+        """Retransmit in-flight Accepts unchanged, with exponential backoff."""
+        self._progress_ms = self.now_ms
+        self._resend_ms = min(self._resend_ms * 2, self.settings.delay_ms)
+        size = 0
+        for accept in list(self.proposer.in_flight):
+            self._propose(accept)
+            size += len(accept.values)
+            if size > self.limits.catch_up_bytes:
+                break
+
+    def _is_disk_slower_than_peers(self) -> bool:
+        """Return whether the local disk is slow and the peers with fast disks could form a quorum alone."""
+        if self.disk_lag_ms <= self.settings.disk_slow_ms:
+            return False
+        if self.disk is DiskState.FULL and self.now_ms < self._disk_full_grace_until_ms:
+            return False
+        return self.count_fast_disks(self.peers) >= self.quorum_size
+
+    # Stepping down
+
+    def _on_reject(self, reject: Reject) -> None:
+        """Abandon a preempted round, and remember the higher one for the next attempt."""
+        self.catch_up.record_peer_progress(reject.sender, reject.adu)
+        if reject.rnd > self.proposer.crnd:
+            self._round_hint = max(self._round_hint, reject.rnd)
+            self._yield_to_round(reject.rnd)
+
+    def _yield_to_round(self, rnd: Round) -> None:
+        """Stop leading or running phase 1 if `rnd` is higher than this node's round."""
+        if rnd <= self.proposer.crnd:
+            return
+        if self.role == LEADER:
+            self._step_down("round")
+        elif self.role == CANDIDATE:
+            self._fail_phase1("preempted")
+
+    def _step_down(self, cause: str) -> None:
+        """Become a follower. This is always safe, because clients only receive results from applied slots."""
+        rnd, was_leader = self.proposer.crnd, self.role == LEADER
+        self._flush_thrifty()
+        self._become_follower()
+        self._is_reproposing = False
+        self._return_commands("disk-full" if cause == "disk-full" else "not-leader")
+        if not was_leader:
+            return
+        self.outbox.output.events.append(SteppedDown(rnd, cause))
+        if cause not in ("round", "reconfigured"):
+            self.outbox.send(self.peers, Resign(self.node, rnd))
+        if self.monarchical is None and self.election.leader == self.node:
+            self._lose_leader("handover" if cause in ("requested", "stopping", "reconfigured") else cause)
+            # After a preemption, the higher round may have no leader. An immediate pre-vote will find out.
+            if cause != "round":
+                self.election.postpone(self.now_ms + self.settings.phase1_ms)
+
+    def _return_commands(self, reason: str) -> None:
+        unsent, in_flight = self.proposer.depose()
+        self.outbox.output.returned.extend(ReturnedBatch(batch, False, reason) for batch in unsent)
+        self.outbox.output.returned.extend(ReturnedBatch(batch, True, reason) for batch in in_flight)

@@ -1,4 +1,4 @@
-"""The primary-backup engine, which combines the primary role, backup role and view changes.
+"""The primary-backup engine, in which a primary replicates its log to the backups of the current view.
 
 A slot is committed when it is durable on all members of the view. A majority of the cluster decides each view with
 Multi-Paxos. [rules 80-83; Lamport, Malkhi, Zhou, Vertical Paxos and Primary-Backup Replication, section 4]
@@ -9,14 +9,22 @@ from collections.abc import Collection, Sequence
 from random import Random
 from typing import Any, assert_never
 
+from paxos_twisted.common.limits import ALPHA_MAX
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.base_replica import LogReplica
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
-from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DiskState, LinkState, StoredState
-from paxos_twisted.consensus.events import Event, RecordRepaired, ViewChanged
+from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DiskState, LinkState, ReturnedBatch, StoredState
+from paxos_twisted.consensus.events import (
+    CampaignStarted,
+    Event,
+    RecordRepaired,
+    ReproposalFinished,
+    SplitBrainDetected,
+    SteppedDown,
+    ViewChanged,
+    ViewChangeRequested,
+)
 from paxos_twisted.consensus.outbox import Outbox
-from paxos_twisted.consensus.primary_backup.backup import BackupRole
-from paxos_twisted.consensus.primary_backup.heartbeats import HeartbeatManager
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import (
     LINEAGE_MAX,
@@ -36,19 +44,29 @@ from paxos_twisted.consensus.primary_backup.messages import (
     ViewSnapshot,
 )
 from paxos_twisted.consensus.primary_backup.peers import PeerTracker
-from paxos_twisted.consensus.primary_backup.primary_role import PrimaryRole
+from paxos_twisted.consensus.primary_backup.pre_vote import PreVoteTracker, RejoinBackoff
 from paxos_twisted.consensus.primary_backup.primary_tracker import PrimaryTracker
-from paxos_twisted.consensus.primary_backup.progress import PrimaryState
+from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, PrimaryState
+from paxos_twisted.consensus.primary_backup.proposal_queue import ProposalQueue
 from paxos_twisted.consensus.primary_backup.restore import NO_TRUNCATION, restore
 from paxos_twisted.consensus.primary_backup.settings import Settings
-from paxos_twisted.consensus.primary_backup.view import View, ViewNumber, is_valid_membership
-from paxos_twisted.consensus.primary_backup.view_change import ViewChanger
+from paxos_twisted.consensus.primary_backup.view import (
+    FIRST_VIEW_NUMBER,
+    View,
+    ViewChange,
+    ViewNumber,
+    is_valid_membership,
+)
 from paxos_twisted.consensus.primary_backup.view_service import LocalViewService, PaxosViewService, ViewService
 from paxos_twisted.consensus.read_index import LeaderClaim
-from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord
+from paxos_twisted.consensus.records import AppendRecord, DecisionRecord, ViewEnteredRecord
+from paxos_twisted.protocol.command import is_valid_run
 
 NO_VIEW = View(0, ())
 """The placeholder for a node that has not entered any view."""
+
+JOIN_LAG_SLOTS_MAX = 4096
+"""Maximum lag at which the primary streams updates to a node outside the view. Beyond it, the node catches up first."""
 
 
 class PrimaryBackup(LogReplica):
@@ -103,10 +121,22 @@ class PrimaryBackup(LogReplica):
         """Whether this node is shutting down."""
         self.peer_tracker = PeerTracker(node, self.peers, self.failure_detector)
         self.primary_tracker = PrimaryTracker(node)
-        self.backup_role = BackupRole(self)
-        self.primary_role = PrimaryRole(self)
-        self.view_changer = ViewChanger(self, rng)
-        self.heartbeats = HeartbeatManager(self)
+        self._primary_commit = NO_SLOT  # May be beyond the end of the local log.
+
+        self.primary: PrimaryState | None = None
+        """The replication state while this node is the active primary, and None otherwise."""
+        self.alpha = min(self.settings.alpha, ALPHA_MAX)
+        self.queue = ProposalQueue(self.alpha, self.limits.run_bytes)
+        self._announced_commit = NO_SLOT
+        self._first_client_slot: Slot = 0  # Earlier slots were inherited from a previous primary.
+        self._in_flight: deque[tuple[Slot, int]] = deque()  # The (stop slot, size) of each uncommitted entry.
+        self._in_flight_bytes = 0
+        self._disk_full_grace_until_ms = 0
+
+        self.pre_vote_tracker = PreVoteTracker(self.node, self.quorum_size, rng)
+        self.rejoin_backoff = RejoinBackoff(self.settings.delay_ms)
+        self._electable_from_ms = 0
+        self._last_denied: ViewPreVote | None = None  # The last pre-vote denied because the primary was live.
 
         self.view_service.drain()  # Replay the recovered view log.
         self.view = self.view_service.view
@@ -120,11 +150,6 @@ class PrimaryBackup(LogReplica):
         self.outbox.output.decided.extend(restored.decided)
 
     # Properties
-
-    @property
-    def primary(self) -> PrimaryState | None:
-        """The replication state while this node is the active primary, and None otherwise."""
-        return self.primary_role.primary
 
     @property
     def adu(self) -> Slot:
@@ -153,19 +178,21 @@ class PrimaryBackup(LogReplica):
             return "diverged"
         if self.primary is not None:
             return "primary"
-        if self.view_changer.is_in_progress:
+        if self._is_changing_view:
             return "candidate"
         return "backup" if self.node in self.view.members else "joining"
 
     @property
     def accepts_proposals(self) -> bool:
         """Whether this node is the active primary."""
-        return self.primary_role.primary is not None
+        return self.primary is not None
 
     @property
     def pending_count(self) -> int:
         """The number of client commands that are queued or in flight."""
-        return self.primary_role.pending_count
+        if self.primary is None:
+            return 0
+        return self.queue.count + max(self.primary.end - max(self.log.adu, self._first_client_slot - 1), 0)
 
     @property
     def leader_claim(self) -> LeaderClaim | None:
@@ -174,7 +201,7 @@ class PrimaryBackup(LogReplica):
         All required peers must confirm it, because any of them could be the next primary. The read index includes
         inherited slots, which a previous primary may have acknowledged.
         """
-        primary = self.primary_role.primary
+        primary = self.primary
         if primary is None:
             return None
         required = tuple(sorted(primary.required))
@@ -200,56 +227,55 @@ class PrimaryBackup(LogReplica):
         """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
         match message:
             case Update():
-                self.backup_role.on_update(message)
+                self._on_update(message)
             case Ack():
-                self.primary_role.on_ack(message)
+                self._on_ack(message)
             case Commit():
-                self.backup_role.on_commit(message)
+                self._on_commit(message)
             case Heartbeat():
-                self.heartbeats.on_heartbeat(message)
+                self._on_heartbeat(message)
             case ViewLogMessage() | ViewChangeRequest() | ViewSnapshot():
                 self.view_service.on_message(src, message)
-                self.process_new_views()
+                self._process_new_views()
             case ViewPreVote():
-                self.view_changer.on_pre_vote(message)
+                self._on_pre_vote(message)
             case ViewPreVoteReply():
-                self.view_changer.on_pre_vote_reply(message)
+                self._on_pre_vote_reply(message)
             case ViewDecided(view=view):
                 if is_valid_membership(view.members):
-                    self.on_view(view)
-                    self.process_new_views()
+                    self._on_view(view)
+                    self._process_new_views()
             case NewView():
-                self.backup_role.on_new_view(message)
+                self._on_new_view(message)
             case Deposed():
-                self.heartbeats.on_deposed(message)
+                self._on_deposed(message)
             case Resign():
-                self.heartbeats.on_resign(message)
+                self._on_resign(message)
             case CatchUpRequest():
                 self.on_catch_up_request(message)
             case CatchUpReply():
-                self.backup_role.on_catch_up_reply(message)
+                self._on_catch_up_reply(message)
             case _:
                 assert_never(message)
 
     def on_propose(self, batch: Batch) -> None:
         """Queue a batch if this node is the primary and has capacity, and reject it otherwise."""
-        primary_role, primary = self.primary_role, self.primary_role.primary
+        primary = self.primary
         if (
             primary is not None
             and self.disk is not DiskState.FULL
-            and primary_role.pending_count + batch.count <= self.limits.proposals
+            and self.pending_count + batch.count <= self.limits.proposals
         ):
-            primary_role.queue.add(batch)
-            primary_role.propose_queued(primary)
+            self.queue.add(batch)
+            self._propose_queued(primary)
         else:
             self.reject_batch(batch)
 
     def on_persisted(self, write_no: int) -> None:
         """Mark writes up to `write_no` as durable, in both the command log and the view log."""
-        self.outbox.on_persisted(write_no)
-        self.outbox.run_durable_callbacks()
+        super().on_persisted(write_no)
         self.view_service.on_persisted(write_no)
-        self.process_new_views()
+        self._process_new_views()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """Handle a change in the connection to `node`."""
@@ -258,13 +284,13 @@ class PrimaryBackup(LogReplica):
         super().on_link(node, state)
         if state is LinkState.UP:
             self._crashed.discard(node)
-            self.primary_role.on_link_up(node)
+            self._resume_streaming(node)
         elif state is LinkState.REFUSED:
             self._crashed.add(node)
             if node == self.leader:
-                self.clear_primary("suspect")
-            self.view_changer.poll()
-        self.process_new_views()
+                self._clear_primary("suspect")
+            self._poll_view_change()
+        self._process_new_views()
 
     def on_disk(self, state: DiskState) -> None:
         """Update the disk state.
@@ -277,39 +303,40 @@ class PrimaryBackup(LogReplica):
         self.disk = state
         self.view_service.on_disk(state)
         if state is DiskState.FULL:
-            self.primary_role.on_full_disk()
+            # Allow time to learn whether the backups have free space.
+            self._disk_full_grace_until_ms = self.now_ms + 2 * self.settings.heartbeat_ms
             self.schedule_heartbeat()
-        self.process_new_views()
+        self._process_new_views()
 
     def set_initial_leader(self, leader: NodeId) -> None:
         """Designate the primary of a new log's first view."""
         self.view_service.set_initial_leader(leader)
-        self.view_changer.set_initial_leader(leader)
-        self.process_new_views()
+        self._start_first_view(leader)
+        self._process_new_views()
 
     def resign(self, cause: str) -> None:
         """Step down in favor of the first backup, and do not take over for two failure detector timeouts."""
-        self.view_changer.pause(2 * self.failure_detector.delay_ms)
+        self._pause_takeovers(2 * self.failure_detector.delay_ms)
         if cause == "stopping":
             self.is_leaving = True
             self.view_service.resign(cause)
-        self.primary_role.step_down(cause)
-        self.process_new_views()
+        self._step_down(cause)
+        self._process_new_views()
 
     def on_snapshot(self, slot: Slot) -> None:
         """Compact the entries that the durable snapshot at `slot` covers, except for a short tail."""
         self._truncate(self.first_retained_slot(slot))
-        self.process_new_views()
+        self._process_new_views()
 
     def on_installed(self, slot: Slot) -> None:
         """Resume from a peer's durable snapshot at `slot`."""
         if slot > self.log.adu:
             # Return the in-flight commands, whose slots will not be applied individually.
-            self.primary_role.step_down("view")
+            self._step_down("view")
             self.log.skip_to(slot)
         self._truncate(slot + 1)
-        self.backup_role.on_log_extended()
-        self.process_new_views()
+        self._on_log_extended()
+        self._process_new_views()
 
     def _truncate(self, first: Slot) -> None:
         """Compact the entries and records below `first`, preserving the view state."""
@@ -330,17 +357,17 @@ class PrimaryBackup(LogReplica):
         self.advance_time(now_ms)
         if self.poll_heartbeat_timer():
             self.outbox.send(self.peers, self.make_heartbeat())
-        if self.primary_role.primary is not None:
-            self.primary_role.on_tick(self.primary_role.primary)
+        if self.primary is not None:
+            self._tick_primary(self.primary)
         elif self.primary_tracker.is_timed_out(self.now_ms, self.failure_detector.delay_ms):
-            self.clear_primary("suspect")
-        self.process_new_views()
-        self.view_changer.poll()
-        if self.primary_role.primary is None:  # The primary already has every committed slot.
+            self._clear_primary("suspect")
+        self._process_new_views()
+        self._poll_view_change()
+        if self.primary is None:  # The primary already has every committed slot.
             self.catch_up_if_behind()
-        self.heartbeats.update_readiness()
+        self._check_readiness()
         self.persist_adu_if_idle()
-        self.process_new_views()
+        self._process_new_views()
 
     def status(self) -> dict[str, Any]:
         """Return the engine's `/status` fields."""
@@ -362,7 +389,7 @@ class PrimaryBackup(LogReplica):
             "log": {
                 "first_slot": self.log.first,
                 "last_slot": last_slot,
-                "in_flight_runs": self.primary_role.in_flight_runs,
+                "in_flight_runs": len(self._in_flight),
                 "buffered_slots": max(last_slot - self.log.adu, 0) if primary is None else 0,
             },
             "corrupt_slots": [[start, stop] for start, stop in self.log.corrupt_slots],
@@ -387,39 +414,50 @@ class PrimaryBackup(LogReplica):
         """Assert the invariants that hold between inputs."""
         self.log.check_invariants()
         self.view_service.check_invariants()
-        self.primary_role.check_invariants()
         assert self.entered_view.number <= self.view.number or not self.entered_view.members
         assert is_valid_membership(self.view.members)
         assert self.outbox.durable_write_no < self.outbox.output.write_no
+        primary = self.primary
+        assert self._in_flight_bytes == sum(size for _, size in self._in_flight)
+        if primary is None:
+            assert not self.queue.count
+            assert not self._in_flight
+            return
+        assert primary.view == self.view == self.entered_view
+        assert primary.view.primary == self.node == self.leader
+        assert primary.view.nonce == self.nonce or primary.view.number == FIRST_VIEW_NUMBER
+        assert self.log.last_matching_slot(primary.view.number) == primary.end
+        assert primary.requested <= primary.joining
+        assert all(follower.acked <= primary.end for follower in primary.followers.values())
 
     # Views
 
-    def process_new_views(self) -> None:
+    def _process_new_views(self) -> None:
         """Handle newly decided views until the view service has no more."""
         while views := self.view_service.drain():
             for view in views:
-                self.on_view(view)
+                self._on_view(view)
 
-    def on_view(self, view: View) -> None:
+    def _on_view(self, view: View) -> None:
         """Adopt `view` if it is newer, and start or stop serving as the primary accordingly."""
         if view.number <= self.view.number:
             return
         previous, self.view = self.view, view
         self.view_service.adopt(view)
-        self.view_changer.on_view(previous, view, self._crashed)
+        self._finish_view_change(previous, view)
         self.view_changes += 1
         self.outbox.output.events.append(ViewChanged(view.number, view.primary, view.backups))
         is_requested_locally = view.primary == self.node and view.nonce == self.nonce
         is_superseded = view.number < self.primary_tracker.view_number  # A later view already has an active primary.
         if is_requested_locally and not is_superseded and (self.is_eligible or self.primary is not None):
-            self.primary_role.start_view(view)
+            self._start_view(view)
             return
-        self.primary_role.step_down("view")
+        self._step_down("view")
         if self.leader not in (NO_NODE, view.primary) and self.primary_tracker.view_number < view.number:
-            self.clear_primary("round")
+            self._clear_primary("round")
         self.primary_tracker.lost_ms = self.now_ms
 
-    def enter_view(self, view: View, stop: Slot) -> None:
+    def _enter_view(self, view: View, stop: Slot) -> None:
         """Accept updates only from the primary of `view`, and discard uncommitted entries from `stop` onward."""
         if view.number == self.entered_view.number:
             stop = NO_TRUNCATION  # Re-entering after record corruption. The primary relies on the existing entries.
@@ -428,34 +466,30 @@ class PrimaryBackup(LogReplica):
         self.lineage.append((view.number, stop))
         self.outbox.persist(ViewEnteredRecord(view.number, view.members, view.nonce, stop))
 
-    def persist_entry(self, entry: LogEntry) -> None:
+    def _persist_entry(self, entry: LogEntry) -> None:
         """Write an entry to the log, along with the current `adu`."""
         self.recorded_adu = self.log.adu
         self.outbox.persist(AppendRecord(entry.view_number, entry.slot, entry.count, entry.body, self.log.adu))
 
-    def commit(self, slot: Slot) -> None:
+    def _commit(self, slot: Slot) -> None:
         """Commit and deliver all slots up to `slot`."""
         was_corrupt = bool(self.log.corrupt_slots)
         self.outbox.output.decided.extend(self.log.commit(slot))
-        self.report_if_repaired(was_corrupt)
+        self._report_if_repaired(was_corrupt)
 
-    def report_if_repaired(self, was_corrupt: bool) -> None:
+    def _report_if_repaired(self, was_corrupt: bool) -> None:
         """Emit an event if the last corrupt slot has just been repaired."""
         if was_corrupt and not self.log.corrupt_slots:
             self.outbox.output.events.append(RecordRepaired(self.log.adu))
 
     # Primary tracking
 
-    def make_heartbeat(self) -> Heartbeat:
-        """Build a heartbeat request with this node's status."""
-        return self.heartbeats.make_heartbeat(is_reply=False)
-
-    def follow(self, leader: NodeId, view_number: ViewNumber) -> None:
+    def _follow(self, leader: NodeId, view_number: ViewNumber) -> None:
         """Record that `leader` is the active primary of `view_number`."""
         if not self.is_diverged:
             self._emit(self.primary_tracker.follow(leader, view_number, self.now_ms))
 
-    def clear_primary(self, cause: str) -> None:
+    def _clear_primary(self, cause: str) -> None:
         """Record that there is no longer an active primary."""
         self._emit(self.primary_tracker.clear(cause, self.now_ms))
 
@@ -480,3 +514,606 @@ class PrimaryBackup(LogReplica):
         ):
             return ()
         return (self.entered_view.primary,)
+
+    # Heartbeats
+
+    def make_heartbeat(self, *, is_reply: bool = False) -> Heartbeat:
+        """Build a heartbeat request or reply with this node's status."""
+        return Heartbeat(
+            self.node,
+            is_reply,
+            self.view.number,
+            self.entered_view.number if self.entered_view.members else 0,
+            self.primary is not None,
+            self.is_eligible,
+            self.log.adu,
+            self.log.first,
+            self.disk_lag_ms,
+        )
+
+    def _on_heartbeat(self, heartbeat: Heartbeat) -> None:
+        """Record a peer's status, reply if it is a request, and reconcile any difference in views."""
+        sender = heartbeat.sender
+        self.peer_tracker.on_heartbeat(heartbeat)
+        self.peer_lag_ms[sender] = heartbeat.lag_ms
+        if not self.is_diverged:
+            self.catch_up.record_peer_progress(sender, heartbeat.adu, heartbeat.first)
+        if heartbeat.is_reply:
+            self.on_peer_alive(sender)
+        else:
+            self.outbox.send((sender,), self.make_heartbeat(is_reply=True))
+        if heartbeat.is_serving and heartbeat.view_number >= self.view.number:
+            if heartbeat.view_number > self.view.number:
+                self._step_down("view")  # A later view has an active primary.
+            self._follow(sender, heartbeat.view_number)
+        elif heartbeat.is_serving:
+            self.outbox.send((sender,), Deposed(self.node, self.view))
+        elif sender == self.leader:
+            self._clear_primary("handover")
+        primary = self.primary
+        if primary is not None and not heartbeat.is_reply:
+            follower = primary.followers[sender]
+            is_ack_missing = not follower.has_entered or follower.acked < heartbeat.adu
+            if heartbeat.entered_view_number < primary.view.number or is_ack_missing:
+                self.outbox.send((sender,), self._make_new_view(primary))
+        self._process_new_views()
+
+    def _on_deposed(self, deposed: Deposed) -> None:
+        """Adopt the later view that a peer has reported."""
+        if not is_valid_membership(deposed.view.members) or deposed.view.primary == self.node:
+            return  # This node learns of its own next view from the view log.
+        self._on_view(deposed.view)
+
+    def _on_resign(self, resign: Resign) -> None:
+        """Record a primary's resignation, and take over if this node is next."""
+        peer = self.peer_tracker.by_id[resign.sender]
+        peer.is_serving = False
+        peer.resigned_view_number = resign.view_number
+        if resign.is_leaving:
+            peer.is_eligible = False
+        if resign.sender == self.leader and resign.view_number >= self.primary_tracker.view_number:
+            self._clear_primary("handover")
+        self._poll_view_change()
+        self._process_new_views()
+
+    def _check_readiness(self) -> None:
+        """Compare this node's progress with that of a quorum, or of the primary in no-partitions mode."""
+        connected, min_peers = self.failure_detector.connected(), self.quorum_size - 1
+        if not self.view_service.needs_majority:
+            connected, min_peers = connected & {self.leader}, int(self.primary is None)
+        self.update_readiness(connected, min_peers)
+
+    # Backup
+
+    def _on_new_view(self, new_view: NewView) -> None:
+        """Enter and acknowledge the view that a primary has announced, unless it is stale."""
+        view = new_view.view
+        if self.is_diverged or self.disk is DiskState.FULL:
+            return
+        if view.primary != new_view.sender or not is_valid_membership(view.members) or new_view.start > new_view.stop:
+            return
+        if view.number < max(self.view.number, self.entered_view.number):
+            self.outbox.send((new_view.sender,), Deposed(self.node, self.view))
+            return
+        self._on_view(view)
+        if view.number > self.entered_view.number or not self.entered_view.members:
+            if self._has_diverged(new_view):
+                return
+            self._enter_view(view, new_view.stop)
+            # A member of the view already stores the committed values of all earlier slots.
+            if self.node in view.members and self.log.end >= new_view.start - 1:
+                self._commit(new_view.start - 1)
+        self.catch_up.record_peer_progress(new_view.sender, new_view.start - 1)
+        self._follow(new_view.sender, view.number)
+        self._acknowledge(new_view.sender)
+
+    def _has_diverged(self, new_view: NewView) -> bool:
+        """Detect a split brain in no-partitions mode, and stop participating if there was one.
+
+        The first view in the primary's lineage that this node did not enter started without the slots from its `stop`
+        onward. If this node committed any of them, two primaries were active at once.
+        """
+        if self.view_service.needs_majority:
+            return False
+        stop = next(
+            (stop for view_number, stop in new_view.lineage if view_number > self.entered_view.number), new_view.stop
+        )
+        if self.log.adu < stop:
+            return False
+        self.is_diverged = True
+        self._clear_primary("round")
+        self.outbox.output.events.append(SplitBrainDetected(new_view.sender, stop, self.log.adu))
+        return True
+
+    def _on_update(self, update: Update) -> None:
+        """Store an update from the current primary and acknowledge it."""
+        view_number = self.entered_view.number
+        if update.view_number < self.view.number:
+            self.outbox.send((update.sender,), Deposed(self.node, self.view))
+            return
+        stop = update.slot + update.count
+        if (
+            update.view_number != view_number  # The primary resends NewView to nodes that have not entered its view.
+            or update.sender != self.entered_view.primary
+            or self.is_diverged
+            or self.disk is DiskState.FULL
+            or stop > self.log.adu + 2 * ALPHA_MAX
+            or not is_valid_run(update.values, update.count)
+        ):
+            return
+        self.primary_tracker.record_contact(update.sender, self.now_ms)
+        if stop > self.log.adu + 1:
+            entry = LogEntry(update.slot, view_number, update.values, update.count)
+            if entry.slot <= self.log.adu:
+                entry = entry.split(self.log.adu + 1)[1]
+            if self.log.put(entry):
+                self._persist_entry(entry)
+        self._commit_to(update.commit)
+        self._acknowledge(update.sender)
+
+    def _on_commit(self, commit: Commit) -> None:
+        """Advance the commit point as reported by the current primary."""
+        if (
+            commit.view_number == self.entered_view.number
+            and commit.sender == self.entered_view.primary
+            and not self.is_diverged
+        ):
+            self.primary_tracker.record_contact(commit.sender, self.now_ms)
+            self._commit_to(commit.slot)
+
+    def _on_log_extended(self) -> None:
+        """Recheck the commit point and acknowledge, after catch-up or a snapshot has extended the log."""
+        self._commit_to(self._primary_commit)
+        self._acknowledge(self.entered_view.primary)
+
+    def _commit_to(self, commit: Slot) -> None:
+        """Commit up to the primary's commit point, as far as the local entries are from the current view."""
+        self._primary_commit = max(self._primary_commit, commit)
+        target = min(self._primary_commit, self.log.last_matching_slot(self.entered_view.number))
+        if target > self.log.adu:
+            self._commit(target)
+
+    def _acknowledge(self, primary: NodeId) -> None:
+        """Acknowledge the matching prefix once it is durable."""
+        view_number = self.entered_view.number
+        if primary not in (self.node, NO_NODE) and view_number == self.view.number:
+            self.outbox.send_after((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
+
+    def _on_catch_up_reply(self, reply: CatchUpReply) -> None:
+        """Store and deliver committed values from a peer, then request more if needed."""
+        if self.is_diverged or self.primary is not None or self.disk is DiskState.FULL:
+            return
+        self.catch_up.record_peer_progress(reply.sender, reply.adu)
+        if (
+            reply.sender not in self.catch_up_sources()
+            or not reply.count
+            or not is_valid_run(reply.values, reply.count)
+        ):
+            return
+        was_corrupt = bool(self.log.corrupt_slots)
+        run = self.log.learn(reply.slot, reply.count, reply.values)
+        if run is not None:
+            self.outbox.persist(DecisionRecord(run.slot, run.count, run.body))
+            self.outbox.output.decided.append(run)
+            self._report_if_repaired(was_corrupt)
+            self._on_log_extended()
+        self.continue_catch_up()
+
+    # Primary: starting a view
+
+    def _start_view(self, view: View) -> None:
+        """Become or remain the primary, in a view that this incarnation requested or was designated for.
+
+        As a member of the previous view, this node stores every committed slot, but it may not know which entries after
+        `adu` were committed. It therefore replicates all of them again in the new view before any new command.
+        """
+        log, outbox = self.log, self.outbox
+        end = log.end
+        self._enter_view(view, end + 1)
+        start = log.adu + 1
+        if self.primary is None:
+            self._first_client_slot = end + 1
+        primary = PrimaryState(self.node, view, start, end, self.peers, self.settings.phase2_ms)
+        primary.is_takeover_complete = self.primary is not None  # A continuing primary inherits nothing.
+        self.primary = primary
+        self._in_flight.clear()
+        self._in_flight_bytes = 0
+        for entry in list(log.merge_entries(start, end + 1, view.number, self.limits.run_bytes)):
+            self._append(entry)
+        outbox.when_durable(self._on_durable, (view.number, end))
+        new_view = self._make_new_view(primary)
+        if self.view_service.needs_majority:
+            outbox.send(self.peers, new_view)
+        else:
+            # Only the local disk records this view number, which must not be reused after a crash. NewView therefore
+            # waits for the write, and updates wait for each backup's first acknowledgment.
+            outbox.send_after(self.peers, new_view)
+            for follower in primary.followers.values():
+                follower.is_streaming = False
+        self._follow(self.node, view.number)
+        self.schedule_heartbeat()
+        self._announced_commit = NO_SLOT
+        for backup in view.backups:
+            self._stream(primary, backup, primary.followers[backup])
+        outbox.run_durable_callbacks()
+        self._advance_commit(primary)
+
+    def _make_new_view(self, primary: PrimaryState) -> NewView:
+        """Build the announcement of the primary's view."""
+        lineage = () if self.view_service.needs_majority else tuple(self.lineage)
+        return NewView(self.node, primary.view, primary.start, primary.stop, lineage)
+
+    # Primary: replication
+
+    def _propose_queued(self, primary: PrimaryState) -> None:
+        """Assign slots to the queued commands that fit in the window, and persist and send them in parallel."""
+        view_number = primary.view.number
+        previous_end = primary.end
+        while self.queue.count:
+            free_slots = self.log.adu + self.alpha - primary.end
+            if free_slots <= 0 or self._in_flight_bytes >= self.limits.window_bytes:
+                break
+            batch = self.queue.take(free_slots)
+            assert batch is not None
+            entry = LogEntry(primary.end + 1, view_number, batch.body, batch.count)
+            primary.end = entry.stop - 1
+            self._append(entry)
+            self._send_update(primary, entry)
+        if primary.end > previous_end:
+            self.outbox.when_durable(self._on_durable, (view_number, primary.end))
+
+    def _append(self, entry: LogEntry) -> None:
+        """Append an entry to the local log and count it against the window."""
+        self.log.put(entry)
+        self._persist_entry(entry)
+        self._in_flight.append((entry.stop, len(entry.body)))
+        self._in_flight_bytes += len(entry.body)
+
+    def _on_durable(self, position: tuple[ViewNumber, Slot]) -> None:
+        """Count a durable local write as the primary's own acknowledgment."""
+        view_number, slot = position
+        primary = self.primary
+        if primary is not None and view_number == primary.view.number and slot > primary.acked:
+            primary.acked = slot
+            self._advance_commit(primary)
+
+    def _send_update(self, primary: PrimaryState, entry: LogEntry) -> None:
+        """Send a new entry to the followers that are ready for it. The rest receive it through `_stream`."""
+        receivers: list[NodeId] = []
+        window = self.limits.window_bytes
+        for node, follower in primary.followers.items():
+            if follower.is_streaming and follower.next_slot == entry.slot and follower.in_flight_bytes < window:
+                follower.on_sent(entry, self.now_ms)
+                receivers.append(node)
+        if receivers:
+            self.outbox.send(tuple(receivers), self._make_update(primary, entry))
+            self._announced_commit = self.log.adu
+
+    def _make_update(self, primary: PrimaryState, entry: LogEntry) -> Update:
+        return Update(self.node, primary.view.number, entry.slot, entry.body, self.log.adu, entry.count)
+
+    def _stream(self, primary: PrimaryState, node: NodeId, follower: FollowerProgress) -> None:
+        """Send `node` its unsent entries, up to its flow control window."""
+        if not follower.is_streaming or follower.next_slot > primary.end:
+            return
+        if follower.next_slot < self.log.first:
+            self.outbox.output.snapshot_requesters.append(node)
+            follower.rewind(self.log.first, self.settings.delay_ms)
+        free_bytes = self.limits.window_bytes - follower.in_flight_bytes
+        for entry in self.log.iter_entries(
+            follower.next_slot, primary.end + 1, min(free_bytes, self.limits.catch_up_bytes)
+        ):
+            follower.on_sent(entry, self.now_ms)
+            self.outbox.send((node,), self._make_update(primary, entry))
+            if follower.next_slot <= primary.end and node not in primary.view.members:
+                self.catch_up_bytes_sent += len(entry.body)
+
+    def _resume_streaming(self, node: NodeId) -> None:
+        """Immediately retransmit everything that may have been lost with the previous connection to `node`."""
+        primary = self.primary
+        if primary is None or not (follower := primary.followers[node]).is_streaming:
+            return
+        if not follower.has_entered:
+            self.outbox.send((node,), self._make_new_view(primary))
+        if follower.in_flight_bytes:
+            follower.rewind(self.log.first, follower.resend_ms)
+            self._stream(primary, node, follower)
+
+    def _on_ack(self, ack: Ack) -> None:
+        """Record a follower's progress, advance the commit point and send more entries."""
+        primary = self.primary
+        if primary is None or ack.view_number != primary.view.number or ack.slot > primary.end:
+            return
+        follower = primary.followers[ack.sender]
+        if not follower.is_streaming and ack.sender in primary.view.members:
+            follower.is_streaming = True
+            self._stream(primary, ack.sender, follower)
+        if not follower.on_ack(ack.slot, self.now_ms, self.settings.phase2_ms):
+            return
+        self._advance_commit(primary)
+        if self.primary is primary:
+            if follower.next_slot <= primary.end:
+                self._stream(primary, ack.sender, follower)
+            if ack.sender in primary.joining and ack.sender not in primary.requested:
+                self._reconcile_members(primary)
+                self._process_new_views()
+
+    def _advance_commit(self, primary: PrimaryState) -> None:
+        """Commit the slots that all required nodes have acknowledged, and refill the window."""
+        commit = primary.commit_point()
+        if commit > self.log.adu:
+            self._commit(commit)
+            while self._in_flight and self._in_flight[0][0] <= commit + 1:
+                self._in_flight_bytes -= self._in_flight.popleft()[1]
+            self._propose_queued(primary)
+        if not primary.is_takeover_complete and self.log.adu >= primary.stop - 1:
+            primary.is_takeover_complete = True
+            self.outbox.output.events.append(ReproposalFinished(primary.view.number))
+
+    # Primary: timers and stepping down
+
+    def _tick_primary(self, primary: PrimaryState) -> None:
+        """Step down if necessary. Otherwise, retransmit overdue entries and announce the commit point."""
+        cause = self._step_down_cause(primary)
+        if cause:
+            if cause == "disk-slow":
+                self._pause_takeovers(4 * self.failure_detector.delay_ms)
+            self._step_down(cause)
+            return
+        for node, follower in primary.followers.items():
+            if not follower.is_streaming:
+                continue
+            if follower.is_overdue(self.now_ms):
+                follower.rewind(self.log.first, self.settings.delay_ms)
+            if follower.has_entered or node in primary.view.members:
+                self._stream(primary, node, follower)
+        if self._announced_commit < self.log.adu:
+            receivers = tuple(node for node, follower in primary.followers.items() if follower.has_entered)
+            self.outbox.send(receivers, Commit(self.node, primary.view.number, self.log.adu))
+            self._announced_commit = self.log.adu
+
+    def _step_down_cause(self, primary: PrimaryState) -> str:
+        if (
+            self.view_service.needs_majority
+            and not self.is_quorum_active()
+            and primary.required - self.failure_detector.connected()
+        ):
+            return "quorum"  # This node can neither commit nor change the view, but another node might.
+        if (
+            self.disk is DiskState.FULL
+            and self.now_ms >= self._disk_full_grace_until_ms
+            and len(self.peer_tracker.takeover_members(self.view)) > 1
+        ):
+            return "disk-full"
+        if self.disk_lag_ms > self.settings.disk_slow_ms and self.count_fast_disks(primary.view.backups):
+            return "disk-slow"  # The local disk is the bottleneck, and a backup has a faster one.
+        return ""
+
+    def _step_down(self, cause: str) -> None:
+        """Stop serving. This is always safe, because clients only receive results from committed slots."""
+        primary = self.primary
+        if primary is None:
+            return
+        self.primary = None
+        reason = "disk-full" if cause == "disk-full" else "not-leader"
+        returned = self.outbox.output.returned
+        returned.extend(ReturnedBatch(batch, False, reason) for batch in self.queue.drain())
+        start = max(self._first_client_slot, self.log.adu + 1)
+        for entry in list(self.log.iter_entries(start, primary.end + 1, 2**62)):
+            returned.append(ReturnedBatch(Batch(entry.body, entry.count), True, reason))
+        self._in_flight.clear()
+        self._in_flight_bytes = 0
+        self._cancel_view_change()
+        view_number = primary.view.number
+        self.outbox.output.events.append(SteppedDown(view_number, "round" if cause == "view" else cause))
+        if cause not in ("view", "reconfigured"):
+            self.outbox.send(self.peers, Resign(self.node, view_number, self.is_leaving))
+        leader_change_causes = {
+            "requested": "handover",
+            "stopping": "handover",
+            "reconfigured": "handover",
+            "quorum": "quorum",
+        }
+        self._clear_primary(leader_change_causes.get(cause, "round"))
+
+    # View changes
+
+    @property
+    def _is_changing_view(self) -> bool:
+        """Whether a pre-vote or a view change request is pending."""
+        return self.view_service.pending_change is not None or self.pre_vote_tracker.is_pending
+
+    def _pause_takeovers(self, pause_ms: int) -> None:
+        """Suspend takeover attempts for `pause_ms`."""
+        self._electable_from_ms = self.now_ms + pause_ms
+
+    def _start_first_view(self, leader: NodeId) -> None:
+        """Let the designated `leader` serve in the first view, or request a new one if a backup is unavailable.
+
+        Nothing needs to be persisted first. The designation does not survive a restart, so the view is used only once.
+        """
+        view = self.view
+        if not self.view_service.needs_majority:
+            return
+        if leader != self.node:
+            self.pre_vote_tracker.next_attempt_ms = self.now_ms + self.settings.delay_ms
+        elif (members := self.peer_tracker.takeover_members(view)) == view.members and self.is_eligible:
+            self.outbox.output.events.append(ViewChanged(view.number, view.primary, view.backups))
+            self._start_view(view)
+        else:
+            self._request_view(members)
+
+    def _cancel_view_change(self) -> None:
+        """Abandon any pending pre-vote or view change request."""
+        self.pre_vote_tracker.end()
+        self.view_service.cancel_request()
+
+    def _poll_view_change(self) -> None:
+        """Start any view change that is due: a change of backups on the primary, or a takeover on a backup."""
+        now_ms = self.now_ms
+        if not self.has_started:
+            return
+        # The candidate merely detected the failure first.
+        if self._last_denied is not None and self.leader == NO_NODE:
+            pre_vote, self._last_denied = self._last_denied, None
+            self._on_pre_vote(pre_vote)
+        if self.pre_vote_tracker.is_expired(now_ms):
+            self.pre_vote_tracker.back_off(now_ms, self.failure_detector.delay_ms)
+        primary = self.primary
+        if primary is not None:
+            self._advance_joins(primary)
+            self._reconcile_members(primary)
+        else:
+            self._take_over_if_due()
+
+    # View changes: takeover
+
+    def _take_over_if_due(self) -> None:
+        view, view_service = self.view, self.view_service
+        if view_service.pending_change is not None and (self.leader != NO_NODE or not self.is_eligible):
+            view_service.cancel_request()
+        stagger_ms = self.peer_tracker.rank(view) * self.failure_detector.delay_ms // 2
+        if (
+            self.leader != NO_NODE
+            or not self.is_eligible
+            or self.node not in view.members
+            or self.now_ms < max(self._electable_from_ms, self.pre_vote_tracker.next_attempt_ms)
+            or self._is_changing_view
+            or self.now_ms < self.primary_tracker.lost_ms + stagger_ms
+        ):
+            return
+        if view_service.needs_majority:
+            if len(self.links_up) + 1 >= self.quorum_size:
+                self.outbox.output.events.append(CampaignStarted())
+                self._start_pre_vote(is_takeover=True)
+        elif self._may_take_over_unilaterally():
+            self.outbox.output.events.append(CampaignStarted())
+            self._request_view(self.peer_tracker.takeover_members(view))
+
+    def _may_take_over_unilaterally(self) -> bool:
+        """Return whether this node knows the latest view, as a takeover in no-partitions mode requires.
+
+        A node that has seen an active primary does. A restarted node may have missed view changes, so it must first
+        hear from all members of its last view. The last member to fail has the latest view.
+        """
+        return self.primary_tracker.has_seen_remote_primary or self.peer_tracker.is_view_confirmed_latest(self.view)
+
+    # View changes: pre-vote
+
+    def _start_pre_vote(self, is_takeover: bool) -> None:
+        pre_vote = self.pre_vote_tracker.start(self.view.number, is_takeover, self.now_ms, self.settings.phase1_ms)
+        self.outbox.send(self.peers, pre_vote)
+        if self.pre_vote_tracker.record_vote():
+            self._on_pre_vote_won()  # Single-node cluster.
+
+    def _on_pre_vote(self, pre_vote: ViewPreVote) -> None:
+        """Grant a pre-vote unless it is for a stale view or would depose a live primary."""
+        granted = pre_vote.view_number >= self.view.number
+        has_live_primary = self.primary_tracker.has_live_primary(self.now_ms, self.failure_detector.delay_ms)
+        if granted and pre_vote.is_takeover and has_live_primary and self.leader != pre_vote.sender:
+            granted, self._last_denied = False, pre_vote
+        self.outbox.send((pre_vote.sender,), ViewPreVoteReply(self.node, pre_vote.campaign_id, granted))
+
+    def _on_pre_vote_reply(self, reply: ViewPreVoteReply) -> None:
+        """Count a pre-vote reply and request the view change on a majority."""
+        if self.pre_vote_tracker.record_vote(reply):
+            self._on_pre_vote_won()
+            self._process_new_views()
+
+    def _on_pre_vote_won(self) -> None:
+        """Request the view change if it is still needed."""
+        primary = self.primary
+        if primary is not None:
+            members = self.desired_members(primary)
+            if not self._matches_current_view(primary, members):
+                self._request_view_as_primary(primary, members)
+        elif self.leader == NO_NODE and self.is_eligible and self.node in self.view.members:
+            self._request_view(self.peer_tracker.takeover_members(self.view))
+
+    def _request_view(self, members: tuple[NodeId, ...]) -> None:
+        assert members[0] == self.node
+        members = self._ensure_majority(members)
+        self.outbox.output.events.append(ViewChangeRequested(self.view.number + 1, members[1:]))
+        self.view_service.request_change(ViewChange(self.view.number, members, self.nonce))
+
+    def _ensure_majority(self, members: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
+        """Return `members` if they form a majority. Otherwise, keep all current members, even if commits stall.
+
+        Every committed slot is then on a majority of disks, so any majority has a node that can take over. [rule 82]
+        """
+        if len(members) >= self.quorum_size or not self.view_service.needs_majority:
+            return members
+        return (self.node, *(node for node in self.view.members if node != self.node))
+
+    # View changes: adding and removing backups
+
+    def _reconcile_members(self, primary: PrimaryState) -> None:
+        """Start a view change if a backup has failed or a joining node has caught up."""
+        if self._is_changing_view or self.now_ms < self.pre_vote_tracker.next_attempt_ms:
+            return
+        members = self.desired_members(primary)
+        if self._matches_current_view(primary, members):
+            return
+        if self.view_service.needs_majority:
+            self._start_pre_vote(is_takeover=False)
+        else:
+            self._request_view_as_primary(primary, members)
+
+    def desired_members(self, primary: PrimaryState) -> tuple[NodeId, ...]:
+        """Return the members that the view should have."""
+        return self._ensure_majority(self._healthy_members(primary))
+
+    def _healthy_members(self, primary: PrimaryState) -> tuple[NodeId, ...]:
+        # Inherited slots may have been committed without this node's knowledge.
+        committed = max(self.log.adu, primary.stop - 1)
+        return self.peer_tracker.select_members(primary, committed, self.now_ms, self._slow_member_timeout_ms)
+
+    @property
+    def _slow_member_timeout_ms(self) -> int:
+        return max(self.settings.disk_slow_ms, self.failure_detector.delay_ms)
+
+    def _matches_current_view(self, primary: PrimaryState, members: tuple[NodeId, ...]) -> bool:
+        return members == primary.view.members and not primary.requested - set(members)
+
+    def _request_view_as_primary(self, primary: PrimaryState, members: tuple[NodeId, ...]) -> None:
+        primary.requested |= set(members) - set(primary.view.members)
+        assert primary.requested <= primary.joining
+        self._request_view(members)
+
+    def _advance_joins(self, primary: PrimaryState) -> None:
+        """Move each node outside the view through the next step of the join protocol."""
+        log = self.log
+        for node, follower in primary.followers.items():
+            if node in primary.view.members:
+                continue
+            if not follower.has_entered or not self.peer_tracker.is_keeping_up(
+                primary, node, self.now_ms, self._slow_member_timeout_ms
+            ):
+                if follower.is_streaming:
+                    primary.cancel_join(node)
+                    self._advance_commit(primary)
+            elif not follower.is_streaming:
+                next_slot = max(self.peer_tracker.by_id[node].adu, follower.acked) + 1
+                is_nearly_caught_up = next_slot >= log.first and log.adu - next_slot <= JOIN_LAG_SLOTS_MAX
+                if is_nearly_caught_up and (
+                    self.rejoin_backoff.may_rejoin(node, self.now_ms) or self._lacks_backups(primary)
+                ):
+                    follower.is_streaming = True
+                    follower.rewind(next_slot, self.settings.phase2_ms)
+                    follower.join_watermark = primary.end
+                    self._stream(primary, node, follower)
+                    if follower.acked >= follower.join_watermark:
+                        primary.joining.add(node)
+            elif follower.acked >= follower.join_watermark:
+                primary.joining.add(node)
+
+    def _lacks_backups(self, primary: PrimaryState) -> bool:
+        """Return whether so few members are healthy that the rejoin backoff should be ignored."""
+        return len(self._healthy_members(primary)) < (self.quorum_size if self.view_service.needs_majority else 2)
+
+    def _finish_view_change(self, previous: View, view: View) -> None:
+        """Cancel pending requests after a view change, and back off removed nodes unless they crashed."""
+        self._cancel_view_change()
+        for node in previous.members:
+            if node not in view.members and node not in self._crashed:
+                self.rejoin_backoff.on_removed(node, self.now_ms)

@@ -441,7 +441,7 @@ def test_hot_key_keeps_components_and_in_flight_instances_bounded() -> None:
     pending_counts = [host.engine.local_instances_pending for host in cluster.hosts.values() if host.engine]
     assert max(pending_counts) <= 8
     cluster.settle(20_000)
-    sizes = [size for host in cluster.hosts.values() for size in host.engine.execution_tracker.component_sizes]  # type: ignore[union-attr]
+    sizes = [size for host in cluster.hosts.values() for size in host.engine.component_sizes]  # type: ignore[union-attr]
     assert max(sizes) <= 8 * 5
     executed = {host.engine.adu + 1 for host in cluster.hosts.values() if host.engine}
     assert len(executed) == 1

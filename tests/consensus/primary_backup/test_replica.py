@@ -12,7 +12,7 @@ from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredSt
 from paxos_twisted.consensus.events import LeaderChanged, ViewChanged
 from paxos_twisted.consensus.primary_backup import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, Deposed, NewView, Resign, Update
-from paxos_twisted.consensus.primary_backup.view_change import JOIN_LAG_SLOTS_MAX
+from paxos_twisted.consensus.primary_backup.replica import JOIN_LAG_SLOTS_MAX
 from paxos_twisted.consensus.records import AppendRecord, RecordHeader, ViewEnteredRecord, ViewSnapshotRecord
 from paxos_twisted.protocol.command import split_run
 from tests.consensus.primary_backup.mini_cluster import SETTINGS, MiniCluster
@@ -667,7 +667,7 @@ def test_joining_node_needs_inherited_slots() -> None:
     primary.joining.add(NodeId(4))
     primary.followers[NodeId(4)].acked = cluster[2].adu
     if cluster[2].adu < 1:
-        assert 4 not in cluster[2].view_changer.desired_members(primary)
+        assert 4 not in cluster[2].desired_members(primary)
     primary.joining.clear()
     primary.followers[NodeId(4)].acked = -1
     cluster.heal()

@@ -340,7 +340,7 @@ def _any_vote_recovered(patch: Any) -> None:
     scenario="recovered-as-noop",
 )
 def _noop_loses_commands(patch: Any) -> None:
-    patch(CommandLeader, "repropose", lambda self, instance: None)
+    patch(CommandLeader, "requeue", lambda self, instance: False)
 
 
 @epaxos("epaxos-restart-loses-votes", "A restart restores all pre-accept and accept votes.", stress="crashes")

@@ -7,7 +7,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.epaxos import interference
-from paxos_twisted.consensus.multipaxos.leader import LeaderRole
+from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
 from paxos_twisted.consensus.primary_backup.view import FIRST_VIEW_NUMBER, first_view
 from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
@@ -248,7 +248,7 @@ def _proposer_counts_old_members(patch: Any) -> None:
 )
 def _election_counts_old_members(patch: Any) -> None:
     """Count pre-votes with a five-node quorum after the cluster has shrunk to three nodes."""
-    _keep_old_quorum_size(patch, lambda engine: engine.leader_role.election)
+    _keep_old_quorum_size(patch, lambda engine: engine.election)
 
 
 def _disable_transition_records(patch: Any) -> None:
@@ -303,8 +303,8 @@ def _epoch_not_durable(patch: Any) -> None:
 )
 def _all_skip_phase1(patch: Any) -> None:
     """Let every node skip phase 1 after a membership change."""
-    set_initial_leader = LeaderRole.set_initial_leader
-    patch(LeaderRole, "set_initial_leader", lambda self, leader: set_initial_leader(self, self.replica.node))
+    set_initial_leader = MultiPaxos.set_initial_leader
+    patch(MultiPaxos, "set_initial_leader", lambda self, leader: set_initial_leader(self, self.node))
 
 
 @mutant(

@@ -11,7 +11,6 @@ from paxos_twisted.common.types import NO_ROUND, NodeId, Slot
 from paxos_twisted.consensus.engine import ReturnedBatch
 from paxos_twisted.consensus.multipaxos import replica
 from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
-from paxos_twisted.consensus.multipaxos.leader import LeaderRole
 from paxos_twisted.consensus.multipaxos.learner import Learner, Tally
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, Prepare, Promise, Vote
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
@@ -156,26 +155,26 @@ def _accept_below_promise(patch: Any) -> None:
 @mutant("promise-below-promise", "An acceptor promises only rounds higher than the one it has promised.")
 def _promise_below_promise(patch: Any) -> None:
     """Promise a round lower than the one already promised."""
-    on_prepare = LeaderRole.on_prepare
+    on_prepare = MultiPaxos._on_prepare
 
-    def mutated(self: LeaderRole, prepare: Prepare) -> None:
-        acceptor = self.replica.acceptor
+    def mutated(self: MultiPaxos, prepare: Prepare) -> None:
+        acceptor = self.acceptor
         if prepare.crnd <= acceptor.rnd and self.role == "follower":
             acceptor.rnd = prepare.crnd - 1
         on_prepare(self, prepare)
 
-    patch(LeaderRole, "on_prepare", mutated)
+    patch(MultiPaxos, "_on_prepare", mutated)
 
 
 @mutant("promise-omits-decided", "A promise includes the votes for decided slots.")
 def _promise_omits_decided(patch: Any) -> None:
     """Omit the votes for decided slots from promises."""
-    on_prepare = LeaderRole.on_prepare
+    on_prepare = MultiPaxos._on_prepare
 
-    def mutated(self: LeaderRole, prepare: Prepare) -> None:
-        on_prepare(self, msgspec.structs.replace(prepare, slot=max(prepare.slot, self.replica.adu + 1)))
+    def mutated(self: MultiPaxos, prepare: Prepare) -> None:
+        on_prepare(self, msgspec.structs.replace(prepare, slot=max(prepare.slot, self.adu + 1)))
 
-    patch(LeaderRole, "on_prepare", mutated)
+    patch(MultiPaxos, "_on_prepare", mutated)
 
 
 @mutant(
@@ -196,7 +195,7 @@ def _truncated_looks_empty(patch: Any) -> None:
         send_after(self, receivers, message)
 
     patch(Outbox, "send_after", mutated)
-    patch(LeaderRole, "_is_far_behind", lambda self, slot: False)
+    patch(MultiPaxos, "_is_far_behind", lambda self, slot: False)
 
 
 # Proposer

@@ -6,14 +6,11 @@ from typing import Any
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
-from paxos_twisted.consensus.primary_backup.backup import BackupRole
 from paxos_twisted.consensus.primary_backup.log import ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import Ack, Update
-from paxos_twisted.consensus.primary_backup.primary_role import PrimaryRole
 from paxos_twisted.consensus.primary_backup.progress import PrimaryState
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange
-from paxos_twisted.consensus.primary_backup.view_change import ViewChanger
 from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
 from paxos_twisted.consensus.records import AppendRecord
 from paxos_twisted_lab.simulator.mutation import mutant
@@ -23,11 +20,11 @@ primary_backup = partial(mutant, engine="primary-backup")
 
 @primary_backup("pb-ack-before-durable", "A backup acknowledges only durable entries.")
 def _ack_before_durable(patch: Any) -> None:
-    def mutated(self: BackupRole, primary: NodeId) -> None:
-        view_number = self.replica.entered_view.number
-        self.outbox.send((primary,), Ack(self.replica.node, view_number, self.log.last_matching_slot(view_number)))
+    def mutated(self: PrimaryBackup, primary: NodeId) -> None:
+        view_number = self.entered_view.number
+        self.outbox.send((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
 
-    patch(BackupRole, "_acknowledge", mutated)
+    patch(PrimaryBackup, "_acknowledge", mutated)
 
 
 @primary_backup("pb-own-copy-before-durable", "The primary counts its own copy only when it is durable.")
@@ -54,13 +51,12 @@ def _one_backup_enough(patch: Any) -> None:
     scenario="primary-dies-joining",
 )
 def _joins_too_early(patch: Any) -> None:
-    def mutated(self: ViewChanger, primary: PrimaryState) -> tuple[NodeId, ...]:
-        replica = self.replica
-        available = [node for node in replica.peers if replica.peer_tracker.is_available(node)]
+    def mutated(self: PrimaryBackup, primary: PrimaryState) -> tuple[NodeId, ...]:
+        available = [node for node in self.peers if self.peer_tracker.is_available(node)]
         primary.joining |= set(available) - set(primary.view.members)
-        return (replica.node, *available)
+        return (self.node, *available)
 
-    patch(ViewChanger, "desired_members", mutated)
+    patch(PrimaryBackup, "desired_members", mutated)
 
 
 @primary_backup(
@@ -70,24 +66,23 @@ def _joins_too_early(patch: Any) -> None:
     consequence="The primary acknowledged commands that were only on its own disk. They are lost with that disk.",
 )
 def _minority_view(patch: Any) -> None:
-    patch(ViewChanger, "_ensure_majority", lambda self, members: members)
+    patch(PrimaryBackup, "_ensure_majority", lambda self, members: members)
 
 
 @primary_backup("pb-stale-update-accepted", "A backup rejects updates from older views.", seeds_max=150)
 def _stale_update_accepted(patch: Any) -> None:
-    on_update = BackupRole.on_update
+    on_update = PrimaryBackup._on_update
 
-    def mutated(self: BackupRole, update: Update) -> None:
-        replica = self.replica
-        if update.view_number < replica.entered_view.number and update.sender != replica.node:
-            entered, view = replica.entered_view, replica.view
-            replica.entered_view = replica.view = View(update.view_number, (update.sender, replica.node))
+    def mutated(self: PrimaryBackup, update: Update) -> None:
+        if update.view_number < self.entered_view.number and update.sender != self.node:
+            entered, view = self.entered_view, self.view
+            self.entered_view = self.view = View(update.view_number, (update.sender, self.node))
             on_update(self, update)
-            replica.entered_view, replica.view = entered, view
+            self.entered_view, self.view = entered, view
         else:
             on_update(self, update)
 
-    patch(BackupRole, "on_update", mutated)
+    patch(PrimaryBackup, "_on_update", mutated)
 
 
 @primary_backup("pb-view-without-vote", "A majority decides which node is the primary.", stress="partial broadcast")
@@ -111,20 +106,20 @@ def _serves_after_restart(patch: Any) -> None:
         init(self, *args, **kwargs)
         self.nonce = int(self.node)
         if self.view.primary == self.node and self.view.nonce == self.nonce:
-            self.primary_role.start_view(self.view)
+            self._start_view(self.view)
 
     patch(PrimaryBackup, "__init__", mutated)
 
 
 @primary_backup("pb-successor-drops-entries", "A new primary keeps all of its entries, since they may be committed.")
 def _successor_drops_entries(patch: Any) -> None:
-    start_view = PrimaryRole.start_view
+    start_view = PrimaryBackup._start_view
 
-    def mutated(self: PrimaryRole, view: View) -> None:
+    def mutated(self: PrimaryBackup, view: View) -> None:
         self.log.discard_from(self.log.adu + 1)
         start_view(self, view)
 
-    patch(PrimaryRole, "start_view", mutated)
+    patch(PrimaryBackup, "_start_view", mutated)
 
 
 @primary_backup(
@@ -172,10 +167,10 @@ def _reply_before_commit(patch: Any) -> None:
     consequence="The old primary knows of a later view but keeps serving in its own.",
 )
 def _later_view_ignored(patch: Any) -> None:
-    on_view = PrimaryBackup.on_view
+    on_view = PrimaryBackup._on_view
 
     def mutated(self: PrimaryBackup, view: View) -> None:
         if self.primary is None or view.primary == self.node:
             on_view(self, view)
 
-    patch(PrimaryBackup, "on_view", mutated)
+    patch(PrimaryBackup, "_on_view", mutated)

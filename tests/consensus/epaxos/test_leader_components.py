@@ -1,0 +1,93 @@
+"""Tests for the command leader and the recovery manager, built without a replica."""
+
+from random import Random
+from typing import Any
+
+import msgspec
+
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
+from paxos_twisted.common.types import NO_SLOT
+from paxos_twisted.consensus.detectors.failure import FailureDetector
+from paxos_twisted.consensus.engine import Batch
+from paxos_twisted.consensus.epaxos.acceptor import Acceptor
+from paxos_twisted.consensus.epaxos.command_leader import CommandLeader
+from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
+from paxos_twisted.consensus.epaxos.gossip import Gossip
+from paxos_twisted.consensus.epaxos.instance import Instance, InstanceSpace
+from paxos_twisted.consensus.epaxos.interference import make_footprint_decoder
+from paxos_twisted.consensus.epaxos.journal import Journal
+from paxos_twisted.consensus.epaxos.messages import Commit
+from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
+from paxos_twisted.consensus.epaxos.overdue import OverdueTracker
+from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
+from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
+from paxos_twisted.consensus.epaxos.recovery_manager import RecoveryManager
+from paxos_twisted.consensus.epaxos.settings import Settings
+from paxos_twisted.consensus.epaxos.snapshot_state import empty_executed_set
+from paxos_twisted.protocol.command import Command
+
+MEMBERS = (1, 2, 3)
+SETTINGS = Settings()
+FOOTPRINTS = make_footprint_decoder(Bank())
+BATCH = Batch(msgspec.msgpack.encode(Command(7, 0, 1, 1, BankOp(DEPOSIT, 1, 1, 0))), 1)
+
+
+class Harness:
+    """The components of node 1 and the acceptor of node 2."""
+
+    def __init__(self) -> None:
+        self.acceptor, self.peer = (Acceptor(node, InstanceSpace(3), ConflictIndex(3), FOOTPRINTS) for node in (1, 2))
+        self.outbox = EPaxosOutbox(is_abstaining=False)
+        self.decided: list[Instance] = []
+        gossip = Gossip((2, 3), self.acceptor.instances, self.acceptor.index)
+        journal = Journal(self.acceptor, gossip, self.outbox, NO_SLOT, empty_executed_set(3), SETTINGS.limits)
+        self.leader = CommandLeader(
+            MEMBERS,
+            acceptor=self.acceptor,
+            journal=journal,
+            outbox=self.outbox,
+            queue=ProposalQueue(FOOTPRINTS, SETTINGS.limits),
+            quorum_selector=QuorumSelector(MEMBERS, 0, FailureDetector(1, MEMBERS, 800, 200), {2, 3}, is_thrifty=True),
+            settings=SETTINGS,
+            on_decided=lambda instance, _: self.decided.append(instance),
+        )
+        self.recoveries = RecoveryManager(
+            MEMBERS,
+            acceptor=self.acceptor,
+            journal=journal,
+            outbox=self.outbox,
+            overdue=OverdueTracker(self.acceptor.instances, gossip, MEMBERS, 0, SETTINGS),
+            settings=SETTINGS,
+            rng=Random(1),
+            on_decided=self.decided.append,
+        )
+
+    def flush(self) -> list[Any]:
+        """Make all records durable and return the messages that were queued before then."""
+        output = self.outbox.take(0)
+        self.outbox.on_persisted(self.outbox.required_write_no)
+        self.outbox.run_durable_callbacks()
+        return [send[-1] for send in (*output.sends, *output.sends_after)]
+
+
+def test_fast_commit_is_announced_only_when_durable() -> None:
+    harness = Harness()
+    harness.leader.queue.add(BATCH)
+    harness.leader.propose_queued()
+    reply: Any = harness.peer.handle_pre_accept(*harness.flush())
+    harness.leader.on_pre_accept_reply(reply)
+    assert harness.decided == []
+    assert harness.flush() == []
+    assert [instance.body for instance in harness.decided] == [BATCH.body]
+    assert {type(message) for message in harness.flush()} == {Commit}
+
+
+def test_instance_without_votes_is_recovered_as_noop() -> None:
+    harness = Harness()
+    harness.recoveries.start(harness.acceptor.instances.get_or_create(2, 0, 0))
+    promise: Any = harness.peer.handle_prepare(*harness.flush())
+    harness.recoveries.on_prepare_reply(promise)
+    vote: Any = harness.peer.handle_accept(*harness.flush())
+    assert harness.decided == []
+    harness.recoveries.on_accept_reply(vote)
+    assert [(instance.id, instance.is_noop) for instance in harness.decided] == [((2, 0), True)]
