@@ -5,11 +5,12 @@ from collections.abc import Sequence
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
+from paxos_twisted.consensus.batch_queue import BatchQueue
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos.messages import Accept, Decision, Prepare, Promise, Vote
 from paxos_twisted.consensus.multipaxos.thrifty import merge_accepts
 from paxos_twisted.consensus.runs import RunMap
-from paxos_twisted.protocol.command import NOOP, slice_run, split_run
+from paxos_twisted.protocol.command import NOOP, slice_run
 
 
 class Proposer:
@@ -57,8 +58,7 @@ class Proposer:
         """Slots to skip so that the next leader finds gaps, for fault injection. Cleared after use."""
         self._promises: dict[NodeId, Promise] = {}
         self._bound_accepts: deque[Accept] = deque()
-        self._queue: deque[Batch] = deque()
-        self._queued_count = 0
+        self._queue = BatchQueue(alpha, limits.run_bytes, honor_avoid_split=True)
         self._next_slot: Slot = NO_SLOT
         self.in_flight: RunMap[Accept] = RunMap()
         """Accepts that were sent but are not yet in the decided prefix."""
@@ -162,12 +162,11 @@ class Proposer:
     @property
     def pending_count(self) -> int:
         """The number of client commands that are queued or in flight."""
-        return self._queued_count + max(self._next_slot - 1 - max(self.adu, self.bound_to), 0)
+        return self._queue.count + max(self._next_slot - 1 - max(self.adu, self.bound_to), 0)
 
     def propose(self, batch: Batch) -> None:
         """Queue client commands. `take_accepts` releases them after phase 1, as the window allows."""
-        self._queue.append(batch)
-        self._queued_count += batch.count
+        self._queue.add(batch)
 
     def advance(self, adu: Slot) -> None:
         """Advance the decided prefix to `adu` and free its window capacity."""
@@ -203,7 +202,7 @@ class Proposer:
         With pipelining, bound slots are sent even beyond the window. The previous leader's window may have been larger,
         and no later slot can be applied before them.
         """
-        if not self.phase1_done or not (self._queue or self._bound_accepts):
+        if not self.phase1_done or not (self._queue.count or self._bound_accepts):
             return []
         accepts: list[Accept] = []
         # Drop bound slots that have since been decided. `advance` has already passed them, so they would stay in flight
@@ -234,15 +233,16 @@ class Proposer:
         # until a promise no longer fits in a frame.
         in_flight_bytes = self._in_flight_bytes + sum(len(accept.values) for accept in accepts)
         self._next_slot = max(self._next_slot, self.adu + 1)
-        while self._queue:
+        while self._queue.count:
             free_slots = self.adu + self.alpha + 1 - self._next_slot
-            if self._must_wait(self._queue[0], free_slots):
+            if self._queue.must_wait(free_slots):
                 return
             if self.skipped_slots:
                 free_slots = self._skip_slots(free_slots)
             if free_slots <= 0 or in_flight_bytes >= self._limits.window_bytes:
                 return
-            run = self._next_run(free_slots)
+            run = self._queue.take(free_slots)
+            assert run is not None
             accepts.append(Accept(self.node, self._next_slot, self.crnd, run.body, run.count))
             self._next_slot += run.count
             in_flight_bytes += len(run.body)
@@ -255,46 +255,13 @@ class Proposer:
         distances = [slot - self._next_slot for slot in self.skipped_slots if slot > self._next_slot]
         return min(free_slots, *distances) if distances else free_slots
 
-    def _next_run(self, free_slots: int) -> Batch:
-        """Merge queued batches into one run, splitting the last one at the end of the window."""
-        bodies: list[bytes] = []
-        size = slots = 0
-        while self._queue and slots < free_slots:
-            batch = self._queue[0]
-            if bodies and (
-                size + len(batch.body) > self._limits.run_bytes or self._must_wait(batch, free_slots - slots)
-            ):
-                break
-            self._queue.popleft()
-            if batch.count > free_slots - slots:
-                self._split_and_requeue(batch, free_slots - slots)
-                batch = self._queue.popleft()
-            bodies.append(batch.body)
-            size += len(batch.body)
-            slots += batch.count
-        self._queued_count -= slots
-        return Batch(bodies[0] if len(bodies) == 1 else b"".join(bodies), slots)
-
-    def _must_wait(self, batch: Batch, free_slots: int) -> bool:
-        return batch.avoid_split and free_slots < batch.count <= self.alpha
-
-    def _split_and_requeue(self, batch: Batch, first_count: int) -> None:
-        """Requeue a batch as one part of `first_count` commands followed by parts of up to `alpha`."""
-        commands = split_run(batch.body, batch.count)
-        starts = [0, *range(first_count, batch.count, self.alpha)]
-        stops = [*starts[1:], batch.count]
-        for start, stop in zip(reversed(starts), reversed(stops), strict=True):
-            self._queue.appendleft(Batch(b"".join(commands[start:stop]), stop - start))
-
     def depose(self) -> tuple[list[Batch], list[Batch]]:
         """Stop proposing, and return the client batches as `(unsent, in_flight)`."""
         if self.skipped_slots and self._next_slot > min(self.skipped_slots):
             self.skipped_slots = frozenset()
-        unsent = list(self._queue)
+        unsent = self._queue.drain()
         # Exclude the slots bound by phase 1, since no local client is waiting for them.
         in_flight = [Batch(accept.values, accept.count) for accept in self.in_flight if accept.slot > self.bound_to]
-        self._queue.clear()
-        self._queued_count = 0
         self.in_flight.clear()
         self._in_flight_bytes = 0
         self._next_slot = self.adu + 1

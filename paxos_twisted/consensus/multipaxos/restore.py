@@ -16,6 +16,7 @@ from paxos_twisted.consensus.records import (
     RecordHeader,
     VoteRecord,
 )
+from paxos_twisted.consensus.replay import collect_decided
 from paxos_twisted.consensus.runs import RangeSet, RunMap
 
 
@@ -69,37 +70,9 @@ def restore(
     decided: list[DecidedRun] = []
     adu = applied
     if applied == snapshot:
-        decided = _collect_decided(applied, recorded_adu, acceptor.votes, chosen, unreadable)
+        decided = collect_decided(applied, recorded_adu, acceptor.votes, chosen, unreadable, lambda vote: vote.vval)
         if decided:
             adu = decided[-1].slot + decided[-1].count - 1
     if adu > NO_SLOT:
         acceptor.mark_repaired(0, adu + 1)
     return RecoveredState(acceptor, decided, adu)
-
-
-def _collect_decided(
-    applied: Slot, recorded_adu: Slot, votes: RunMap[Vote], chosen: RunMap[DecidedRun], unreadable: RangeSet
-) -> list[DecidedRun]:
-    """Return the decided runs in `(applied, recorded_adu]`, stopping at the first gap.
-
-    A `DecisionRecord` takes precedence over any vote, because a delayed Accept from a lower round can cause a later
-    vote for a different value.
-    """
-    decided: list[DecidedRun] = []
-    slot = applied + 1
-    while slot <= recorded_adu:
-        run = chosen.find(slot)
-        if run is not None:
-            run = chosen.slice(slot, min(run.slot + run.count, recorded_adu + 1))[0]
-        else:
-            vote = votes.find(slot)
-            if vote is None or slot in unreadable:
-                break
-            stop = min(vote.slot + vote.count, recorded_adu + 1)
-            stop = chosen.gaps(slot, stop)[0][1]
-            stop = unreadable.missing(slot, stop)[0][1]
-            vote = votes.slice(slot, stop)[0]
-            run = DecidedRun(vote.slot, vote.count, vote.vval)
-        decided.append(run)
-        slot = run.slot + run.count
-    return decided

@@ -12,6 +12,7 @@ from typing import Any, assert_never
 from paxos_twisted.common.limits import ALPHA_MAX
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.base_replica import LogReplica
+from paxos_twisted.consensus.batch_queue import BatchQueue
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
 from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DiskState, LinkState, ReturnedBatch, StoredState
 from paxos_twisted.consensus.events import (
@@ -47,7 +48,6 @@ from paxos_twisted.consensus.primary_backup.peers import PeerTracker
 from paxos_twisted.consensus.primary_backup.pre_vote import PreVoteTracker, RejoinBackoff
 from paxos_twisted.consensus.primary_backup.primary_tracker import PrimaryTracker
 from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, PrimaryState
-from paxos_twisted.consensus.primary_backup.proposal_queue import ProposalQueue
 from paxos_twisted.consensus.primary_backup.restore import NO_TRUNCATION, restore
 from paxos_twisted.consensus.primary_backup.settings import Settings
 from paxos_twisted.consensus.primary_backup.view import (
@@ -126,7 +126,7 @@ class PrimaryBackup(LogReplica):
         self.primary: PrimaryState | None = None
         """The replication state while this node is the active primary, and None otherwise."""
         self.alpha = min(self.settings.alpha, ALPHA_MAX)
-        self.queue = ProposalQueue(self.alpha, self.limits.run_bytes)
+        self.queue = BatchQueue(self.alpha, self.limits.run_bytes)
         self._announced_commit = NO_SLOT
         self._first_client_slot: Slot = 0  # Earlier slots were inherited from a previous primary.
         self._in_flight: deque[tuple[Slot, int]] = deque()  # The (stop slot, size) of each uncommitted entry.

@@ -22,6 +22,7 @@ from paxos_twisted.consensus.records import (
     decode_view_header,
     is_view_header,
 )
+from paxos_twisted.consensus.replay import collect_decided
 from paxos_twisted.consensus.runs import RangeSet, RunMap
 
 NO_TRUNCATION: Slot = 2**60
@@ -93,7 +94,7 @@ def restore(
     log.adu = applied
     log.first = applied + 1
     if applied == snapshot:
-        decided = _collect_decided(applied, recorded_adu, appended, chosen, unreadable)
+        decided = collect_decided(applied, recorded_adu, appended, chosen, unreadable, lambda entry: entry.body)
         if decided:
             log.adu = decided[-1].slot + decided[-1].count - 1
     for run in decided:
@@ -141,27 +142,3 @@ def _find_unreadable_slots(appended: RunMap[LogEntry], lost: Sequence[RecordHead
                     unreadable.add(slot, end)
             slot = end
     return unreadable
-
-
-def _collect_decided(
-    applied: Slot, recorded_adu: Slot, appended: RunMap[LogEntry], chosen: RunMap[DecidedRun], unreadable: RangeSet
-) -> list[DecidedRun]:
-    """Return the committed runs in `(applied, recorded_adu]` up to the first gap, preferring catch-up records."""
-    decided: list[DecidedRun] = []
-    slot = applied + 1
-    while slot <= recorded_adu:
-        run = chosen.find(slot)
-        if run is not None:
-            run = chosen.slice(slot, min(run.slot + run.count, recorded_adu + 1))[0]
-        else:
-            entry = appended.find(slot)
-            if entry is None or slot in unreadable:
-                break
-            stop = min(entry.stop, recorded_adu + 1)
-            stop = chosen.gaps(slot, stop)[0][1]
-            stop = unreadable.missing(slot, stop)[0][1]
-            entry = appended.slice(slot, stop)[0]
-            run = DecidedRun(entry.slot, entry.count, entry.body)
-        decided.append(run)
-        slot = run.slot + run.count
-    return decided

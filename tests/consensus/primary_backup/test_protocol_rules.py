@@ -8,12 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.batch_queue import BatchQueue
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import Message
 from paxos_twisted.consensus.primary_backup.pre_vote import REJOIN_BACKOFF_MS_MAX, RejoinBackoff
 from paxos_twisted.consensus.primary_backup.progress import PrimaryState
-from paxos_twisted.consensus.primary_backup.proposal_queue import ProposalQueue
 from paxos_twisted.consensus.primary_backup.restore import NO_TRUNCATION, restore
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange, ViewRegister, encode_change, first_view
 from paxos_twisted.consensus.records import (
@@ -343,7 +343,7 @@ def test_view_headers_round_trip_as_negative_slots(slot: int, count: int, rnd: i
 
 
 def test_proposal_queue_splits_runs_to_fit_window() -> None:
-    queue = ProposalQueue(4, 1000)
+    queue = BatchQueue(4, 1000)
     queue.add(Batch(bytes(range(1, 4)), 3))
     queue.add(Batch(bytes(range(4, 11)), 7))
     runs = []
