@@ -26,6 +26,7 @@ from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.interfaces import DriverHost, ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.proposer_time import ProposerTimeSource
 from paxos_twisted.security.identity import Identity
+from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.clients.reply_delay import ReplyDelay
 from paxos_twisted.server.connections import ConnectionRegistry
@@ -136,20 +137,19 @@ def assemble(
         if previous and learner_state is None
         else ClientPort(
             local_node=local_node,
-            application=application,
+            state=state,
             addresses=config.addresses,
             connections=connections,
             request_sink=inputs,
-            applied_slot=lambda: state.session_start,
-            metrics=metrics,
-            reply_delay=_make_reply_delay(runtime_options, application, connections),
+            pending=PendingRequests(
+                application, metrics, connections.turn, _make_reply_delay(runtime_options, application, connections)
+            ),
             supports_read_index=not shared.reads_use_log,
-            users=state.users,
         )
     )
-    clients.addresses, clients.is_draining = config.addresses, False
+    clients.availability.addresses, clients.availability.is_draining = config.addresses, False
     clients.announce_members(metadata.members)
-    state.is_awaited = clients.is_connected
+    state.is_awaited = clients.pending.is_connected
     _apply_test_settings(runtime_options, engine, links, recovered)
     cluster_clock = ClusterClock(
         lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000, len(config.members)
@@ -170,7 +170,7 @@ def assemble(
         ReplicaIO(
             disk=store,
             network=links,
-            clients=clients,
+            clients=clients.pending,
             host=shell,
             clock=time.perf_counter,
             time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
@@ -184,7 +184,7 @@ def assemble(
             else AppliedLog(runtime_options.applied_log).on_applied,
         ),
     )
-    clients.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
+    clients.availability.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
     return NodeComponents(
         driver, links, clients, StateHasher(connections.clock, state, driver.executed_set_hash), cluster_clock
     )

@@ -92,7 +92,7 @@ class FlightRecorder:
         self._next_call_sample_ns = 0
         self._links = links
         self._install_hooks(links)
-        components.clients.observer = self
+        components.clients.pending.observe(self)
 
     # Recording
 
@@ -130,7 +130,9 @@ class FlightRecorder:
 
     def _max_sampled_client_id(self) -> int:
         port = self._port  # Count connections too, because read-only clients have no session.
-        return RANDOM_MASK // max(len(port.sessions) // SAMPLED_CLIENTS, len(port.streams) // SAMPLED_CLIENTS, 1)
+        return RANDOM_MASK // max(
+            len(port.pending.sessions) // SAMPLED_CLIENTS, len(port.streams) // SAMPLED_CLIENTS, 1
+        )
 
     def on_calls_submitted(self, calls: Sequence[Any]) -> None:
         """Record incoming calls. Of consecutive calls from one client, only the first is recorded."""
@@ -240,9 +242,11 @@ class FlightRecorder:
                 ((time_ns - start_ns) // 1000, _short_client_id(client), seq, slot)
                 for time_ns, client, seq, slot in calls
             ],
-            waiting=[_short_client_id(client) for client in self._pending_calls if port.is_connected(client)],
+            waiting=[_short_client_id(client) for client in self._pending_calls if port.pending.is_connected(client)],
             replies=sum(
-                count for (_, outcome), count in port.metrics.client_requests.items() if outcome in ("ok", "rejected")
+                count
+                for (_, outcome), count in port.pending.metrics.client_requests.items()
+                if outcome in ("ok", "rejected")
             ),
             clients=len(port.streams),
             gaps=[((from_ns - start_ns) // 1000, (to_ns - start_ns) // 1000) for from_ns, to_ns in gaps],

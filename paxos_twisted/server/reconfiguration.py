@@ -195,7 +195,7 @@ class ReconfigurationService(Service):
         components = self._node.components
         assert components is not None
         pause_clients(components, self._node.inputs)
-        self._node.inputs.is_stopped = components.clients.is_draining = True
+        self._node.inputs.is_stopped = components.clients.availability.is_draining = True
         return components
 
     def _run_transition(self, transition: Coroutine[Any, Any, None]) -> None:
@@ -252,7 +252,7 @@ class ReconfigurationService(Service):
         redirect_target = next(
             (member for member in epoch.members if member.node == successor and epoch.is_applied), None
         )
-        components.clients.abort_pending(
+        components.clients.pending.abort_all(
             f"membership changed at node {node}; retry the request with the same seq", redirect_target
         )
         components.driver.reads.abort_pending()
@@ -262,7 +262,7 @@ class ReconfigurationService(Service):
         new_metadata = metadata_for_epoch(
             epoch.number, epoch.members, node, join_guard.storage_id, old_metadata, join_guard.file_id
         )
-        components.clients.is_removed = lambda: bool(new_metadata.fence_reason)
+        components.clients.availability.is_removed = lambda: bool(new_metadata.fence_reason)
         return join_guard.prepare_next_epoch(new_metadata)
 
     async def _replace_log(
@@ -490,7 +490,7 @@ def pause_clients(components: NodeComponents, inputs: FailStopDriver) -> None:
     def can_resume() -> bool:
         new_driver = inputs.driver
         if new_driver is old_driver:
-            return components.clients.is_removed()
+            return components.clients.availability.is_removed()
         return new_driver.accepts_commands or new_driver.leader != NO_NODE or not new_driver.join_guard.is_participating
 
     components.clients.admission.pause(can_resume)

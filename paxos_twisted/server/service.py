@@ -46,7 +46,7 @@ from paxos_twisted.replica.epoch_transition import start_epoch
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.security.identity import Identity, get_node_cert_path
 from paxos_twisted.server.assemble import NodeComponents, assemble, peer_message_type
-from paxos_twisted.server.clients.port import operation_labels
+from paxos_twisted.server.clients.metrics import operation_labels
 from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.flight_recorder import FlightRecorder
@@ -442,9 +442,9 @@ class NodeService(MultiService):
             if join_guard.is_participating
             else ""
         )
-        if conflict and conflict != clients.cluster_conflict:
+        if conflict and conflict != clients.availability.cluster_conflict:
             log.error("conflicting cluster detected; rejecting clients: {conflict}", conflict=conflict)
-        clients.cluster_conflict, clients.is_draining = (
+        clients.availability.cluster_conflict, clients.availability.is_draining = (
             conflict,
             bool(conflict) or self.is_stopping or self.inputs.is_stopped,
         )
@@ -466,7 +466,7 @@ class NodeService(MultiService):
     def _on_link(self, node: NodeId, state: LinkState) -> None:
         self.events.on_link(node, state)
         if self.components is not None:
-            self.components.clients.on_link(node, state)
+            self.components.clients.admission.on_link(node, state)
         self.inputs.on_link(node, state)
 
     def _call_from_thread(self, function: Callable[..., object], *arguments: Any) -> None:
@@ -519,9 +519,9 @@ class NodeService(MultiService):
 
     async def _drain(self, driver: Driver) -> None:
         assert self.components is not None
-        self.components.clients.is_draining = True
-        if self.components.clients.reply_delay is not None:
-            self.components.clients.reply_delay.flush()
+        self.components.clients.availability.is_draining = True
+        if self.components.clients.pending.reply_delay is not None:
+            self.components.clients.pending.reply_delay.flush()
         self._stop_listening()
         self.inputs.call(driver.stop)
         deadline = self.reactor.seconds() + DRAIN_TIMEOUT_S

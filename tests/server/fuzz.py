@@ -197,7 +197,7 @@ def request_target(name: str, *, json_lines: bool = False) -> FuzzTarget:
         count = len(command.ops) if isinstance(command, OpBatch) else 1
         run = incremental.decoder.decode(wrap_in_array(encode(command) + NOOP * (count - 1), count))
         log.extend(run)
-        server.clients.send_results(run, incremental.apply(Slot(incremental.applied + 1), run))
+        server.clients.pending.send_results(run, incremental.apply(Slot(incremental.applied + 1), run))
         if len(log) % 16 == 0:
             incremental.begin_snapshot()
 

@@ -32,8 +32,10 @@ from paxos_twisted.protocol.handshake import (
     PeerHello,
     PeerWelcome,
 )
-from paxos_twisted.server.clients.admission import ClientReadBatch
-from paxos_twisted.server.clients.port import ClientPort, operation_labels
+from paxos_twisted.replica.reads import ReadBatch
+from paxos_twisted.server.clients.metrics import operation_labels
+from paxos_twisted.server.clients.pending import PendingRequests
+from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection
 from paxos_twisted.server.handshake import LocalNode
@@ -41,6 +43,7 @@ from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.peers.manager import PeerManager
 from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 PEER_MESSAGE_TYPE = Message | TransferMessage
 NODE_1, NODE_2, NODE_3 = NodeId(1), NodeId(2), NodeId(3)
@@ -171,7 +174,7 @@ class FakeRequestSink:
         self.durable_write_no = 0
         self.leader = NODE_1
         self.submitted: list[tuple[bytes, Any]] = []
-        self.read_batches: list[ClientReadBatch] = []
+        self.read_batches: list[ReadBatch] = []
         self.on_command: Callable[[Command[Any] | OpBatch[Any]], None] = lambda command: None
 
     @property
@@ -182,7 +185,7 @@ class FakeRequestSink:
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
             self.on_op_batch(raw, command)
 
-    def on_reads(self, batch: ClientReadBatch) -> None:
+    def on_reads(self, batch: ReadBatch) -> None:
         self.read_batches.append(batch)
 
     def on_op_batch(self, raw: bytes, op_batch: Command[Any] | OpBatch[Any]) -> None:
@@ -219,14 +222,15 @@ class ServerHarness:
         self.links = self.make_peer_manager(self.local)
         self.requests = FakeRequestSink()
         self.metrics = FakeMetrics()
+        state = ReplicatedState(application or Bank(), 1000)
+        state.applied = 99
         self.clients = ClientPort(
             local_node=self.local,
-            application=application or Bank(),
+            state=state,
             addresses={NODE_1: "127.0.0.1:7101", NODE_2: "127.0.0.1:7102", NODE_3: "127.0.0.1:7103"},
             connections=self.connections,
             request_sink=self.requests,
-            applied_slot=lambda: 99,
-            metrics=self.metrics,
+            pending=PendingRequests(state.application, self.metrics, self.turn),
             supports_read_index=True,
         )
         self.turn.before_flush = self.turn.after_flush = self.clients.admit_pending

@@ -31,7 +31,7 @@ DAY_MS = 86_400_000
 def test_revocation_time_follows_cluster_clock(monkeypatch: pytest.MonkeyPatch, wall_ms: int, expected_ms: int) -> None:
     monkeypatch.setattr(time, "time_ns", lambda: wall_ms * 1_000_000)
     components, inputs = Mock(cluster_clock=ClusterClock(lambda: wall_ms, lambda: 0, 3)), Mock(is_stopped=False)
-    components.clients.cluster_conflict = ""
+    components.clients.availability.cluster_conflict = ""
     components.driver.state.application.format = LATEST_FORMAT
     admin_api = AdminApi(Mock(), Clock(), inputs, lambda: components, Mock(), Mock())
     params = {"kind": "revoke", "name": "operator"}

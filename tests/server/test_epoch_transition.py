@@ -141,13 +141,13 @@ def test_clients_are_accepted_and_paused_during_transition(resumes_before_timeou
     server = ServerHarness()
     ready_signals: list[bool] = []
     server.clients.admission.pause(lambda: bool(ready_signals))
-    server.clients.is_draining, server.requests.leader = True, NO_NODE
+    server.clients.availability.is_draining, server.requests.leader = True, NO_NODE
     client = server.accept_client()
     client.feed_frames(DEPOSIT_ONE)
     server.end_turn()
     assert len(client.written_frames()) == 1  # Only the handshake reply.
     assert not server.requests.submitted
-    server.clients.is_draining = False
+    server.clients.availability.is_draining = False
     if resumes_before_timeout:
         ready_signals.append(True)
     server.turn.schedule_flush()

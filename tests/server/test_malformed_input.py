@@ -60,7 +60,7 @@ def attack(data: bytes, rng: random.Random) -> None:
     attacker = server.accept()
     feed(attacker, data, rng)
     for raw, command in server.requests.submitted:
-        assert server.clients.decode(raw) == command
+        assert server.clients.codec.decode(raw) == command
     for src, message in server.received:
         assert src == NODE_2
         assert getattr(message, "sender", NODE_2) == NODE_2

@@ -13,7 +13,7 @@ import pytest
 
 from paxos_twisted.security import identity
 from paxos_twisted.security.identity import Credentials, Identity, IdentityError
-from paxos_twisted.server.clients.client_stream import ClientStream
+from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import UserTable
@@ -92,8 +92,8 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
         users.test_permission_takes_effect_at_its_slot,
     ),
     "session ownership is not checked": (
-        ClientStream.attach_session,
-        "extract_user_id(client) != self.user_id",
+        PendingRequests.attach_session,
+        "extract_user_id(client) != channel.user_id",
         "False",
         clients.test_user_is_limited_to_own_sessions_and_disconnected_on_deletion,
     ),

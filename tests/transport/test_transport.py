@@ -21,12 +21,14 @@ from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.client import OpReply, ProtocolError
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import ClientWelcome
+from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection
 from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.peers.manager import PeerManager
 from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.transport.interfaces import ListeningPort
 from paxos_twisted.transport.transport import SocketFactory
 from paxos_twisted.transport.write_through import WriteThroughProtocol
@@ -282,9 +284,10 @@ class SocketNode:
         self.requests.leader = node
         self.port: ListeningPort | None = None
         self.port_number = 0
+        state = ReplicatedState(Bank(), 1000)
         self.clients = ClientPort(
-            local_node=local_node(node=node), application=Bank(), addresses={}, connections=self.connections,
-            request_sink=self.requests, applied_slot=lambda: -1, metrics=FakeMetrics(),
+            local_node=local_node(node=node), state=state, addresses={}, connections=self.connections,
+            request_sink=self.requests, pending=PendingRequests(state.application, FakeMetrics(), self.turn),
         )  # fmt: skip
         self.turn.before_flush = self.turn.after_flush = self.clients.admit_pending
 
@@ -423,7 +426,7 @@ class RawClient:
 
 def test_requests_and_replies_cross_real_sockets(two_nodes: tuple[SocketNode, SocketNode], pump: Pump) -> None:
     first, _ = two_nodes
-    first.requests.on_command = lambda command: first.clients.reply(
+    first.requests.on_command = lambda command: first.clients.pending.reply(
         command.client, OpReply(command.client, command.seq, BankResult(3, command.seq))
     )
     client = RawClient(first, pump)
@@ -456,12 +459,12 @@ def test_slow_reader_is_disconnected_while_others_are_served(
 
     def is_disconnected() -> bool:
         for _ in range(CLIENT_BUFFER_BYTES_MAX // 500_000):
-            first.clients.reply(7, large_reply)
+            first.clients.pending.reply(7, large_reply)
         return bool(first.connections.rejection_counts)
 
     pump(is_disconnected)
     assert first.connections.rejection_counts == {("client", "slow"): 1}
-    first.clients.reply(8, OpReply(ClientId(8), 1, BankResult(3, 1)))
+    first.clients.pending.reply(8, OpReply(ClientId(8), 1, BankResult(3, 1)))
     (reply,) = bystander.receive(1)
     assert reply.client == 8
     slow_reader.sock.close()

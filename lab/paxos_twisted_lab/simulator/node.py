@@ -24,6 +24,10 @@ from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
+from paxos_twisted.server.clients.port import ClientPort
+from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -37,8 +41,8 @@ from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.epochs import SimEpochManager
 from paxos_twisted_lab.simulator.instrumented import InstrumentedProposerTime, InstrumentedState
 from paxos_twisted_lab.simulator.invariants import InvariantError
-from paxos_twisted_lab.simulator.port import InstrumentedPort
-from paxos_twisted_lab.simulator.scheduler import Action, HostClock
+from paxos_twisted_lab.simulator.port import InstrumentedRequests, ProcessClock, accept_socket
+from paxos_twisted_lab.simulator.scheduler import HostClock
 from paxos_twisted_lab.simulator.sockets import SimSocket
 
 
@@ -65,7 +69,7 @@ class SimNode:
         self.started_ms = 0
         self.driver: Driver | None = None
         self.engine: Engine | None = None
-        self.port: InstrumentedPort | None = None
+        self.port: ClientPort | None = None
         self.state: InstrumentedState | None = None
         self.start_error = ""
         """The reason that the last start failed, or ""."""
@@ -93,8 +97,7 @@ class SimNode:
         self._rng = rng
         self._deferred_actions: list[Callable[[], object]] = []
         self._sockets: list[SimSocket] = []
-        self.at_end_of_turn: Action | None = None
-        """The callback to run at the end of the current reactor turn."""
+        self._process_clock = ProcessClock(self._scheduler, self.dispatch)  # Replaced at each start.
         self._is_turn_end_scheduled = False
         self._flushes = 0
         self._decode_message: Callable[[bytes], Any] | None = None
@@ -146,8 +149,7 @@ class SimNode:
             )
             time = InstrumentedProposerTime(application, cluster_time, rng, self.invariants, self.clock.true_ms)
         inputs = FailStopDriver(_reraise)
-        self.port = port = InstrumentedPort(self, env, inputs)
-        port.turn.flush = self._flush
+        self.port = port = self._open_port(state, inputs)
         self.driver = inputs.driver = build_replica(
             ReplicaConfig(
                 node=self.node,
@@ -169,7 +171,7 @@ class SimNode:
             ReplicaIO(
                 disk=self.disk,
                 network=self,
-                clients=port,
+                clients=port.pending,
                 host=self,
                 clock=lambda: self.clock.local_ms() / 1000,
                 time=time,
@@ -184,6 +186,35 @@ class SimNode:
         self._scheduler.after(int(self._rng.random() * TICK_MS), partial(self._tick, self.incarnation))
         env.network.on_started(self.node)
         return True
+
+    def _open_port(self, state: ReplicatedState, inputs: FailStopDriver) -> ClientPort:
+        """Build the client port of a new process."""
+        env = self._env
+        self._process_clock = clock = ProcessClock(self._scheduler, self.dispatch)
+        turn = TurnScheduler(clock)
+        trace = None if env.recorder is None else env.tracer.messages
+        port = ClientPort(
+            local_node=LocalNode(
+                node=self.node,
+                members=env.spec.ids,
+                cluster=env.spec.name,
+                application=state.application.name,
+                settings={},
+            ),
+            state=state,
+            addresses=env.spec.addresses,
+            connections=ConnectionRegistry(clock, turn, {}),
+            request_sink=inputs,
+            pending=InstrumentedRequests(
+                self.node, state, self.invariants, turn, self.cluster_time, trace.on_read if trace else None
+            ),
+            supports_read_index=env.get_tuning(self.node, self.incarnation).uses_read_index,
+            limits=env.spec.limits,
+        )
+        turn.before_flush = turn.after_flush = port.admit_pending
+        turn.flush = self._flush
+        port.announce_members(self.members)
+        return port
 
     def _restore(self, recovered: RecoveryResult, members: tuple[NodeId, ...]) -> tuple[InstrumentedState, Engine]:
         """Rebuild the replicated state and the engine from the recovered records."""
@@ -265,7 +296,7 @@ class SimNode:
         self.driver = self.engine = self.state = self.port = None
         self.epochs.reset()
         self._deferred_actions.clear()
-        self.at_end_of_turn = None
+        self._process_clock.stop()
         self._is_turn_end_scheduled = False
         for socket in self._sockets:
             socket.abandon(notify_peer=self.is_powered)
@@ -304,7 +335,7 @@ class SimNode:
     def drain(self) -> None:
         """Begin a graceful shutdown: stop accepting requests and transfer leadership."""
         if self.port is not None:
-            self.port.is_draining = True
+            self.port.availability.is_draining = True
         self.run_admin_request(lambda driver: driver.stop())
 
     # Timers
@@ -415,11 +446,11 @@ class SimNode:
     def flush_soon(self) -> None:
         """Schedule a flush for the end of the current reactor turn."""
         if self.port is not None:  # The process may have stopped itself during this turn.
-            self.port.turn.schedule_flush()
+            self.port.connections.turn.schedule_flush()
 
     def _after_input(self) -> None:
         """Choose randomly whether the reactor turn ends after this input or includes further inputs."""
-        while self.at_end_of_turn is not None and not self._is_turn_end_scheduled:
+        while self._process_clock.at_end_of_turn is not None and not self._is_turn_end_scheduled:
             roll = self._rng.random()
             if roll < 0.5:
                 self._end_turn()
@@ -438,7 +469,7 @@ class SimNode:
         self._after_input()  # The callback may have scheduled another turn.
 
     def _end_turn(self) -> None:
-        callback, self.at_end_of_turn = self.at_end_of_turn, None
+        callback, self._process_clock.at_end_of_turn = self._process_clock.at_end_of_turn, None
         if callback is not None:
             callback()
 
@@ -505,7 +536,7 @@ class SimNode:
         """Accept a client connection."""
         assert self.port is not None
         self._sockets = [*(existing for existing in self._sockets if existing.is_open), socket]
-        self.dispatch(partial(self.port.accept, socket))
+        self.dispatch(partial(accept_socket, self.port, socket))
 
 
 def _reraise(activity: str) -> None:

@@ -4,45 +4,53 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
+from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.protocol.client import ReadRequest, Reply, make_reply
 from paxos_twisted.protocol.command import Command, OpBatch
-from paxos_twisted.replica.fail_stop import FailStopDriver
-from paxos_twisted.server.clients.admission import ClientReadBatch
-from paxos_twisted.server.clients.port import ClientPort, operation_labels
-from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.clients.metrics import operation_labels
+from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
+from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted_lab.simulator.environment import SimEnvironment
-from paxos_twisted_lab.simulator.scheduler import Action, Timer
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted_lab.simulator.invariants import Invariants
+from paxos_twisted_lab.simulator.scheduler import Action, Scheduler, Timer, VirtualClock
 from paxos_twisted_lab.simulator.sockets import SimSocket
-
-if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator.node import SimNode
 
 
 class ProcessClock:
-    """An `IReactorTime` subset whose calls wait while the process is paused and are dropped when it exits."""
+    """An `IReactorTime` subset whose calls wait while the process is paused and are dropped when it exits.
 
-    def __init__(self, node: "SimNode", env: SimEnvironment) -> None:
-        self._node = node
-        self._incarnation = node.incarnation
-        self._scheduler = env.scheduler
-        self.seconds = env.clock.seconds
+    Args:
+        scheduler: The simulation's scheduler.
+        dispatch: Runs a due call in the process.
+    """
+
+    def __init__(self, scheduler: Scheduler, dispatch: Callable[[Action], None]) -> None:
+        self.seconds = VirtualClock(scheduler).seconds
+        self.at_end_of_turn: Action | None = None
+        """The callback to run at the end of the current reactor turn."""
+        self._scheduler = scheduler
+        self._dispatch = dispatch
+        self._is_stopped = False
 
     def callLater(self, delay: float, callable: Callable[..., object], /, *args: Any) -> Timer:
         """Schedule a call after `delay` seconds, or at the end of this turn if `delay` is 0."""
         action: Action = partial(callable, *args) if args else callable
         if not delay:
-            self._node.at_end_of_turn = action
+            self.at_end_of_turn = action
             return Timer(action)
         return self._scheduler.start_timer(ceil(delay * 1000), lambda: self._call(action))
 
+    def stop(self) -> None:
+        """Drop all scheduled calls."""
+        self._is_stopped, self.at_end_of_turn = True, None
+
     def _call(self, action: Action) -> None:
-        if self._node.is_running and self._node.incarnation == self._incarnation:
-            self._node.dispatch(action)
+        if not self._is_stopped:
+            self._dispatch(action)
 
 
 class _NullHistogram:
@@ -59,44 +67,41 @@ class _StubMetrics:
         self.client_request_duration = dict.fromkeys(operations, _NullHistogram())
 
 
-class InstrumentedPort(ClientPort):
-    """The client port of one simulated process."""
+def accept_socket(port: ClientPort, socket: SimSocket) -> None:
+    """Attach a protocol to a new client connection."""
+    listener = Listener(port.connections, cast(Any, None), port)  # Peers use SimNetwork instead.
+    socket.protocol = listener.buildProtocol(None)
+    socket.protocol.makeConnection(socket)
 
-    def __init__(self, node: "SimNode", env: SimEnvironment, inputs: FailStopDriver) -> None:
-        clock = ProcessClock(node, env)
-        self.turn = TurnScheduler(clock)
-        state = node.state
-        assert state is not None
-        application = state.application
-        super().__init__(
-            local_node=LocalNode(
-                node=node.node,
-                members=env.spec.ids,
-                cluster=env.spec.name,
-                application=application.name,
-                settings={},
-            ),
-            application=application,
-            addresses=env.spec.addresses,
-            connections=ConnectionRegistry(clock, self.turn, {}),
-            request_sink=inputs,
-            applied_slot=lambda: state.session_start,
-            metrics=_StubMetrics(operation_labels(application)),
-            supports_read_index=env.get_tuning(node.node, node.incarnation).uses_read_index,
-            users=state.users,
-            limits=env.spec.limits,
-        )
-        self.turn.before_flush = self.turn.after_flush = self.admit_pending
-        self._listener = Listener(self.connections, cast(Any, None), self)  # Peers use SimNetwork instead.
-        self.announce_members(node.members)
+
+class InstrumentedRequests(PendingRequests):
+    """The pending requests of one simulated process.
+
+    Args:
+        node: The process's node ID.
+        state: The state from which reads are served.
+        invariants: The checker of the process's epoch.
+        turn: The process's turn scheduler.
+        cluster_time: Returns the time in milliseconds with which reads are stamped.
+        trace_read: Called with the node, slot, call ID and arrival time of each read.
+    """
+
+    def __init__(
+        self,
+        node: NodeId,
+        state: ReplicatedState,
+        invariants: Invariants,
+        turn: TurnScheduler,
+        cluster_time: Callable[[], int],
+        trace_read: Callable[[NodeId, Slot, str, str], None] | None,
+    ) -> None:
+        super().__init__(state.application, _StubMetrics(operation_labels(state.application)), turn)
         self._node = node
-        self._env = env
-        self._on_reply = partial(node.invariants.on_reply, node.node)
-
-    def accept(self, socket: SimSocket) -> None:
-        """Attach a protocol to a new client connection."""
-        socket.protocol = self._listener.buildProtocol(None)
-        socket.protocol.makeConnection(socket)
+        self._state = state
+        self._invariants = invariants
+        self._cluster_time = cluster_time
+        self._trace_read = trace_read
+        self._on_reply = partial(invariants.on_reply, node)
 
     def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
         for command, result in zip(commands, results, strict=True):
@@ -111,14 +116,12 @@ class InstrumentedPort(ClientPort):
 
     def _on_read(self, read: ReadRequest[Any], arrival_ms: int, max_staleness_ms: int, result: Any) -> None:
         """Check and record a read that was just served from the current state."""
-        node, env = self._node, self._env
-        assert node.state is not None
-        model, slot = env.model, node.state.applied
+        model, slot = self._invariants.model, self._state.applied
         # Use the same timestamp as `ReplicatedState.read`.
-        stamped_op = node.state.application.stamp(read.op, node.cluster_time())
-        if env.recorder is not None and env.tracer.messages is not None:
-            env.tracer.messages.on_read(node.node, slot, f"{read.client}/{read.seq}", f"@{arrival_ms}")
-        node.invariants.on_read(node.node, slot, stamped_op, read.client, result)
+        stamped_op = self._state.application.stamp(read.op, self._cluster_time())
+        if self._trace_read is not None:
+            self._trace_read(self._node, slot, f"{read.client}/{read.seq}", f"@{arrival_ms}")
+        self._invariants.on_read(self._node, slot, stamped_op, read.client, result)
         if max_staleness_ms > 0:
             model.stale_reads.append((arrival_ms, max_staleness_ms, slot))
         elif not max_staleness_ms:

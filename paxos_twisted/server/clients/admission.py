@@ -1,48 +1,37 @@
-"""Admission control: validate client requests, estimate their cost and submit them within the driver's budget.
+"""Admission control: submit client requests fairly and within the driver's budget.
 
 read ready sockets  →  admit_pending()  →  one batch to the driver
                            └─ requests over the budget wait in a per-user `FairQueue`
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
-from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from typing import Any, Final
 
 from paxos_twisted.common.limits import (
-    BATCH_OPS_PER_COST_UNIT,
-    BYTES_PER_COST_UNIT,
     CHEAP_REQUEST_COST_MAX,
     CHEAP_RESERVE_COST,
-    COMMAND_BYTES_MAX,
+    LIMITS,
     Limits,
 )
-from paxos_twisted.common.types import ClientId
+from paxos_twisted.common.types import NO_NODE, NodeId
+from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.client import (
     LEADER_ONLY,
-    NoLeader,
-    ReadRequest,
-    ReadRequestBatch,
-    Reply,
-    RequestBatch,
-    RequestRejected,
-    encode_read_batch,
-    encode_request_batch,
-    extract_run,
 )
-from paxos_twisted.protocol.command import Command, OpBatch, split_run
-from paxos_twisted.server.clients.client_stream import RETRY_AFTER_MS, ArrivalInfo, ClientStream
+from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame
-from paxos_twisted.server.framing import FrameConnection
-from paxos_twisted.statemachine.application import get_cost_function
-from paxos_twisted.statemachine.users import extract_user_id
-
-if TYPE_CHECKING:
-    from paxos_twisted.server.clients.port import ClientPort
-
-OP_BATCH_LABEL: Final = "series"
-"""The operation label under which metrics report an `OpBatch` request."""
+from paxos_twisted.server.clients.interfaces import (
+    CommandRun,
+    EncodedOpBatch,
+    ReadRun,
+    RequestSink,
+    RequestSource,
+)
+from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
+from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.transport.interfaces import Clock
 
 BATCH_COST_MAX: Final = 1024
 """Approximate maximum cost to submit before checking the driver's budget again."""
@@ -64,44 +53,48 @@ PAUSE_TIMEOUT_S: Final = 0.25
 """Maximum time to pause requests for a membership change. It is below a client failover timeout of 0.5 s."""
 
 
-class ClientReadBatch:
-    """Reads from any number of clients that arrived in one turn. Implements `ReadBatch`."""
+LEADER_WAIT_TIMEOUT_S: Final = 0.1
+"""Maximum time to queue requests after losing the connection to the leader.
 
-    __slots__ = ("arrival_times", "cost", "max_staleness_ms", "port", "reads", "streams")
-
-    def __init__(self, port: "ClientPort", max_staleness_ms: int) -> None:
-        self.port = port
-        self.max_staleness_ms = max_staleness_ms
-        self.cost = 0
-        self.reads: list[ReadRequest[Any]] = []
-        self.streams: list[ClientStream] = []
-        """The connection on which each read arrived."""
-        self.arrival_times: list[float] = []
-        """The arrival time of each read."""
-
-    def send_results(self, results: Sequence[Any]) -> None:
-        """Send each result to the client that requested it."""
-        self.port.send_read_results(self, results)
-
-    def redirect(self, make_redirect: Callable[[int, int], Reply]) -> None:
-        """Reject every read with a reply built from its client ID and sequence number."""
-        for read, stream in zip(self.reads, self.streams, strict=True):
-            self.port.reject_read(stream, self.port.application.op_name(read.op), make_redirect(read.client, read.seq))
+Rejecting them immediately would cause a retry storm that competes with the election for CPU.
+"""
 
 
 class AdmissionController:
-    """The stage of a client port that validates, queues and submits requests."""
+    """The scheduler of all client requests on a node. It knows no codec or socket.
 
-    def __init__(self, port: "ClientPort", limits: Limits) -> None:
-        self._port = port
+    Args:
+        request_sink: The receiver of admitted requests, which also sets the budget.
+        pending: The table in which admitted requests await their replies.
+        availability: Whether the node is serving.
+        turn: The scheduler that calls `admit_pending` around each flush.
+        clock: The clock for arrival times and pauses.
+        limits: The per-turn cost limits.
+    """
+
+    def __init__(
+        self,
+        request_sink: RequestSink,
+        pending: PendingRequests,
+        availability: Availability,
+        turn: TurnScheduler,
+        clock: Clock,
+        limits: Limits = LIMITS,
+    ) -> None:
+        self.availability = availability
+        self._request_sink = request_sink
+        self._pending = pending
+        self._turn = turn
+        self._clock = clock
         self._limits = limits
-        self._op_cost = get_cost_function(port.application)
-        self._turn = port.connections.turn
-        self._incoming: deque[tuple[ClientStream, bytes, float]] = deque()  # (stream, payload, arrival time)
+        self._lost_leader = NO_NODE  # Cleared when the link to that node is restored.
+        self._incoming: deque[tuple[RequestSource, Sized, float]] = deque()  # (source, payload, arrival time)
         self._read_batches: dict[int, ClientReadBatch] = {}  # This turn's reads, by maximum staleness.
+        self._has_full_read_batch = False
         self._queue = FairQueue()
         self._last_read_turn = -1  # The clock is read once per turn, for the first frame.
-        self._first_read_at = 0.0
+        self.arrival_time = 0.0
+        """The arrival time of the frames read in this turn."""
         self._budget_turn = -1  # The turn to which `_turn_budget` applies.
         self._turn_budget = 0
         self._pause: tuple[Callable[[], bool], float] | None = None  # (resume condition, deadline)
@@ -113,56 +106,68 @@ class AdmissionController:
         Admission resumes in the first turn after the pause.
         """
         if not self.is_paused:
-            self._pause = can_resume, self._port.connections.clock.seconds() + timeout_s
+            self._pause = can_resume, self._clock.seconds() + timeout_s
+
+    def on_link(self, node: NodeId, state: LinkState) -> None:
+        """Pause requests when the link to the leader is lost, until it is restored or another leader is elected."""
+        if state is LinkState.UP:
+            if node == self._lost_leader:
+                self._lost_leader = NO_NODE
+        elif node == self._request_sink.leader != self._lost_leader:
+            self._lost_leader = node
+            self.pause(lambda: self._request_sink.leader not in (NO_NODE, self._lost_leader), LEADER_WAIT_TIMEOUT_S)
 
     @property
     def is_paused(self) -> bool:
         """Whether a pause is in effect."""
         pause = self._pause
-        if pause is not None and (pause[0]() or self._port.connections.clock.seconds() >= pause[1]):
+        if pause is not None and (pause[0]() or self._clock.seconds() >= pause[1]):
             self._pause = None
         return self._pause is not None
 
     @property
-    def queued_frames(self) -> Mapping[ClientStream, Sequence[QueuedFrame]]:
-        """The frames in the fair queue, by connection."""
+    def queued_frames(self) -> Mapping[RequestSource, Sequence[QueuedFrame]]:
+        """The frames in the fair queue, by source."""
         return self._queue.frames
 
-    def memory_usage(self) -> Iterator[tuple[FrameConnection, int]]:
-        """Yield (connection, bytes) for the frames that have not been admitted yet."""
-        for stream, payload, _ in self._incoming:
-            yield stream.connection, len(payload)
-        for stream, frames in self.queued_frames.items():
-            yield stream.connection, sum(len(frame.payload) for frame in frames)
+    def memory_usage(self) -> Iterator[tuple[RequestSource, int]]:
+        """Yield (source, bytes) for the frames that have not been admitted yet."""
+        for source, payload, _ in self._incoming:
+            yield source, len(payload)
+        for source, frames in self.queued_frames.items():
+            yield source, sum(len(frame.payload) for frame in frames)
 
-    def remove_stream(self, stream: ClientStream) -> None:
-        """Drop the queued frames of a closed connection."""
-        self._queue.remove_stream(stream)
+    def remove_source(self, source: RequestSource) -> None:
+        """Drop the queued frames and the sessions of a closed source."""
+        self._pending.remove_channel(source)
+        self._queue.remove_source(source)
 
-    def on_frames(self, stream: ClientStream, frames: Iterator[bytes], received_at: float | None = None) -> None:
+    def on_frames(self, source: RequestSource, frames: Iterator[Sized], received_at: float | None = None) -> int:
         """Buffer a client's frames until the end of the turn.
 
         Args:
-            stream: The client's connection.
+            source: The origin of the frames.
             frames: The frame payloads.
             received_at: The arrival time, if the frames were read in an earlier turn.
+
+        Returns:
+            The number of frames taken. At `FRAMES_PER_TURN_MAX` the source is queued, and must offer the remaining
+            frames when its queue has drained.
         """
         if received_at is None:
             if self._last_read_turn != self._turn.turn_count:
                 self._last_read_turn = self._turn.turn_count
-                self._first_read_at = self._port.connections.clock.seconds()
+                self.arrival_time = self._clock.seconds()
                 self._turn.schedule_flush()
-            received_at = self._first_read_at
+            received_at = self.arrival_time
         count = 0
         for payload in frames:
-            self._incoming.append((stream, payload, received_at))
+            self._incoming.append((source, payload, received_at))
             count += 1
             if count == FRAMES_PER_TURN_MAX:
-                stream.unparsed_frames = frames, received_at
-                self._enqueue_incoming()  # The stream stops reading, and resumes parsing when its queue drains.
+                self._enqueue_incoming()
                 break
-        if count:
-            stream.mark_active()
+        return count
 
     def admit_pending(self) -> None:
         """Submit pending requests as far as the driver's budget allows.
@@ -170,7 +175,7 @@ class AdmissionController:
         This runs before and after each flush. A separate per-turn budget bounds the total work, because splitting
         frames and rejecting requests use CPU without consuming the driver's budget.
         """
-        queue, request_sink = self._queue, self._port.request_sink
+        queue, request_sink = self._queue, self._request_sink
         if self._budget_turn != self._turn.turn_count:
             self._budget_turn, self._turn_budget = self._turn.turn_count, self._limits.inflight_cost
         while self._incoming or queue.frames:
@@ -194,20 +199,17 @@ class AdmissionController:
     def _enqueue_incoming(self) -> None:
         """Move new frames to the fair queue, with an estimated cost."""
         while self._incoming:
-            stream, payload, received_at = self._incoming.popleft()
+            source, payload, received_at = self._incoming.popleft()
             estimated_cost = min(SPLIT_COST // 4 + len(payload) // 32, self._limits.apply_cost_per_turn)
-            self._queue.add(stream, QueuedFrame(payload, received_at, estimated_cost))
+            self._queue.add(source, QueuedFrame(payload, received_at, estimated_cost))
 
     def _admit_batch(self, budget: int, *, cheap_only: bool) -> None:
-        """Validate requests up to a total cost of about `budget`, and pass them to the driver as one batch."""
-        incoming, sessions, decode = self._incoming, self._port.sessions, self._port.decode
-        operation_name, read_types = self._port.application.op_name, self._port.application.read_types
-        queue, queued_frames, op_cost, mask = self._queue, self._queue.frames, self._op_cost, self._port.hash_mask
-        arrivals_by_op: dict[str, ArrivalInfo] = {}
+        """Take requests up to a total cost of about `budget`, and pass them to the driver as one batch."""
+        incoming, queue, queued_frames, pending = self._incoming, self._queue, self._queue.frames, self._pending
         bodies: list[bytes] = []
         commands: list[Command[Any]] = []
         total_cost = decode_cost = 0
-        op_batch: OpBatch[Any] | None = None
+        op_batch: EncodedOpBatch | None = None
         while total_cost < budget and decode_cost < self._turn_budget:
             if queued_frames:
                 if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
@@ -215,225 +217,101 @@ class AdmissionController:
                 entry = queue.pop()
                 if entry is None:
                     continue
-                stream, (body, received_at, estimated_cost) = entry
+                source, (payload, received_at, estimated_cost) = entry
             elif incoming:
-                stream, body, received_at = incoming.popleft()
+                source, payload, received_at = incoming.popleft()
                 estimated_cost = self._limits.apply_cost_per_turn
             else:
                 break
-            if stream.is_closed:
-                queue.remove_stream(stream)
+            if source.is_closed:
+                queue.remove_source(source)
                 continue
-            decode_cost += len(body) // DECODE_BYTES_PER_COST
+            decode_cost += len(payload) // DECODE_BYTES_PER_COST
+            request = None
             try:
-                message = decode(body)
-                if type(message) is RequestBatch:
-                    body = extract_run(body)
-            except Exception as error:  # Any decoding error on untrusted input is a protocol error.
-                stream.fail(f"invalid request for application {self._port.application.name!r}: {error}")
-                continue
-            frame_commands: Sequence[Command[Any]]
-            if type(message) is Command:
-                frame_commands = (message,)
-            elif type(message) is RequestBatch:
-                stream.accepts_batches = True
-                frame_commands = message.commands
-            elif type(message) is ReadRequestBatch:
-                total_cost += self._admit_reads(stream, body, message, received_at, estimated_cost)
-                continue
-            elif type(message) is OpBatch:
-                op_batch = message
-                break
-            else:
-                decode_cost += 1
-                stream.update_subscription(message)
-                continue
-            try:
-                size = len(body)
-                cost = size // BYTES_PER_COST_UNIT
-                if op_cost is None:
-                    cost += len(frame_commands)
+                request = source.decode(payload)
+                if request is None:
+                    decode_cost += 1
+                elif isinstance(request, EncodedOpBatch):
+                    op_batch = request
+                    break
+                elif request.cost > estimated_cost:
+                    self._requeue(source, payload, request, received_at)
                 else:
-                    for command in frame_commands:
-                        cost += op_cost(command.op)
-                if cost > estimated_cost:
-                    if all(stream.attach_session(client) for client in {command.client for command in frame_commands}):
-                        is_single = type(message) is Command
-                        encoded_requests = split_run(body, len(frame_commands))
-                        queue.requeue(
-                            stream,
-                            [QueuedFrame(body, received_at, cost)]
-                            if is_single
-                            else self._split_frame(encoded_requests, frame_commands, received_at, encode_request_batch),
-                        )
-                        self._enqueue_incoming()
-                    continue
-                total_cost += cost
-                if self._port.is_draining or size > COMMAND_BYTES_MAX:
-                    body, frame_commands = self._filter_commands(stream, body, frame_commands)
-                last_client = -1
-                for command in frame_commands:
-                    client = command.client
-                    if client != last_client:
-                        session = sessions.get(client ^ mask)
-                        if session is None or session.stream is not stream:
-                            session = stream.attach_session(client)
-                            if session is None:
-                                break
-                        last_client, pending = client, session.pending
-                    operation = operation_name(command.op)
-                    is_read = type(command.op) in read_types
-                    arrival = arrivals_by_op.get(operation)
-                    if arrival is None or arrival.received_at != received_at or arrival.is_read != is_read:
-                        assert operation in self._port.metrics.client_request_duration
-                        arrival = arrivals_by_op[operation] = ArrivalInfo(operation, received_at, is_read=is_read)
-                    pending[command.seq] = arrival
-                else:
-                    bodies.append(body)
-                    commands += frame_commands
+                    total_cost += request.cost
+                    if isinstance(request, ReadRun):
+                        self._admit_reads(source, request, received_at)
+                    elif self.availability.is_draining:
+                        self._reject_draining(source, request.commands)
+                    elif pending.add_commands(source, request.commands, received_at):
+                        bodies.append(request.body)
+                        commands += request.commands
             except Exception as error:
-                self._port.on_application_error(error, frame_commands)
-                stream.fail(f"application {self._port.application.name!r} failed to process the request")
+                pending.on_application_error(source, error, request or payload)
+            if self._has_full_read_batch:
+                self._submit_reads()
         queue.commit_pop()
         self._turn_budget -= decode_cost + total_cost
         if self._read_batches:
             self._submit_reads()
         if commands:
-            if self._port.observer is not None:
-                self._port.observer.on_calls_submitted(commands)
-            self._port.request_sink.on_requests(b"".join(bodies), commands, total_cost)
+            if pending.observer is not None:
+                pending.observer.on_calls_submitted(commands)
+            self._request_sink.on_requests(b"".join(bodies), commands, total_cost)
         if op_batch is not None:  # An OpBatch can be very slow, so earlier commands are submitted first.
-            self._admit_op_batch(stream, body, op_batch, received_at)
+            self._admit_op_batch(source, op_batch, received_at)
 
-    def _admit_reads(
-        self, stream: ClientStream, body: bytes, message: ReadRequestBatch[Any], received_at: float, estimated_cost: int
-    ) -> int:
-        """Add reads to this turn's batch, and return their cost, or 0 if they were invalid or requeued."""
-        reads, cost = message.reads, len(body) // BYTES_PER_COST_UNIT
-        try:
-            for read in reads:
-                cost += 1 if self._op_cost is None else self._op_cost(read.op)
-                if stream.user_id and extract_user_id(read.client) != stream.user_id:
-                    stream.fail(f"session {read.client} belongs to another user")
-                    return 0
-                if not self._port.application.is_read(read.op):
-                    stream.fail("read request contains an operation that may write")
-                    return 0
-            if cost > estimated_cost:
-                frames = [QueuedFrame(body, received_at, cost)]
-                if len(reads) > 1:
-                    encoded_requests = [self._port.encode(read) for read in reads]
-                    frames = self._split_frame(
-                        encoded_requests, reads, received_at, partial(encode_read_batch, message.max_staleness_ms)
-                    )
-                self._queue.requeue(stream, frames)
-                self._enqueue_incoming()
-                return 0
-        except Exception as error:
-            self._port.on_application_error(error, reads)
-            stream.fail(f"application {self._port.application.name!r} failed to process the request")
-            return 0
-        port = self._port
-        if message.max_staleness_ms == LEADER_ONLY and port.request_sink.leader != port.local_node.node:
-            for read in reads:
-                port.reject_read(stream, port.application.op_name(read.op), port.make_redirect(read.client, read.seq))
-            return cost
-        max_staleness_ms = 0 if message.max_staleness_ms == LEADER_ONLY else message.max_staleness_ms
+    def _requeue(
+        self, source: RequestSource, payload: Sized, request: CommandRun | ReadRun, received_at: float
+    ) -> None:
+        """Return a request whose cost was underestimated to the queue, in parts with exact costs."""
+        if isinstance(request, ReadRun):
+            is_valid = self._pending.check_reads(source, request.reads)
+        else:
+            clients = {command.client for command in request.commands}
+            is_valid = all(self._pending.attach_session(source, client) for client in clients)
+        if is_valid:
+            parts = source.split(payload, request)
+            self._queue.requeue(source, [QueuedFrame(part, received_at, cost) for part, cost in parts])
+            self._enqueue_incoming()
+
+    def _admit_reads(self, source: RequestSource, run: ReadRun, received_at: float) -> None:
+        """Add reads to the batch for their staleness bound."""
+        if not self._pending.check_reads(source, run.reads):
+            return
+        max_staleness_ms = run.max_staleness_ms
+        if max_staleness_ms == LEADER_ONLY:
+            leader, max_staleness_ms = self._request_sink.leader, 0
+            if leader != self.availability.node:
+                for read in run.reads:
+                    redirect = self.availability.make_redirect(leader, read.client, read.seq)
+                    self._pending.reject_read(source, read, redirect)
+                return
         batch = self._read_batches.get(max_staleness_ms)
         if batch is None:
-            batch = self._read_batches[max_staleness_ms] = ClientReadBatch(port, max_staleness_ms)
-        batch.reads += reads
-        if len(reads) == 1:
-            batch.streams.append(stream)
-            batch.arrival_times.append(received_at)
-        else:
-            stream.accepts_batches = True
-            batch.streams += (stream,) * len(reads)
-            batch.arrival_times += (received_at,) * len(reads)
-        batch.cost += cost
-        if batch.cost >= SPLIT_COST:
-            self._submit_reads()
-        return cost
+            batch = self._read_batches[max_staleness_ms] = ClientReadBatch(self._pending, max_staleness_ms)
+        batch.add(source, run, received_at)
+        self._has_full_read_batch = batch.cost >= SPLIT_COST
 
     def _submit_reads(self) -> None:
-        batches, self._read_batches = self._read_batches, {}
+        batches, self._read_batches, self._has_full_read_batch = self._read_batches, {}, False
         for batch in batches.values():
-            if self._port.is_draining:
-                batch.redirect(self._make_draining_reply)
+            if self.availability.is_draining:
+                batch.redirect(self.availability.make_draining_reply)
             else:
-                if self._port.observer is not None:
-                    self._port.observer.on_calls_submitted(batch.reads)
-                self._port.request_sink.on_reads(batch)
+                if self._pending.observer is not None:
+                    self._pending.observer.on_calls_submitted(batch.reads)
+                self._request_sink.on_reads(batch)
 
-    def _split_frame(
-        self,
-        encoded_requests: Sequence[bytes],
-        commands: Sequence[Command[Any] | ReadRequest[Any]],
-        received_at: float,
-        build_frame: Callable[[Sequence[bytes]], bytes],
-    ) -> list[QueuedFrame]:
-        """Split a batch of requests into frames that each cost about `SPLIT_COST`."""
-        op_cost = self._op_cost
-        costs = [1] * len(encoded_requests) if op_cost is None else [op_cost(command.op) for command in commands]
-        split_points: list[int] = []
-        cost = 0
-        for index, (encoded, request_cost) in enumerate(zip(encoded_requests, costs, strict=True)):
-            cost += request_cost + len(encoded) // BYTES_PER_COST_UNIT
-            if cost > SPLIT_COST and index:
-                split_points.append(index)
-                cost = request_cost
-        frames: list[QueuedFrame] = []
-        for start, stop in pairwise((0, *split_points, len(encoded_requests))):
-            body = build_frame(
-                encoded_requests[start:stop]
-            )  # Charge for the whole frame, so that it is not split again.
-            frames.append(QueuedFrame(body, received_at, sum(costs[start:stop]) + len(body) // BYTES_PER_COST_UNIT))
-        return frames
+    def _admit_op_batch(self, source: RequestSource, request: EncodedOpBatch, received_at: float) -> None:
+        if self.availability.is_draining:
+            self._reject_draining(source, (request.op_batch,))
+        elif self._pending.add_op_batch(source, request.op_batch, received_at):
+            self._turn_budget -= request.cost
+            if self._pending.observer is not None:
+                self._pending.observer.on_calls_submitted((request.op_batch,))
+            self._request_sink.on_op_batch(request.body, request.op_batch)
 
-    def _admit_op_batch(self, stream: ClientStream, body: bytes, op_batch: OpBatch[Any], received_at: float) -> None:
-        session = self._port.sessions.get(op_batch.client ^ self._port.hash_mask)
-        if session is None or session.stream is not stream:
-            session = stream.attach_session(op_batch.client)
-        if session is None:
-            return
-        if self._port.is_draining or len(body) > COMMAND_BYTES_MAX:
-            self._reject(op_batch.client, op_batch.seq, len(body))
-            return
-        session.pending[op_batch.seq] = ArrivalInfo(OP_BATCH_LABEL, received_at)
-        self._turn_budget -= len(op_batch.ops) // BATCH_OPS_PER_COST_UNIT
-        if self._port.observer is not None:
-            self._port.observer.on_calls_submitted((op_batch,))
-        self._port.request_sink.on_op_batch(body, op_batch)
-
-    def _filter_commands(
-        self, stream: ClientStream, body: bytes, commands: Sequence[Command[Any]]
-    ) -> tuple[bytes, Sequence[Command[Any]]]:
-        """Reject oversized commands, or all commands while draining.
-
-        Returns:
-            The encoded and decoded remaining commands. Both are empty if the stream was closed.
-        """
-        encoded_requests: list[bytes] = []
-        accepted: list[Command[Any]] = []
-        for encoded, command in zip(split_run(body, len(commands)), commands, strict=True):
-            if len(encoded) <= COMMAND_BYTES_MAX and not self._port.is_draining:
-                encoded_requests.append(encoded)
-                accepted.append(command)
-                continue
-            if stream.attach_session(command.client) is None:
-                return b"", ()
-            self._reject(command.client, command.seq, len(encoded))
-        return b"".join(encoded_requests), accepted
-
-    def _reject(self, client: ClientId, seq: int, size: int) -> None:
-        reply: Reply
-        if size > COMMAND_BYTES_MAX:
-            reply = RequestRejected(
-                client, seq, "invalid", f"request is too large: {size} bytes (limit {COMMAND_BYTES_MAX})"
-            )
-        else:
-            reply = self._make_draining_reply(client, seq)
-        self._port.reply(client, reply)
-
-    def _make_draining_reply(self, client: int, seq: int) -> Reply:
-        return NoLeader(ClientId(client), seq, RETRY_AFTER_MS, self._port.draining_reason)
+    def _reject_draining(self, source: RequestSource, calls: Sequence[Command[Any] | OpBatch[Any]]) -> None:
+        for call in calls:
+            self._pending.reject(source, self.availability.make_draining_reply(call.client, call.seq))

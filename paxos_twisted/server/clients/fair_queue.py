@@ -16,17 +16,17 @@ operator connection is a separate flow, because without TLS every client is the 
 """
 
 from collections import deque
+from collections.abc import Sized
 from heapq import heapify, heappop, heappush
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from paxos_twisted.server.clients.client_stream import ClientStream
+from paxos_twisted.server.clients.interfaces import RequestSource
 
 
 class QueuedFrame(NamedTuple):
     """A request frame that awaits admission."""
 
-    payload: bytes
+    payload: Sized
     received_at: float
     """The time at which the frame was read."""
     cost: int
@@ -40,35 +40,35 @@ class FairQueue:
     """
 
     def __init__(self) -> None:
-        self.frames: dict[ClientStream, deque[QueuedFrame]] = {}
+        self.frames: dict[RequestSource, deque[QueuedFrame]] = {}
         """The queued frames of each connection, in arrival order."""
-        self._heap: list[tuple[float, int, ClientStream]] = []  # (finish time, tiebreaker, connection)
+        self._heap: list[tuple[float, int, RequestSource]] = []  # (finish time, tiebreaker, connection)
         self._virtual_time = 0.0
         self._flow_sizes: dict[object, int] = {}  # Number of queued connections per flow.
         self._draining_flows: list[float] = []  # Heap of finish times of flows that are active only in the model.
         self._sequence = 0
-        self._current_stream: ClientStream | None = None  # Last popped; not in the heap until `commit_pop`.
+        self._current_source: RequestSource | None = None  # Last popped; not in the heap until `commit_pop`.
         self._current_finish_time = 0.0
 
-    def add(self, stream: "ClientStream", frame: QueuedFrame) -> None:
+    def add(self, source: RequestSource, frame: QueuedFrame) -> None:
         """Append a frame to a connection's queue."""
-        frames = self.frames.get(stream)
+        frames = self.frames.get(source)
         if frames is None:
-            self.frames[stream] = deque((frame,))
-            stream.set_queued(True)
-            flow = stream.user_id or stream
+            self.frames[source] = deque((frame,))
+            source.set_queued(True)
+            flow = source.user_id or source
             self._flow_sizes[flow] = self._flow_sizes.get(flow, 0) + 1
-            self._schedule(stream, self._virtual_time, frame.cost)
+            self._schedule(source, self._virtual_time, frame.cost)
         else:
             frames.append(frame)
 
-    def requeue(self, stream: "ClientStream", frames: list[QueuedFrame]) -> None:
+    def requeue(self, source: RequestSource, frames: list[QueuedFrame]) -> None:
         """Replace a frame whose cost was underestimated with `frames`, at the front of its connection's queue."""
-        if self._current_stream is stream and stream in self.frames:
-            self.frames[stream].extendleft(reversed(frames))
+        if self._current_source is source and source in self.frames:
+            self.frames[source].extendleft(reversed(frames))
         else:
             for frame in frames:
-                self.add(stream, frame)
+                self.add(source, frame)
 
     @property
     def next_cost(self) -> int:
@@ -83,57 +83,57 @@ class FairQueue:
         if self.next_cost > cost_max:
             front_time, frames = self._heap[0][0] - 1, self.frames
             self._heap = [
-                (front_time if frames[stream][0].cost <= cost_max else finish_time, sequence, stream)
-                for finish_time, sequence, stream in self._heap
-                if stream in frames
+                (front_time if frames[source][0].cost <= cost_max else finish_time, sequence, source)
+                for finish_time, sequence, source in self._heap
+                if source in frames
             ]
             heapify(self._heap)
 
-    def pop(self) -> "tuple[ClientStream, QueuedFrame] | None":
+    def pop(self) -> tuple[RequestSource, QueuedFrame] | None:
         """Remove and return the next frame with its connection, or None if the queue is empty."""
         if not self.next_cost:
             return None
-        self._current_finish_time, _, stream = heappop(self._heap)
-        self._current_stream = stream
-        frame = self.frames[stream].popleft()
+        self._current_finish_time, _, source = heappop(self._heap)
+        self._current_source = source
+        frame = self.frames[source].popleft()
         self._virtual_time += frame.cost / (len(self._flow_sizes) + len(self._draining_flows))
         while self._draining_flows and self._draining_flows[0] <= self._virtual_time:
             heappop(self._draining_flows)
-        return stream, frame
+        return source, frame
 
     def commit_pop(self) -> None:
         """Reschedule the connection of the last popped frame, which can then no longer be requeued."""
-        stream, self._current_stream = self._current_stream, None
-        if stream is None or stream not in self.frames:
+        source, self._current_source = self._current_source, None
+        if source is None or source not in self.frames:
             return
-        if self.frames[stream]:
-            self._schedule(stream, max(self._current_finish_time, self._virtual_time), self.frames[stream][0].cost)
+        if self.frames[source]:
+            self._schedule(source, max(self._current_finish_time, self._virtual_time), self.frames[source][0].cost)
         else:
-            del self.frames[stream]
-            stream.set_queued(False)
-            is_last = self._leave_flow(stream)
+            del self.frames[source]
+            source.set_queued(False)
+            is_last = self._leave_flow(source)
             if self.frames:
                 if is_last:
                     heappush(self._draining_flows, self._current_finish_time)
             else:
                 self._draining_flows.clear()  # The queue is idle, so reset the model.
 
-    def remove_stream(self, stream: "ClientStream") -> None:
+    def remove_source(self, source: RequestSource) -> None:
         """Drop all frames of a closed connection."""
-        if self.frames.pop(stream, None) is None:
+        if self.frames.pop(source, None) is None:
             return
-        self._leave_flow(stream)
+        self._leave_flow(source)
         if len(self._heap) > 2 * len(self.frames) + 16:
             self._heap = [entry for entry in self._heap if entry[2] in self.frames]
             heapify(self._heap)
 
-    def _schedule(self, stream: "ClientStream", start_time: float, cost: int) -> None:
+    def _schedule(self, source: RequestSource, start_time: float, cost: int) -> None:
         self._sequence += 1
-        heappush(self._heap, (start_time + cost * self._flow_sizes[stream.user_id or stream], self._sequence, stream))
+        heappush(self._heap, (start_time + cost * self._flow_sizes[source.user_id or source], self._sequence, source))
 
-    def _leave_flow(self, stream: "ClientStream") -> bool:
+    def _leave_flow(self, source: RequestSource) -> bool:
         """Remove a connection from its flow, and return whether the flow is now empty."""
-        flow = stream.user_id or stream
+        flow = source.user_id or source
         self._flow_sizes[flow] -= 1
         if self._flow_sizes[flow]:
             return False

@@ -17,20 +17,15 @@ from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
 from paxos_twisted.protocol.command import Command, OpBatch, Rejection
+from paxos_twisted.server.clients.metrics import ClientMetrics, report_application_error
 from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.users import UserTable
 
 FRAMES_PER_TURN_MAX: Final = 16
 """Approximate maximum number of distinct frames to encode per turn, so that other work is not starved."""
 
 SUBSCRIPTIONS_PER_TURN_MAX: Final = 512
 """Approximate maximum number of subscriptions to serve per turn. Serving this many takes a few milliseconds."""
-
-
-class SubscriptionMetrics(Protocol):
-    """The metrics that the subscription manager updates."""
-
-    subscriptions: int
-    subscription_events: int
 
 
 class Subscriber(Protocol):
@@ -78,6 +73,7 @@ class SubscriptionManager:
         schedule_flush: Requests an end-of-turn flush, in which events are delivered.
         leader: Returns the known leader, or `NO_NODE`.
         metrics: The metrics to update.
+        users: The source of permissions.
     """
 
     def __init__(
@@ -86,13 +82,15 @@ class SubscriptionManager:
         encode: Callable[[Any], bytes],
         schedule_flush: Callable[[], None],
         leader: Callable[[], NodeId],
-        metrics: SubscriptionMetrics,
+        metrics: ClientMetrics,
+        users: UserTable,
     ) -> None:
         self._application = application
         self._encode = encode
         self._schedule_flush = schedule_flush
         self._leader = leader
         self._metrics = metrics
+        self._users = users
         self._topics: dict[str, dict[Subscription, None]] = {}
         self.subscribers: dict[Subscriber, dict[str, Subscription]] = {}
         """Each subscriber's subscriptions, by topic."""
@@ -102,6 +100,14 @@ class SubscriptionManager:
         self._has_leader = True
 
     # Called by connections
+
+    def can_subscribe(self, user_id: int, topic: str) -> bool:
+        """Return whether a user has permission to subscribe to `topic`."""
+        try:
+            return not user_id or self._users.has_permission(user_id, self._application.subscribe_permissions(topic))
+        except Exception as error:
+            report_application_error(self._metrics, error, topic)
+            return False
 
     def handle_request(self, subscriber: Subscriber, message: Subscribe | Unsubscribe) -> str | None:
         """Add, reposition or remove a subscription, and return an error message or None."""

@@ -383,8 +383,8 @@ class AdminApi:
         components = self._get_components()
         if components is None or self._inputs.is_stopped:
             raise AdminRequestError("the node is not running")
-        if components.clients.cluster_conflict and not allow_stale:
-            raise AdminRequestError(components.clients.draining_reason)
+        if components.clients.availability.cluster_conflict and not allow_stale:
+            raise AdminRequestError(components.clients.availability.draining_reason)
         return components
 
 

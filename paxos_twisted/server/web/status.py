@@ -31,8 +31,8 @@ def not_ready_reason(components: NodeComponents | None) -> str | None:
     if components is None:
         return "the node is recovering its log"
     driver, links = components.driver, components.links
-    if components.clients.is_draining:
-        return components.clients.cluster_conflict or "membership change in progress"
+    if components.clients.availability.is_draining:
+        return components.clients.availability.cluster_conflict or "membership change in progress"
     if driver.join_guard.state is JoinState.FENCED:
         return driver.join_guard.describe_problem()
     rejections = links.rejections()

@@ -7,8 +7,8 @@ import pytest
 from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame
 
 
-class FakeStream:
-    """The parts of `ClientStream` that the queue uses."""
+class FakeSource:
+    """The parts of `RequestSource` that the queue uses."""
 
     def __init__(self, name: str, user_id: int = 0) -> None:
         self.name = name
@@ -19,9 +19,9 @@ class FakeStream:
         self.is_queued = is_queued
 
 
-def enqueue(queue: FairQueue, stream: Any, cost: int, count: int = 1) -> None:
+def enqueue(queue: FairQueue, source: Any, cost: int, count: int = 1) -> None:
     for _ in range(count):
-        queue.add(stream, QueuedFrame(b"", 0.0, cost))
+        queue.add(source, QueuedFrame(b"", 0.0, cost))
 
 
 def pop_name(queue: FairQueue) -> str:
@@ -35,14 +35,14 @@ def pop_name(queue: FairQueue) -> str:
 def test_cheap_request_does_not_wait_for_full_round(served: int) -> None:
     queue = FairQueue()
     for index in range(60):
-        enqueue(queue, FakeStream(f"expensive {index}"), 500)
+        enqueue(queue, FakeSource(f"expensive {index}"), 500)
     assert all(pop_name(queue).startswith("expensive") for _ in range(served))
-    enqueue(queue, FakeStream("cheap"), 1)
+    enqueue(queue, FakeSource("cheap"), 1)
     assert "cheap" in [pop_name(queue) for _ in range(2)]
 
 
 def test_frequent_cheap_requests_get_only_their_share() -> None:
-    queue, frequent, expensive = FairQueue(), FakeStream("busy"), FakeStream("expensive")
+    queue, frequent, expensive = FairQueue(), FakeSource("busy"), FakeSource("expensive")
     enqueue(queue, frequent, 10, count=200)
     enqueue(queue, expensive, 100, count=20)
     order = [pop_name(queue) for _ in range(110)]
@@ -51,10 +51,10 @@ def test_frequent_cheap_requests_get_only_their_share() -> None:
 
 def test_expensive_request_is_not_starved() -> None:
     queue = FairQueue()
-    streams = [FakeStream(f"cheap {index}") for index in range(20)]
-    for stream in streams:
-        enqueue(queue, stream, 16, count=100)
-    enqueue(queue, FakeStream("expensive"), 500)
+    sources = [FakeSource(f"cheap {index}") for index in range(20)]
+    for source in sources:
+        enqueue(queue, source, 16, count=100)
+    enqueue(queue, FakeSource("expensive"), 500)
     order = [pop_name(queue) for _ in range(1000)]
     assert 500 <= order.index("expensive") <= 700
 
@@ -62,11 +62,11 @@ def test_expensive_request_is_not_starved() -> None:
 @pytest.mark.parametrize("refill", [1, 50], ids=["sequential", "pipelined"])
 def test_users_share_equally_regardless_of_connection_count(refill: int) -> None:
     queue = FairQueue()
-    streams = [*(FakeStream("heavy", user_id=1) for _ in range(100)), FakeStream("light", user_id=2)]
+    sources = [*(FakeSource("heavy", user_id=1) for _ in range(100)), FakeSource("light", user_id=2)]
     order = []
     for _ in range(2000):
-        for stream in streams:
-            if not stream.is_queued:
-                enqueue(queue, stream, 10, refill)
+        for source in sources:
+            if not source.is_queued:
+                enqueue(queue, source, 10, refill)
         order.append(pop_name(queue))
     assert 0.4 <= order[500:].count("light") / 1500 <= 0.8

@@ -46,9 +46,9 @@ from paxos_twisted.protocol.command import NOOP, Command, Rejection, UserChange
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientWelcome, HandshakeRejected, UserWelcome
 from paxos_twisted.security.identity import ANONYMOUS
-from paxos_twisted.server.clients.admission import DECODE_BYTES_PER_COST, FRAMES_PER_TURN_MAX
-from paxos_twisted.server.clients.client_stream import RETRY_AFTER_MS
-from paxos_twisted.server.clients.port import KEEPALIVE_INTERVAL_S, LEADER_WAIT_TIMEOUT_S
+from paxos_twisted.server.clients.admission import DECODE_BYTES_PER_COST, FRAMES_PER_TURN_MAX, LEADER_WAIT_TIMEOUT_S
+from paxos_twisted.server.clients.availability import RETRY_AFTER_MS
+from paxos_twisted.server.clients.port import KEEPALIVE_INTERVAL_S
 from paxos_twisted.statemachine.users import hash_token, make_session_id
 from tests.server.helpers import (
     NODE_1,
@@ -114,9 +114,9 @@ def test_requests_pause_when_leader_link_is_lost(outcome: str) -> None:
     server = ServerHarness()
     server.requests.leader = NODE_3
     client = server.accept_client()
-    server.clients.on_link(NODE_2, LinkState.LOST)
+    server.clients.admission.on_link(NODE_2, LinkState.LOST)
     assert not server.clients.admission.is_paused
-    server.clients.on_link(NODE_3, LinkState.LOST)
+    server.clients.admission.on_link(NODE_3, LinkState.LOST)
     client.feed_frames(encode(Command(CLIENT_ID, 0, 1, 1, BankOp(DEPOSIT, 1, 1))))
     for leader in NODE_3, NO_NODE:
         server.requests.leader = leader
@@ -126,7 +126,7 @@ def test_requests_pause_when_leader_link_is_lost(outcome: str) -> None:
     server.requests.leader = {"other node elected": NODE_2, "this node elected": NODE_1}.get(outcome, NODE_3)
     if outcome == "timeout":
         server.clock.advance(LEADER_WAIT_TIMEOUT_S)
-    server.clients.on_link(NODE_3, LinkState.UP if outcome == "link restored" else LinkState.REFUSED)
+    server.clients.admission.on_link(NODE_3, LinkState.UP if outcome == "link restored" else LinkState.REFUSED)
     server.turn.schedule_flush()
     server.end_turn()
     assert len(server.requests.submitted) == 1
@@ -134,7 +134,7 @@ def test_requests_pause_when_leader_link_is_lost(outcome: str) -> None:
 
 def test_json_client_receives_json_lines() -> None:
     server = ServerHarness(application=KeyValueStore())
-    server.requests.on_command = lambda command: server.clients.reply(
+    server.requests.on_command = lambda command: server.clients.pending.reply(
         command.client, OpReply(command.client, 1, Value(b"v"))
     )
     client = server.accept()
@@ -275,7 +275,7 @@ def test_replies_of_one_turn_share_one_write() -> None:
     client.written.clear()
     client.feed_frames(*(deposit_request(seq) for seq in range(1, 101)))
     for seq in range(1, 101):
-        server.clients.reply(7, make_reply(seq))
+        server.clients.pending.reply(7, make_reply(seq))
     server.end_turn()
     assert len(client.written) == 1
     assert [_reply_decoder.decode(payload) for payload in client.written_frames()] == [
@@ -288,12 +288,12 @@ def test_reply_is_routed_to_latest_connection() -> None:
     old, new = server.accept_client(), server.accept_client()
     old.feed_frames(deposit_request(1))
     new.feed_frames(deposit_request(1))
-    server.clients.reply(7, make_reply(1))
+    server.clients.pending.reply(7, make_reply(1))
     server.end_turn()
     assert replies(old) == []
     assert replies(new) == [round_trip(make_reply(1))]
     old.feed_frames(deposit_request(2))
-    server.clients.reply(7, make_reply(2))
+    server.clients.pending.reply(7, make_reply(2))
     server.end_turn()
     assert replies(old) == [round_trip(make_reply(2))]
 
@@ -302,10 +302,10 @@ def test_connection_multiplexes_sessions() -> None:
     server = ServerHarness()
     client = server.accept_client()
     client.feed_frames(deposit_request(1, client=7), deposit_request(1, client=8))
-    assert server.clients.is_connected(7)
-    assert server.clients.is_connected(8)
-    server.clients.reply(8, make_reply(1, client=8))
-    server.clients.reply(7, make_reply(1, client=7))
+    assert server.clients.pending.is_connected(7)
+    assert server.clients.pending.is_connected(8)
+    server.clients.pending.reply(8, make_reply(1, client=8))
+    server.clients.pending.reply(7, make_reply(1, client=7))
     server.end_turn()
     assert replies(client) == [round_trip(make_reply(1, 8)), round_trip(make_reply(1, 7))]
     assert server.metrics.client_requests["deposit", "ok"] == 2
@@ -316,9 +316,9 @@ def test_reply_to_disconnected_client_is_dropped() -> None:
     client = server.accept_client()
     client.feed_frames(deposit_request(1))
     client.disconnect()
-    server.clients.reply(7, make_reply(1))
-    assert not server.clients.is_connected(7)
-    assert server.clients.sessions == {}
+    server.clients.pending.reply(7, make_reply(1))
+    assert not server.clients.pending.is_connected(7)
+    assert server.clients.pending.sessions == {}
     assert len(server.clients.streams) == 0
 
 
@@ -328,7 +328,7 @@ def test_closing_old_connection_keeps_migrated_session() -> None:
     old.feed_frames(deposit_request(1))
     new.feed_frames(deposit_request(1))
     old.disconnect()
-    server.clients.reply(7, make_reply(1))
+    server.clients.pending.reply(7, make_reply(1))
     server.end_turn()
     assert replies(new) == [round_trip(make_reply(1))]
 
@@ -352,7 +352,7 @@ def test_outcomes_are_counted_once(reply: Reply, outcome: str) -> None:
     client.feed_frames(deposit_request(1))
     server.clock.rightNow += 0.005
     for _ in range(2):  # The second reply is a duplicate.
-        server.clients.reply(7, reply)
+        server.clients.pending.reply(7, reply)
     server.end_turn()
     assert {key: n for key, n in server.metrics.client_requests.items() if n} == {("deposit", outcome): 1}
     assert server.metrics.client_redirects["request"] == (outcome == "redirected")
@@ -363,7 +363,7 @@ def test_request_latency_is_recorded() -> None:
     server = ServerHarness()
     client = server.accept_client()
     client.feed_frames(deposit_request(1), deposit_request(2))
-    server.on_flush = lambda: [server.clients.reply(7, make_reply(seq)) for seq in (1, 2)] and None
+    server.on_flush = lambda: [server.clients.pending.reply(7, make_reply(seq)) for seq in (1, 2)] and None
     server.clock.advance(0.005)
     server.turn.schedule_flush()
     server.end_turn()
@@ -382,7 +382,7 @@ def encode_batch(*encoded_commands: bytes) -> bytes:
 def complete_commands(server: ServerHarness, *pairs: tuple[int, int]) -> None:
     """Report successful results for the (client, seq) pairs as one run."""
     commands = [Command(ClientId(client), -1, seq, 1, BankOp(DEPOSIT, 3, 10)) for client, seq in pairs]
-    server.clients.send_results(commands, [BankResult(3, 10)] * len(commands))
+    server.clients.pending.send_results(commands, [BankResult(3, 10)] * len(commands))
     server.end_turn()
 
 
@@ -418,7 +418,7 @@ def test_rejection_is_sent_outside_reply_batch() -> None:
     client = server.accept_client()
     client.feed_frames(encode_batch(deposit_request(1), deposit_request(2), deposit_request(3)))
     commands = [Command(CLIENT_ID, -1, seq, 1, BankOp(DEPOSIT, 3, 10)) for seq in (1, 2, 3)]
-    server.clients.send_results(
+    server.clients.pending.send_results(
         commands, [BankResult(3, 10), Rejection("stale"), BankResult(3, 10, "insufficient funds")]
     )
     server.end_turn()
@@ -434,7 +434,7 @@ def test_large_replies_are_sent_individually() -> None:
     client = server.accept_client()
     client.feed_frames(encode_batch(*(deposit_request(seq) for seq in range(1, 51))))
     commands = [Command(CLIENT_ID, -1, seq, 1, BankOp(DEPOSIT, 3, 10)) for seq in range(1, 51)]
-    server.clients.send_results(commands, [BankResult(3, 10, "x" * 100_000)] * 50)
+    server.clients.pending.send_results(commands, [BankResult(3, 10, "x" * 100_000)] * 50)
     server.end_turn()
     assert [reply.seq for reply in replies(client)] == list(range(1, 51))
 
@@ -516,7 +516,7 @@ def test_label_hook_exception_does_not_affect_other_clients() -> None:
     client, other = server.accept_client(), server.accept_client(client=8)
     client.feed_frames(deposit_request(1))
     other.feed_frames(encode(Command(ClientId(8), -1, 1, 1, BankOp(BALANCE, 3))))
-    server.clients.send_results([Command(ClientId(8), -1, 1, 1, BankOp(BALANCE, 3))], [BankResult(3, 10)])
+    server.clients.pending.send_results([Command(ClientId(8), -1, 1, 1, BankOp(BALANCE, 3))], [BankResult(3, 10)])
     server.end_turn()
     assert [type(reply) for reply in replies(client)] == [ProtocolError]
     assert [type(reply) for reply in replies(other)] == [OpReply]
@@ -534,7 +534,7 @@ def test_oversized_command_is_rejected_without_closing() -> None:
     server = ServerHarness()
     client = server.accept_client()
     stream = next(iter(server.clients.streams))
-    server.clients.decode = lambda payload: Command(CLIENT_ID, -1, 5, 1, BankOp(DEPOSIT, 3, 10))  # type: ignore[assignment]
+    server.clients.codec.decode = lambda payload: Command(CLIENT_ID, -1, 5, 1, BankOp(DEPOSIT, 3, 10))  # type: ignore[assignment]
     client.feed_frames(encode("x" * COMMAND_BYTES_MAX))
     server.end_turn()
     (reply,) = replies(client)
@@ -552,7 +552,7 @@ def test_sessions_per_connection_are_bounded() -> None:
     assert len(server.requests.submitted) == SESSIONS_PER_CONNECTION_MAX
     assert client.is_half_closed
     client.disconnect()
-    assert server.clients.sessions == {}
+    assert server.clients.pending.sessions == {}
 
 
 def test_session_table_resists_hash_flooding() -> None:
@@ -573,8 +573,11 @@ def test_session_table_resists_hash_flooding() -> None:
 
     server = ServerHarness()
     server.accept_client().feed_frames(deposit_request(1, client=1))
-    assert list(server.clients.sessions) == [1 ^ server.clients.hash_mask] != [1]
-    assert min(time_lookups(server.clients.hash_mask) for _ in range(5)) < min(time_lookups(0) for _ in range(5)) / 3
+    assert list(server.clients.pending.sessions) == [1 ^ server.clients.pending.hash_mask] != [1]
+    assert (
+        min(time_lookups(server.clients.pending.hash_mask) for _ in range(5))
+        < min(time_lookups(0) for _ in range(5)) / 3
+    )
 
 
 # Backpressure
@@ -612,7 +615,7 @@ def count_keepalives(server: ServerHarness, client: FakeTransport, *, has_progre
     """
     if has_progress:
         server.accept_client(client=99).feed_frames(deposit_request(1, 99))
-        server.clients.send_results([server.requests.submitted[-1][1]], [BankResult(17, 100)])
+        server.clients.pending.send_results([server.requests.submitted[-1][1]], [BankResult(17, 100)])
         server.end_turn()
     client.written.clear()
     server.requests.durable_write_no += 1
@@ -636,7 +639,7 @@ def test_keepalive_requires_load_and_progress() -> None:
     server.requests.is_busy = False
     assert count_keepalives(server, waiting_client, has_progress=True) == 0, "the node is slow but not busy"
     server.requests.is_busy = True
-    server.clients.reply(7, make_reply(1))
+    server.clients.pending.reply(7, make_reply(1))
     server.end_turn()
     assert count_keepalives(server, waiting_client, has_progress=True) == 0
 
@@ -755,7 +758,7 @@ def test_work_per_turn_is_bounded_despite_unlimited_budget(length: int) -> None:
     server = ServerHarness()
     decoded_sizes: list[int] = []
     per_turn: list[int] = []
-    decode = server.clients.decode
+    decode = server.clients.codec.decode
 
     def counting_decode(body: bytes) -> Any:
         decoded_sizes.append(len(body))
@@ -765,7 +768,7 @@ def test_work_per_turn_is_bounded_despite_unlimited_budget(length: int) -> None:
         per_turn.append(sum(decoded_sizes))
         decoded_sizes.clear()
 
-    server.clients.decode, server.on_flush = counting_decode, record_turn
+    server.clients.codec.decode, server.on_flush = counting_decode, record_turn
     clients = [server.accept_client(client=client_id) for client_id in range(1, 31)]
     for client_id, client in enumerate(clients, 1):
         client.protocol.dataReceived(
@@ -816,7 +819,7 @@ def test_subscribe_requests_per_turn_are_bounded() -> None:
 
 def test_removed_node_rejects_subscriptions() -> None:
     server = ServerHarness(application=Chat())
-    server.clients.is_removed = lambda: True
+    server.clients.availability.is_removed = lambda: True
     client = server.accept_client()
     client.feed_frames(encode(Subscribe("hall", 0)))
     server.end_turn()
@@ -917,8 +920,8 @@ def test_slow_reader_is_disconnected() -> None:
     client.protocol.pauseProducing()
     large_reply = make_reply(1, error="x" * 100_000)
     for _ in range(CLIENT_BUFFER_BYTES_MAX // 100_000 + 5):
-        server.clients.reply(7, large_reply)
-        server.clients.reply(8, make_reply(1, client=8))
+        server.clients.pending.reply(7, large_reply)
+        server.clients.pending.reply(8, make_reply(1, client=8))
     server.end_turn()
     assert client.is_aborted
     assert server.connections.rejection_counts == {("client", "slow"): 1}
@@ -933,7 +936,7 @@ def test_reply_burst_does_not_disconnect_fast_reader() -> None:
     large_reply = make_reply(1, error="x" * 100_000)
     count = 2 * CLIENT_BUFFER_BYTES_MAX // 100_000
     for _ in range(count):
-        server.clients.reply(7, large_reply)
+        server.clients.pending.reply(7, large_reply)
     server.end_turn()
     assert len(replies(client)) == count
 
@@ -951,8 +954,8 @@ def test_full_reply_buffer_rejects_reads_but_not_writes() -> None:
     client.feed_frames(kv_request(Put("a", b""), count + 1))
     client.protocol.pauseProducing()  # Keep the output buffered.
     for seq in range(1, count + 1):
-        server.clients.reply(7, OpReply(CLIENT_ID, seq, Value(b"x" * 100_000)))
-    server.clients.reply(7, OpReply(CLIENT_ID, count + 1, Stored()))
+        server.clients.pending.reply(7, OpReply(CLIENT_ID, seq, Value(b"x" * 100_000)))
+    server.clients.pending.reply(7, OpReply(CLIENT_ID, count + 1, Stored()))
     client.protocol.resumeProducing()
     server.end_turn()
     decoded = [
@@ -973,12 +976,12 @@ def test_migrated_read_does_not_disable_reply_batching() -> None:
     old.feed_frames(kv_request(Get("a"), 1))
     new.feed_frames(kv_request(Put("a", b""), 2))
     read = server.requests.submitted[0][1]
-    server.clients.send_results([read], [Value(None)])
+    server.clients.pending.send_results([read], [Value(None)])
     server.end_turn()
     assert len(read_handshake(new).later_frames) == 1
     commands = tuple(Command(ClientId(8), -1, seq, 1, Put("a", b"")) for seq in (1, 2))
     old.feed_frames(encode(RequestBatch(commands)))
-    server.clients.send_results(commands, [Stored()] * 2)
+    server.clients.pending.send_results(commands, [Stored()] * 2)
     server.end_turn()
     assert len(read_handshake(old).later_frames) == 1, "the replies must share a frame"
 
@@ -1079,7 +1082,7 @@ def test_disconnected_queued_clients_are_freed() -> None:
 def test_draining_node_rejects_requests_and_connections() -> None:
     server = ServerHarness()
     client = server.accept_client()
-    server.clients.is_draining = True
+    server.clients.availability.is_draining = True
     client.feed_frames(deposit_request(1))
     server.end_turn()
     (reply,) = replies(client)

@@ -25,6 +25,7 @@ from paxos_twisted.server.clients.subscriptions import (
     SUBSCRIPTIONS_PER_TURN_MAX,
     SubscriptionManager,
 )
+from paxos_twisted.statemachine.users import UserTable
 from paxos_twisted_client.subscription import PROBE_INTERVAL_S, Subscription
 
 _decode_events = msgspec.msgpack.Decoder(Events[Message]).decode
@@ -69,7 +70,7 @@ class ChatReplica:
         self.leader = NodeId(1)
         self.metrics = FakeMetrics()
         self.subscriptions = SubscriptionManager(
-            self.chat, msgspec.msgpack.encode, self._schedule_flush, lambda: self.leader, self.metrics
+            self.chat, msgspec.msgpack.encode, self._schedule_flush, lambda: self.leader, self.metrics, UserTable()
         )
 
     def _schedule_flush(self) -> None:
@@ -209,7 +210,9 @@ def test_subscribers_at_same_position_share_encoding() -> None:
         return msgspec.msgpack.encode(message)
 
     node = ChatReplica()
-    node.subscriptions = SubscriptionManager(node.chat, encode, node._schedule_flush, lambda: node.leader, node.metrics)
+    node.subscriptions = SubscriptionManager(
+        node.chat, encode, node._schedule_flush, lambda: node.leader, node.metrics, UserTable()
+    )
     subscribers = [FakeSubscriber() for _ in range(50)]
     for subscriber in subscribers:
         subscribe(node, subscriber)

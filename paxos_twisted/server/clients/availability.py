@@ -1,0 +1,46 @@
+"""Whether a node serves clients, and the replies that send them elsewhere."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
+from paxos_twisted.protocol.client import (
+    NoLeader,
+    Redirect,
+)
+
+RETRY_AFTER_MS: Final = 10
+"""Retry delay suggested to clients when there is no leader. It is about the duration of an election."""
+
+
+@dataclass(slots=True)
+class Availability:
+    """A node's ability to serve requests, shared by all of its client APIs."""
+
+    node: NodeId
+    addresses: Mapping[NodeId, str]
+    """The host:port of every member, for redirects."""
+    is_draining: bool = False
+    """Whether new requests are rejected because of shutdown, an epoch transition or a cluster conflict."""
+    cluster_conflict: str = ""
+    """Description of a conflicting cluster that takes precedence, or an empty string."""
+    is_removed: Callable[[], bool] = lambda: False
+    """Predicate for whether the node has left the cluster, and so no longer learns of revocations."""
+
+    @property
+    def draining_reason(self) -> str:
+        """The explanation that clients receive while the node is draining."""
+        if self.cluster_conflict:
+            return f"node {self.node} is not serving: {self.cluster_conflict}"
+        return f"node {self.node} is stopping; try another node"
+
+    def make_draining_reply(self, client: int, seq: int) -> NoLeader:
+        """Build the reply to a request that arrives while the node is draining."""
+        return NoLeader(ClientId(client), seq, RETRY_AFTER_MS, self.draining_reason)
+
+    def make_redirect(self, leader: NodeId, client: ClientId, seq: int) -> Redirect | NoLeader:
+        """Build a non-leader's reply: a redirect to `leader`, or `NoLeader` if it is `NO_NODE`."""
+        if leader == NO_NODE:
+            return NoLeader(client, seq, RETRY_AFTER_MS, f"node {self.node} has no leader")
+        return Redirect(client, seq, leader, self.addresses[leader])

@@ -1,0 +1,155 @@
+"""Typed requests, and the interfaces on either side of admission control.
+
+A client API implements `RequestSource`. The driver implements `RequestSink`.
+"""
+
+from collections.abc import Sequence, Sized
+from typing import Any, Protocol
+
+import msgspec
+
+from paxos_twisted.common.types import ClientId, NodeId
+from paxos_twisted.protocol.client import (
+    OpReply,
+    ReadRequest,
+    Reply,
+)
+from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.replica.reads import ReadBatch
+
+
+class CommandRun(msgspec.Struct, gc=False):
+    """Commands that are admitted together. None is larger than `COMMAND_BYTES_MAX`."""
+
+    body: bytes
+    """The concatenated commands, encoded as in the log."""
+    commands: Sequence[Command[Any]]
+    cost: int
+
+
+class ReadRun(msgspec.Struct, gc=False):
+    """Read-only operations that are admitted together and bypass the log."""
+
+    reads: Sequence[ReadRequest[Any]]
+    max_staleness_ms: int
+    """The staleness bound, as in `ReadRequestBatch`."""
+    cost: int
+
+
+class EncodedOpBatch(msgspec.Struct, gc=False):
+    """An `OpBatch` with its log encoding, which is at most `COMMAND_BYTES_MAX` long. It cannot be split."""
+
+    body: bytes
+    op_batch: OpBatch[Any]
+    cost: int
+
+
+Request = CommandRun | ReadRun | EncodedOpBatch
+
+
+class ReplyChannel(Protocol):
+    """The destination of one user's replies, such as a connection. Its methods must not raise."""
+
+    user_id: int
+    """The authenticated user. The channel may carry only this user's sessions."""
+    is_closed: bool
+    """Whether the channel has failed or closed, in which case its remaining requests are ignored."""
+    accepts_batches: bool
+    """Whether `send_batch` may be called."""
+
+    def send(self, reply: Reply, *, is_read: bool = False) -> Reply:
+        """Send a reply, and return what was sent. An overloaded channel may replace a read result by a rejection."""
+        ...
+
+    def send_batch(self, replies: Sequence[OpReply[Any]], *, are_reads: bool = False) -> None:
+        """Send results that became available together."""
+        ...
+
+    def fail(self, detail: str) -> None:
+        """Report an invalid request to the client, and set `is_closed`."""
+        ...
+
+
+class RequestSource(ReplyChannel, Protocol):
+    """An ordered stream of one user's requests.
+
+    Requests wait as opaque payloads, whose `len` is their size in bytes. Decoded requests can be many times larger, so
+    a source decodes a payload only when admission control asks for it. An exception from `decode` or `split` counts as
+    an application failure and fails the source.
+    """
+
+    def decode(self, payload: Any) -> Request | None:
+        """Decode and validate a payload, or return None if the source has handled or rejected it."""
+        ...
+
+    def split(self, payload: Any, request: CommandRun | ReadRun) -> Sequence[tuple[Sized, int]]:
+        """Divide an expensive request into (payload, cost) parts, of which there may be only one.
+
+        A part's cost must be at least what `decode` will report for it.
+        """
+        ...
+
+    def set_queued(self, is_queued: bool) -> None:
+        """Apply or release backpressure. A queued source may add only a bounded number of payloads."""
+        ...
+
+
+class RequestSink(Protocol):
+    """The driver's interface to the client port. Its methods never raise."""
+
+    @property
+    def admission_budget(self) -> int:
+        """The total cost of the requests that can be admitted now (see `Application.cost`).
+
+        At or below zero, only requests that cost at most `CHEAP_REQUEST_COST_MAX` are admitted, until the deficit
+        reaches `CHEAP_RESERVE_COST`.
+        """
+        ...
+
+    @property
+    def is_throttled(self) -> bool:
+        """Whether expensive requests are blocked by backpressure, so that cheap ones may overtake them."""
+        ...
+
+    @property
+    def leader(self) -> NodeId:
+        """The known leader, or NO_NODE."""
+        ...
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether requests are slow because of load, which retries on other nodes would only increase."""
+        ...
+
+    @property
+    def durable_write_no(self) -> int:
+        """A counter that increases as disk writes complete."""
+        ...
+
+    def on_requests(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
+        """Submit commands with their concatenated encoding and total cost. Each gets exactly one reply."""
+        ...
+
+    def on_op_batch(self, raw: bytes, op_batch: OpBatch[Any]) -> None:
+        """Submit an `OpBatch` with its encoding. It gets exactly one reply."""
+        ...
+
+    def on_reads(self, batch: ReadBatch) -> None:
+        """Submit reads that bypass the log. The batch is later either completed or rejected."""
+        ...
+
+
+class RequestObserver(Protocol):
+    """Observer of client activity. Its methods must not raise."""
+
+    def on_client_connected(self, client: ClientId) -> None:
+        """Handle a new client connection."""
+        ...
+
+    def on_calls_submitted(self, calls: Sequence[Command[Any] | OpBatch[Any] | ReadRequest[Any]]) -> None:
+        """Handle calls that are about to be submitted to the driver."""
+        ...
+
+    def on_calls_completed(self, calls: Sequence[Command[Any] | OpBatch[Any] | ReadRequest[Any] | None]) -> None:
+        """Handle completed calls, including those received by other nodes. None marks a slot without a call."""
+        ...
