@@ -17,6 +17,7 @@ from paxos_twisted.common.principal import AuthenticationError
 from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
+from paxos_twisted.consensus.node_metadata import LearnerStatus
 from paxos_twisted.observability.recording_segment import RecordingUpdate
 from paxos_twisted.observability.trace_types import TraceBatch
 from paxos_twisted.protocol.command import MemberInfo
@@ -148,17 +149,6 @@ class MemberStatus(msgspec.Struct, frozen=True):
     def member_info(self) -> MemberInfo:
         """This member in the form used by reconfiguration commands."""
         return MemberInfo(NodeId(self.node), self.address, self.http, self.storage_id)
-
-
-class LearnerStatus(msgspec.Struct, frozen=True):
-    """The catch-up progress of a non-voting node."""
-
-    applied: int = NO_SLOT
-    is_caught_up: bool = False
-    error: str = ""
-    """The reason the learner is not making progress, or ""."""
-    needs_source: bool = False
-    """Whether the learner knows of no node to replicate from."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):

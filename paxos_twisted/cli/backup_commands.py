@@ -37,6 +37,7 @@ from paxos_twisted.cli.point_in_time import (
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError
+from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.statemachine.replicated_state import (
@@ -48,7 +49,7 @@ from paxos_twisted.statemachine.replicated_state import (
 )
 from paxos_twisted.storage.archive import UNFINISHED_SUFFIX
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader, ByteSource
-from paxos_twisted.storage.directory import InitialState, bootstrap, create, list_contents, sync_directory
+from paxos_twisted.storage.directory import bootstrap, create, list_contents, sync_directory
 from paxos_twisted.storage.errors import StoreError
 
 DOWNLOAD_TIMEOUT_S = 30.0

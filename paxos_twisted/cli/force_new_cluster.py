@@ -17,14 +17,15 @@ from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, pr
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import LogCorruptError, StoredState
+from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
-from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_initial_state, read_metadata
+from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, read_metadata
 from paxos_twisted.storage.errors import StoreError
-from paxos_twisted.storage.member_cache import LastKnownMembers, MemberJoinTimes, load_initial_members
+from paxos_twisted.storage.member_cache import MemberJoinTimes, load_initial_members, load_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.verify import check_immutable_settings, open_log, verify_store
 
@@ -62,7 +63,10 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
     member_infos = config.resolve_members(node_id, metadata, load_initial_members(path))
     last_config = config.with_members(node_id, member_infos)
     _check_cluster_unavailable(
-        options, config, node_id, [*member_infos, *LastKnownMembers(path).get_members(metadata), *config.member_infos]
+        options,
+        config,
+        node_id,
+        [*member_infos, *load_last_known_members(path).get_members_if_newer(metadata), *config.member_infos],
     )
     _check_quorum_lost(options, last_config, node_id, dict(metadata.initial_members))
     try:

@@ -12,7 +12,6 @@ from rich.table import Table
 from paxos_twisted.admin.admin_client import (
     TIMEOUT_S,
     AdminClient,
-    LearnerStatus,
     MemberStatus,
     NodeError,
     NodeNotListeningError,
@@ -36,7 +35,7 @@ from paxos_twisted.cli.tables import format_elapsed
 from paxos_twisted.common.address import connect, parse_address
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.node_metadata import has_quorum_joined, select_initial_quorum
+from paxos_twisted.consensus.node_metadata import LearnerStatus, has_quorum_joined, select_initial_quorum
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
 
 STARTING_ERROR = NodeError("replaying its log")

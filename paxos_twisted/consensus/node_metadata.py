@@ -77,6 +77,21 @@ class NodeMetadata(msgspec.Struct, array_like=True, frozen=True, kw_only=True, t
         """Whether this data directory, or the one it was copied from, may have made a promise."""
         return self.is_member or self.file_id == COPIED_FILE_ID
 
+    def get_members_if_newer(self, other: "NodeMetadata") -> tuple[MemberInfo, ...]:
+        """Return the members if they are from a later epoch of the same cluster as `other`, and otherwise none."""
+        return self.members if self.forced_recovery_id == other.forced_recovery_id and self.epoch > other.epoch else ()
+
+
+class LearnerStatus(msgspec.Struct, frozen=True):
+    """The catch-up progress of a non-voting node."""
+
+    applied: int = NO_SLOT
+    is_caught_up: bool = False
+    error: str = ""
+    """The reason the learner is not making progress, or ""."""
+    needs_source: bool = False
+    """Whether the learner knows of no node to replicate from."""
+
 
 def metadata_for_epoch(
     epoch: int, members: tuple[MemberInfo, ...], node: NodeId, storage_id: str, previous: NodeMetadata, file_id: str

@@ -42,7 +42,6 @@ from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.observability.registry import new_registry
 from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.driver import TICK_MS, Driver
-from paxos_twisted.replica.epoch_transition import start_epoch
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.security.identity import Identity, get_node_cert_path
 from paxos_twisted.server.assemble import NodeComponents, assemble, peer_message_type
@@ -52,6 +51,7 @@ from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.flight_recorder import FlightRecorder
 from paxos_twisted.server.health import HealthMonitor
 from paxos_twisted.server.listener import Listener, make_plaintext_rejection
+from paxos_twisted.server.peer_fetcher import list_peers
 from paxos_twisted.server.reconfiguration import ReconfigurationService, pause_clients
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
 from paxos_twisted.server.service_address import ServiceAddress
@@ -63,7 +63,7 @@ from paxos_twisted.server.web.routes import HttpService, make_node_site
 from paxos_twisted.server.web.status import not_ready_reason, refresh_metrics
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
 from paxos_twisted.storage.directory import create, read_format_and_metadata
-from paxos_twisted.storage.member_cache import LastKnownMembers, load_initial_members, save_initial_members
+from paxos_twisted.storage.member_cache import load_initial_members, save_initial_members
 from paxos_twisted.storage.recovery import RecoveryResult, make_post_transition_result
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.transport.interfaces import ListeningPort, Reactor
@@ -160,7 +160,6 @@ class NodeService(MultiService):
         """The configuration as loaded from the file. `config` has the current membership applied."""
         self._members = config.resolve_members(node, metadata, load_initial_members(data_dir))
         self.config = config = config.with_members(node, self._members)
-        self.last_known_members = LastKnownMembers(data_dir)
         self.node = node
         self.reactor = reactor
         self.audit_log = audit_log
@@ -201,8 +200,6 @@ class NodeService(MultiService):
         self.store = self._new_store()
         # These callbacks handle their own errors, or must run even while inputs are stopped.
         self._unguarded_callbacks = (self._on_durable, self._on_failed, self._on_closed)
-        # The last write of an ending epoch, and its waiter.
-        self._transition_write: tuple[int, Deferred[None]] | None = None
         self._listener: Listener
         self._sockets = SocketFactory(reactor, resolved_hosts)
         self._handshakes = TlsScheduler(reactor, self._is_exempt_from_rate_limit)
@@ -314,14 +311,15 @@ class NodeService(MultiService):
             previous=previous,
             learner_state=learner_state,
         )
-        components.links.on_newer_epoch = self.reconfiguration.on_newer_epoch
+        if previous is None:
+            self.reconfiguration.on_recovered(components)
+        components.links.on_newer_epoch = self.reconfiguration.machine.on_newer_epoch
         self.components = components
         self.live_ui.config, self.live_ui.recorder = self.config, FlightRecorder(components, self.events.event_log)
         self.inputs.is_stopped = False
         if previous is None:
             self._start_serving(components, recovered)
             return
-        components.driver.tail.closed_logs = self.reconfiguration.ended_logs
         self._listener.peers = components.links
         if components.clients is not previous.clients:
             for stream in list(previous.clients.streams):  # A learner serves no requests, so none are lost.
@@ -338,7 +336,10 @@ class NodeService(MultiService):
         if _owns_node_id(components.driver):
             components.links.start()
         self.inputs.call(
-            start_epoch, components.driver, old_metadata, self.reconfiguration.leader, int(time.monotonic() * 1000)
+            self.reconfiguration.machine.on_driver_started,
+            components.driver,
+            list_peers(self.config),
+            int(time.monotonic() * 1000),
         )
         if self._tune_gc:
             self.reactor.callLater(GC_DELAY_S, gc.collect)
@@ -354,7 +355,7 @@ class NodeService(MultiService):
         """Replay the log, then start listening, dialing and ticking. This runs once per process."""
         if not recovered.metadata.members:
             self.reconfiguration.run_in_thread(partial(save_initial_members, self.store.path, self._members))
-        if last_known_members := self.last_known_members.get_members(recovered.metadata):
+        if last_known_members := self.reconfiguration.machine.last_known_members:
             components.clients.announce_members(last_known_members)
         self._attach_client_port(components)
         self.turn.after_flush = self._after_turn
@@ -377,13 +378,10 @@ class NodeService(MultiService):
 
     # Epoch transitions. `ReconfigurationService` stops the inputs before it calls these methods.
 
-    async def switch_epoch(self, metadata: NodeMetadata, learner_state: ReplicatedState | None = None) -> None:
+    def switch_epoch(self, metadata: NodeMetadata, learner_state: ReplicatedState | None = None) -> None:
         """Enter the next epoch once its transition record is durable. A promoted learner supplies its state."""
         assert self.components is not None
         driver = self.components.driver
-        self._transition_write = driver.writes.last_write_no, Deferred()
-        self.store.flush()
-        await self._transition_write[1]
         if not (self.is_stopping or self.failure):
             self.config = self.file_config.with_members(self.node, metadata.members)
             self._install_components(
@@ -423,6 +421,11 @@ class NodeService(MultiService):
         self.inputs.on_tick(int(now * 1000))
         self.turn.schedule_flush()  # Keep turns running between epochs, so that the request pause can time out.
         if self.components is not None:
+            self.reconfiguration.machine.on_tick(
+                int(now * 1000), has_epoch_mismatch=self.components.links.has_epoch_mismatch
+            )
+            self.reconfiguration.run()
+            self.reconfiguration.join_times_ms()  # Record the join times of new members.
             self._check_cluster_conflict(self.components)
             self.components.clients.send_busy_keepalives()
             self._health_monitor.on_tick(now, self.components)
@@ -451,9 +454,9 @@ class NodeService(MultiService):
 
     def _on_durable(self, write_no: int) -> None:
         self.inputs.on_persisted(write_no)
-        if self._transition_write is not None and write_no >= self._transition_write[0]:
-            (_, waiter), self._transition_write = self._transition_write, None
-            waiter.callback(None)
+        if self.inputs.is_stopped and self.components is not None:
+            self.reconfiguration.machine.on_persisted(write_no)
+            self.reconfiguration.run()
 
     def _on_failed(self, error: BaseException) -> None:
         self.fail(f"disk failure: {error}", None)
@@ -595,7 +598,8 @@ class _DriverHost:
         self._node.events.on_event(event)
 
     def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
-        self._node.reconfiguration.on_reconfigured(reconfiguration)
+        self._node.reconfiguration.machine.on_reconfiguration(reconfiguration)
+        self._node.reconfiguration.run()
 
 
 def _owns_node_id(driver: Driver) -> bool:

@@ -21,7 +21,7 @@ import msgspec
 
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import Slot
-from paxos_twisted.consensus.engine import DecidedRun
+from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.storage.directory import sync_directory
 
 HTTP_GONE: Final = 410
@@ -43,28 +43,6 @@ IDLE_WRITE_INTERVAL_MS: Final = 60_000
 
 class SegmentError(Exception):
     """A log segment is malformed or fails its checksum."""
-
-
-class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="segment"):
-    """Consecutive runs that were applied after `slot`."""
-
-    log_id: str
-    """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
-    slot: Slot
-    now_ms: int
-    """Time at which the node produced the segment, on its monotonic clock."""
-    runs: list[tuple[int, DecidedRun]]
-    """The runs with their decision times, on the clock of `now_ms`. The first may start at or before `slot`."""
-    is_complete: bool
-    """Whether the segment reaches the end of the applied log."""
-    next_position: tuple[str, Slot] | None = None
-    """The `(log ID, slot)` after which to continue if the log changes, as it does after a reconfiguration."""
-
-    @property
-    def end_position(self) -> tuple[str, Slot]:
-        """The `(log ID, slot)` after which the next segment starts."""
-        last_slot = Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
-        return self.next_position or (self.log_id, last_slot)
 
 
 class SegmentRecord(msgspec.Struct, array_like=True, frozen=True):

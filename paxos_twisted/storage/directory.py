@@ -4,10 +4,9 @@ import fcntl
 import os
 import secrets
 import sqlite3
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
@@ -15,9 +14,8 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
 from paxos_twisted.common.portability import preallocate, read_inode_generation, sync_file
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.records import SnapshotCompleteRecord
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.storage import database
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, encode_store_header
 from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreLockedError, StoreNotEmptyError
@@ -26,25 +24,6 @@ DATABASE_FILE = "node.db"
 WAL_FILE = "node.db-wal"
 LOCK_FILE = "lock"
 BALLAST_FILE = "ballast"
-
-
-class InitialState(NamedTuple):
-    """The snapshot from which a restored cluster or a new epoch starts."""
-
-    snapshot: SnapshotCompleteRecord
-    chunks: Sequence[bytes]
-    format: int = LATEST_FORMAT
-    """Cluster format version."""
-
-
-def make_initial_state(state: ReplicatedState) -> InitialState:
-    """Serialize `state` as the starting point of a new log."""
-    chunks = list(iter_snapshot_chunks(state))
-    return InitialState(
-        SnapshotCompleteRecord(state.applied, len(chunks), compute_snapshot_digest(state.applied, chunks)),
-        chunks,
-        state.application.format,
-    )
 
 
 def list_contents(path: Path) -> list[str]:

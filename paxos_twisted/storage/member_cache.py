@@ -43,36 +43,18 @@ class MemberJoinTimes:
         _save(self._file, self.join_times_ms)
 
 
-class LastKnownMembers:
-    """The latest membership that a removed node has learned of, loaded from disk on construction."""
+def save_last_known_members(directory: Path, last_known: NodeMetadata) -> None:
+    """Save the latest membership that a removed node has learned of, blocking on disk I/O."""
+    _save(directory / LAST_KNOWN_MEMBERS_FILE, last_known)
 
-    def __init__(self, directory: Path) -> None:
-        self._file = directory / LAST_KNOWN_MEMBERS_FILE
-        self._cached = NodeMetadata()  # Replaced atomically, so any thread may read it.
-        with suppress(OSError, ValueError):
-            cached = msgspec.json.decode(self._file.read_bytes(), type=NodeMetadata)
-            _validate_addresses(cached.members)
-            self._cached = cached
 
-    def get_members(self, metadata: NodeMetadata) -> tuple[MemberInfo, ...]:
-        """Return the cached members if they are from a later epoch than `metadata`, and otherwise none."""
-        cached = self._cached
-        return (
-            cached.members
-            if cached.forced_recovery_id == metadata.forced_recovery_id and cached.epoch > metadata.epoch
-            else ()
-        )
-
-    def update(self, epoch: int, forced_recovery_id: str, members: tuple[MemberInfo, ...]) -> bool:
-        """Record a membership reported by a peer, and return whether it is new and should be saved."""
-        is_new = forced_recovery_id != self._cached.forced_recovery_id or epoch > self._cached.epoch
-        if is_new:
-            self._cached = NodeMetadata(epoch=epoch, forced_recovery_id=forced_recovery_id, members=members)
-        return is_new
-
-    def save(self) -> None:
-        """Write the cache file, blocking on disk I/O."""
-        _save(self._file, self._cached)
+def load_last_known_members(directory: Path) -> NodeMetadata:
+    """Return the membership that a removed node saved, or empty metadata if the file is missing or invalid."""
+    with suppress(OSError, ValueError):
+        last_known = msgspec.json.decode((directory / LAST_KNOWN_MEMBERS_FILE).read_bytes(), type=NodeMetadata)
+        _validate_addresses(last_known.members)
+        return last_known
+    return NodeMetadata()
 
 
 def save_initial_members(directory: Path, members: tuple[MemberInfo, ...]) -> None:

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from paxos_twisted.admin.admin_client import (
     AdminClient,
     DiskStatus,
-    LearnerStatus,
     MemberStatus,
     NodeNotListeningError,
     NodeRejectedError,
@@ -27,6 +26,7 @@ from paxos_twisted.cli.point_in_time import read_backup
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load, make_config
+from paxos_twisted.consensus.node_metadata import LearnerStatus
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from tests.admin.statuses import UNREACHABLE, make_status

@@ -35,11 +35,14 @@ from paxos_twisted.protocol.client import RequestBatch
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, PeerHello, PeerWelcome
+from paxos_twisted.replica.learner import Learner, ReconfigurationConfig
+from paxos_twisted.replica.peer_requests import Peer, QueryPeers
 from paxos_twisted.server.assemble import peer_message_type
 from paxos_twisted.server.framing import FrameConnection
-from paxos_twisted.server.learner import Learner
+from paxos_twisted.server.peer_fetcher import PeerFetcher
 from paxos_twisted.server.runtime_options import RuntimeOptions
 from paxos_twisted.server.service import NodeService, make_node
+from tests.replica.exchanges import run_exchange
 
 NODE_1 = NodeId(1)
 TIMEOUT_S = 30.0
@@ -325,13 +328,17 @@ def run_learner(
     config: Config, admin_client: RecordingAdminClient, after_snapshot: Callable[[], object] = lambda: None
 ) -> int:
     """Have a learner load a snapshot and catch up on the log, then return its balance for `ACCOUNT`."""
-    learner = Learner(NodeId(4), config.shared, lambda members: {NODE_1: admin_client})
-    learner.fetch_state([admin_client.status()], "a new disk")
+    learner = Learner(ReconfigurationConfig(NodeId(4), config.shared.cluster))
+    fetcher = PeerFetcher(NodeId(4), config.shared, lambda peer, timeout_s: admin_client)
+    reports: Any = fetcher.execute(QueryPeers([Peer(NODE_1)]))
+    source = run_exchange(learner.select_source(reports, "a new disk"), fetcher.execute)
+    assert source is not None, learner.status
+    run_exchange(learner.fetch_state(source, []), fetcher.execute)
     after_snapshot()
-    learner.catch_up("a new disk")
+    run_exchange(learner.catch_up([]), fetcher.execute)
     assert learner.status.is_caught_up, learner.status
-    assert learner._state is not None
-    return int(learner._state.application.apply(BankOp(BALANCE, ACCOUNT), 0).balance)
+    assert learner.state is not None
+    return int(learner.state.application.apply(BankOp(BALANCE, ACCOUNT), 0).balance)
 
 
 def decode_response(path: str, response_body: bytes) -> Any:

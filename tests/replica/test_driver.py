@@ -92,6 +92,9 @@ class FakeHost:
     def stop(self, reason: str) -> None:
         self.stop_reason = reason
 
+    def on_reconfigured(self, reconfiguration: object) -> None:
+        pass
+
     def on_event(self, event: Event) -> None:
         self.events.append(event)
 

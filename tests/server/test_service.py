@@ -17,6 +17,7 @@ from paxos_twisted.common.address import Address, NameResolutionError
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Round, Slot
 from paxos_twisted.config.config import Config, parse
 from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.multipaxos.messages import Learn, Prepare
 from paxos_twisted.observability.recording_segment import RecordingUpdate
 from paxos_twisted.protocol.client import (
@@ -39,7 +40,6 @@ from paxos_twisted.server.web import trace_stream
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.http import AdminRequestError
 from paxos_twisted.server.web.status import get_status, refresh_metrics
-from paxos_twisted.storage.directory import make_initial_state
 from paxos_twisted.storage.errors import StoreNotEmptyError
 from paxos_twisted.transport import dial
 from paxos_twisted_lab.local.ports import allocate_ports
@@ -607,7 +607,7 @@ def test_epoch_transition_waits_for_disk_space(cluster: InProcessCluster, monkey
 
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
-    monkeypatch.setattr("paxos_twisted.server.reconfiguration.switch_epoch", lambda *_: None)
+    monkeypatch.setattr("paxos_twisted.replica.reconfiguration.switch_epoch", lambda *_: None)
     with monkeypatch.context() as patch:
         patch.setattr("paxos_twisted.storage.database.write_initial_snapshot", raise_disk_full)
         leader = cluster.nodes[cluster.leader]

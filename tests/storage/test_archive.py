@@ -27,10 +27,11 @@ from paxos_twisted.cli.point_in_time import (
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
+from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.protocol.command import Command, Reconfiguration
 from paxos_twisted.replica.log_tail import LogTail
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.archive import ArchiveLogWriter, LogSegment, encode_segment, list_logs, open_latest_log
+from paxos_twisted.storage.archive import ArchiveLogWriter, encode_segment, list_logs, open_latest_log
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 
 START_MS = 1_800_000_000_000

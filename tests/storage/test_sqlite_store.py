@@ -17,6 +17,7 @@ import pytest
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import BALLAST_BYTES, CHUNK_READS_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import AduRecord, PromiseRecord, Record, SnapshotChunkRecord, TruncationRecord
 from paxos_twisted.storage import database
@@ -25,7 +26,6 @@ from paxos_twisted.storage.directory import (
     BALLAST_FILE,
     DATABASE_FILE,
     DirectoryLock,
-    InitialState,
     create,
     enter_epoch,
     get_file_id,

@@ -19,10 +19,10 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import LogRecord, Record
-from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker
-from paxos_twisted.storage.directory import InitialState
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, decode_store_header
 from paxos_twisted.storage.errors import ChecksumError, StoreMissingError
 from paxos_twisted.storage.recovery import RecoveryResult, StoredChunk, StoredRows, recover
 from paxos_twisted.storage.transaction import Transaction, TransactionPlanner, Write
@@ -296,6 +296,8 @@ class SimDisk:
             image.metadata = transaction.metadata
         if transaction.transition is not None:
             image.transition = transaction.transition
+        if transaction.store_header is not None:
+            image.format = decode_store_header(transaction.store_header)[0]
         for chunk in transaction.delete_chunks:
             image.chunks.pop(chunk, None)
         while self._first_seq <= transaction.delete_through_seq:

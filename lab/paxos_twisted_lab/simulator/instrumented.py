@@ -47,6 +47,10 @@ class InstrumentedState(ReplicatedState):
         self._invariants.on_snapshot_started(self._node, list(self.tables().values()))
         return super().begin_snapshot()
 
+    def report_export(self, slot: Slot, digest: str) -> None:
+        """Report a snapshot from which a node may start a new log."""
+        self._invariants.on_snapshot_exported(self._node, slot, digest)
+
     def install_from(self, loader: SnapshotLoader) -> None:
         super().install_from(loader)
         self._invariants.on_installed(self._node, loader.slot, loader.digest, self.is_serving)

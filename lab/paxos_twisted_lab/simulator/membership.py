@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.node_metadata import NodeMetadata, has_quorum_joined
+from paxos_twisted.consensus import node_metadata
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, StopChecker
 from paxos_twisted_lab.simulator.message_trace import Tracer
@@ -92,6 +93,6 @@ class MembershipTracker:
         """Return whether a membership change is decided but not yet complete by the criterion of `paxosctl member`."""
         if not self.reconfigurations:
             return False
-        return not has_quorum_joined(
+        return not node_metadata.has_quorum_joined(
             [member.storage_id for member in self.reconfigurations[-1].members], self._entered_storage_ids
         )

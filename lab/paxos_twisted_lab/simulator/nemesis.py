@@ -11,9 +11,9 @@ import msgspec
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import ADMIN_RESERVE_BYTES, DISK_RESERVE_BYTES
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted.storage.backup import BackupReader
-from paxos_twisted.storage.directory import make_initial_state
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.disk import DEFAULT_FREE_BYTES, DiskImage

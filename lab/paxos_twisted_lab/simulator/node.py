@@ -12,7 +12,8 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError, StoredState
 from paxos_twisted.consensus.events import Event, NodeFenced, PeerRejected
-from paxos_twisted.consensus.node_metadata import JoinHandshake
+from paxos_twisted.consensus.exported_state import make_initial_state
+from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata
 from paxos_twisted.consensus.records import EpochTransitionRecord, Record, RecordHeader
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.events import EventReporter
@@ -24,6 +25,21 @@ from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
+from paxos_twisted.replica.learner import ReconfigurationConfig
+from paxos_twisted.replica.peer_requests import FetchState, LogMessage, Peer, Request, RequestError
+from paxos_twisted.replica.reconfiguration import (
+    AnnounceMembers,
+    FinishTurn,
+    LeaveEpoch,
+    Output,
+    Reconfigurator,
+    ReplaceLog,
+    SaveLastKnown,
+    StartEpoch,
+    StopForUpgrade,
+    SuspendDriver,
+    WriteTransition,
+)
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.handshake import LocalNode
@@ -32,18 +48,23 @@ from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
-from paxos_twisted.storage.directory import make_initial_state
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, InjectedError
 from paxos_twisted_lab.simulator.disk import SimDisk
 from paxos_twisted_lab.simulator.environment import SimEnvironment
-from paxos_twisted_lab.simulator.epochs import SimEpochManager
 from paxos_twisted_lab.simulator.instrumented import InstrumentedProposerTime, InstrumentedState
 from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.peer_fetcher import SimPeerFetcher
 from paxos_twisted_lab.simulator.port import InstrumentedRequests, ProcessClock, accept_socket
-from paxos_twisted_lab.simulator.scheduler import HostClock
+from paxos_twisted_lab.simulator.scheduler import Action, HostClock
 from paxos_twisted_lab.simulator.sockets import SimSocket
+
+POLL_INTERVAL_MS = 100
+"""Time between checks for a newer epoch. It is shorter than in production because runs last only seconds."""
+
+FETCH_TIMEOUT_MS = 300
+"""Time after which a snapshot download fails if the source has not responded."""
 
 
 class SimNode:
@@ -91,7 +112,12 @@ class SimNode:
         self.epoch = 0
         self.members: tuple[MemberInfo, ...] = ()
         """The members of this node's epoch. If empty, all nodes are members."""
-        self.epochs = SimEpochManager(self, env, rng)
+        self.reconfigurator: Reconfigurator | None = None
+        self.has_epoch_mismatch = False
+        """Whether a handshake has revealed a peer in a different epoch."""
+        self.state_fetches = 0
+        """The number of snapshots that this host has requested as a learner or lagging member."""
+        self._fetcher = SimPeerFetcher(spec.name, self._reach, lambda: spec.make_empty_state(self.version))
         self._env = env
         self._scheduler = env.scheduler
         self._rng = rng
@@ -114,7 +140,7 @@ class SimNode:
         self.version = max(self.version, self.disk.format_version)  # An older release would refuse to start.
         try:
             metadata = self.disk.read_metadata()
-            self.epoch, self.members, self.epochs.has_epoch_mismatch = metadata.epoch, metadata.members, False
+            self.epoch, self.members, self.has_epoch_mismatch = metadata.epoch, metadata.members, False
             self.invariants = [
                 checker for checker in env.membership.epochs[: self.epoch + 1] if self.node in checker.nodes
             ][-1]
@@ -184,6 +210,8 @@ class SimNode:
         )
         self._decode_message = msgspec.msgpack.Decoder(self.driver.message_type).decode
         self._scheduler.after(int(self._rng.random() * TICK_MS), partial(self._tick, self.incarnation))
+        if not is_epoch_transition:
+            self.reconfigurator = self._make_reconfigurator(self.driver)
         env.network.on_started(self.node)
         return True
 
@@ -294,7 +322,7 @@ class SimNode:
         self.is_running = False
         self.is_paused = False
         self.driver = self.engine = self.state = self.port = None
-        self.epochs.reset()
+        self.reconfigurator = None
         self._deferred_actions.clear()
         self._process_clock.stop()
         self._is_turn_end_scheduled = False
@@ -349,8 +377,11 @@ class SimNode:
 
     def _tick_now(self) -> None:
         if self.driver is not None:
-            self.driver.on_tick(int(self.clock.local_ms()))
-            self.epochs.poll()
+            now_ms = int(self.clock.local_ms())
+            self.driver.on_tick(now_ms)
+            if self.reconfigurator is not None:
+                self.reconfigurator.on_tick(now_ms, has_epoch_mismatch=self.has_epoch_mismatch)
+                self._run_reconfigurator()
             if self.port is not None:
                 self.port.send_busy_keepalives()
             self._after_input()
@@ -395,7 +426,8 @@ class SimNode:
         if self.driver is None:
             return False
         if peer.epoch != self.epoch:
-            peer.epochs.has_epoch_mismatch = self.epochs.has_epoch_mismatch = True
+            self.on_epoch_mismatch(peer.epoch)
+            peer.on_epoch_mismatch(self.epoch)
             return False
         return peer.node in self.driver.addresses
 
@@ -404,8 +436,9 @@ class SimNode:
     def on_persisted(self, write_no: int) -> None:
         if self.driver is not None:
             self.driver.on_persisted(write_no)
-        else:
-            self.epochs.on_persisted(write_no)
+        elif self.reconfigurator is not None:
+            self.reconfigurator.on_persisted(write_no)
+            self._run_reconfigurator()
 
     def on_disk_state(self, state: DiskState) -> None:
         if self.driver is not None:
@@ -504,7 +537,10 @@ class SimNode:
         self.invariants.on_event(self.node, event)
 
     def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
-        self.epochs.on_reconfiguration(reconfiguration)
+        assert self.reconfigurator is not None
+        self._env.membership.on_reconfiguration(reconfiguration)
+        self.reconfigurator.on_reconfiguration(reconfiguration)
+        self._run_reconfigurator()
 
     def stop(self, reason: str) -> None:
         """Stop the process after a fatal driver or disk error."""
@@ -517,6 +553,110 @@ class SimNode:
     def _on_rejected(self, node: NodeId, reason: str) -> None:
         self._env.tracer.log(lambda: f"node {node} is rejected: {reason}")
         self._env.stops.on_rejected(node, reason)
+
+    # Reconfiguration. `Reconfigurator` makes the decisions, and these methods execute its outputs.
+
+    def _make_reconfigurator(self, driver: Driver) -> Reconfigurator:
+        config = ReconfigurationConfig(
+            self.node,
+            self._env.spec.name,
+            newest_format=self.version,
+            limits=self._env.spec.limits,
+            poll_interval_ms=POLL_INTERVAL_MS,
+            fast_poll_interval_ms=POLL_INTERVAL_MS,
+            refetch_interval_ms=POLL_INTERVAL_MS,
+        )
+        return Reconfigurator(config, driver, self._list_peers(), NodeMetadata(), int(self.clock.local_ms()))
+
+    def _list_peers(self) -> list[Peer]:
+        return [Peer(node) for node in self._env.spec.ids]
+
+    def _reach(self, node: NodeId) -> Driver | None:
+        peer = self._env.hosts[node]
+        return peer.driver if self.can_reach(peer) else None
+
+    def on_epoch_mismatch(self, peer_epoch: int) -> None:
+        """Record a failed handshake with a peer in another epoch."""
+        if peer_epoch > self.epoch and not self.has_epoch_mismatch and self.reconfigurator is not None:
+            self.reconfigurator.on_newer_epoch()
+        self.has_epoch_mismatch = True
+
+    def _run_reconfigurator(self) -> None:
+        while self.reconfigurator is not None and (output := self.reconfigurator.next_output()) is not None:
+            self._execute(output)
+
+    def _execute(self, output: Output) -> None:
+        match output:
+            case SuspendDriver():
+                self.driver = None
+            case FinishTurn():
+                self._make_responder(output, int(self._rng.random() * 20))(None)
+            case LeaveEpoch():
+                if (state := self.state) is not None and state.reconfiguration is not None:
+                    state.report_export(state.applied, make_initial_state(state).snapshot.digest)
+            case StartEpoch():
+                self._call_later(0, self.incarnation, partial(self._enter_epoch, output))
+            case ReplaceLog():
+                self._call_later(int(self._rng.random() * 20), self.incarnation, partial(self._enter_epoch, output))
+            case StopForUpgrade():
+                self.driver = None
+                upgrade = partial(self.change_version, output.format)
+                self._call_later(100, self.incarnation, upgrade)
+            case LogMessage():
+                self._env.tracer.on_change(self.node, f"reports: {output.text}")
+            case WriteTransition() | AnnounceMembers() | SaveLastKnown():
+                pass  # Writes are not buffered, and all nodes and clients know all addresses.
+            case _:
+                self._send_request(output)
+
+    def _send_request(self, request: Request) -> None:
+        latency_ms = 3
+        if isinstance(request, FetchState):
+            self.state_fetches += 1
+            latency_ms = 100
+            self._make_responder(request, FETCH_TIMEOUT_MS)(RequestError("the request timed out"))
+        self._fetcher.execute(request, self._make_responder(request, 1 + int(self._rng.random() * latency_ms)))
+        reconfigurator = self.reconfigurator
+        if reconfigurator is not None and reconfigurator.learner_status is not None and self._rng.random() < 0.3:
+            reconfigurator.prepare(())  # An operator may have a learner stage its snapshot at any time.
+
+    def _make_responder(self, request: Request | FinishTurn, delay_ms: int) -> Callable[[object], None]:
+        """Return a function that delivers the response to `request` after a delay."""
+        incarnation = self.incarnation
+
+        def deliver(response: object) -> None:
+            assert self.reconfigurator is not None
+            self.reconfigurator.on_response(request, response)
+            self._run_reconfigurator()
+
+        return lambda response: self._call_later(
+            delay_ms, incarnation, partial(self.dispatch, partial(deliver, response))
+        )
+
+    def _call_later(self, delay_ms: int, incarnation: int, action: Action) -> None:
+        """Schedule `action`, but run it only if the process `incarnation` is still running."""
+        self._scheduler.after(
+            delay_ms, lambda: action() if self.is_running and self.incarnation == incarnation else None
+        )
+
+    def _enter_epoch(self, output: StartEpoch | ReplaceLog) -> None:
+        """Restart in the new epoch. Unlike a real node, the simulated node always rereads its disk."""
+        reconfigurator, metadata = self.reconfigurator, output.metadata
+        assert reconfigurator is not None
+        if isinstance(output, StartEpoch) and self.disk.read_metadata().epoch != metadata.epoch:
+            raise InvariantError(f"durability: node {self.node} starts epoch {metadata.epoch} before persisting it")
+        self.kill()
+        if isinstance(output, ReplaceLog):
+            initial_state = output.build_state()
+            self.disk.enter_epoch(metadata, initial_state)
+            self._env.membership.on_epoch_entered(
+                self.node, self.disk.storage_id, metadata, initial_state.snapshot.slot
+            )
+        if self.start("enters the new epoch", is_epoch_transition=True) and self.driver is not None:
+            self.reconfigurator = reconfigurator
+            self.dispatch(
+                partial(reconfigurator.on_driver_started, self.driver, self._list_peers(), int(self.clock.local_ms()))
+            )
 
     # Clients
 

@@ -31,6 +31,7 @@ from paxos_twisted.common.limits import (
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.config.validation import check_session_ttl
+from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.observability.event_log import EventLog
 from paxos_twisted.observability.trace_types import TraceBatch
 from paxos_twisted.protocol.client import NoLeader
@@ -39,6 +40,7 @@ from paxos_twisted.protocol.command import MemberInfo, SettingsChange, UserChang
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
+from paxos_twisted.replica.reconfiguration import may_be_outdated
 from paxos_twisted.security.identity import USER_NAME_PATTERN as USER_NAMES
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.peers.faults import FaultLayer, format_rule, parse_fault_request
@@ -50,7 +52,7 @@ from paxos_twisted.server.web.stream import StreamingBody
 from paxos_twisted.server.web.trace_stream import TraceStream
 from paxos_twisted.statemachine.replicated_state import SnapshotBuilder
 from paxos_twisted.statemachine.users import UserChangeOutcome, UserTable
-from paxos_twisted.storage.archive import HTTP_GONE, LogSegment, encode_segment
+from paxos_twisted.storage.archive import HTTP_GONE, encode_segment
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.transport.interfaces import Clock
 
@@ -190,12 +192,7 @@ class AdminApi:
         learner = _pop_learner_id(params)
         driver = self._require_running(params).driver
         entries = driver.tail.read_page(log_name, Slot(slot), learner)
-        # Other nodes may have newer entries.
-        if (
-            driver.not_ready_reason
-            and driver.state.reconfiguration is None
-            and (entries is None or entries.is_complete)
-        ):
+        if may_be_outdated(driver, entries):
             raise AdminRequestError(f"node {driver.node} is not ready: {driver.not_ready_reason}")
         if entries is None:
             raise AdminRequestError(f"node {driver.node} no longer has the log after slot {slot}", HTTP_GONE)
@@ -221,7 +218,7 @@ class AdminApi:
         components = self._require_running(params)
         if components.driver.join_guard.metadata.initial_members and epoch != components.driver.state.epoch:
             raise AdminRequestError(f"node {components.driver.node} is in epoch {components.driver.state.epoch}")
-        return {"is_ready": self._reconfiguration is None or self._reconfiguration.prepare(components, new_members)}
+        return {"is_ready": self._reconfiguration is None or self._reconfiguration.machine.prepare(new_members)}
 
     def members(self, params: dict[str, Any]) -> dict[str, Any]:
         """Propose a reconfiguration.

@@ -30,7 +30,7 @@ def make_node_site(node: "NodeService") -> Any:
         lambda: node.components,
         event_log,
         node.audit_log,
-        learner_users=lambda: node.reconfiguration.learner.users,
+        learner_users=node.reconfiguration.learner_users,
         reconfiguration=node.reconfiguration,
     )
     return make_site(

@@ -120,9 +120,9 @@ def _build_status(state_hash: StateHash, node: "NodeService", components: NodeCo
         "address": str(config.node(node.node).address),
         "http": str(config.node(node.node).http or ""),
         "members": _list_members(config, driver),
-        "last_known_members": _to_member_statuses(node.last_known_members.get_members(driver.join_guard.metadata)),
+        "last_known_members": _to_member_statuses(node.reconfiguration.machine.last_known_members),
         "since_ms": node.reconfiguration.join_times_ms(),
-        "learner": node.reconfiguration.learner_status(),
+        "learner": node.reconfiguration.machine.learner_status,
         "findings": [*node.recovery_warnings, *driver.join_guard.list_problems(), *links.rejections()],
     }
 

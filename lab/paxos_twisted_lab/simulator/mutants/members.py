@@ -6,21 +6,28 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
+from paxos_twisted.consensus import node_metadata
 from paxos_twisted.consensus.epaxos import interference
+from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
 from paxos_twisted.consensus.primary_backup.view import FIRST_VIEW_NUMBER, first_view
 from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
 from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
-from paxos_twisted.replica import join_guard
+from paxos_twisted.replica import reconfiguration
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.replica.learner import ReconfigurationConfig
+from paxos_twisted.replica.peer_requests import EpochInfo
+from paxos_twisted.replica.reconfiguration import (
+    FinishTurn,
+    Output,
+    Procedure,
+    Reconfigurator,
+    ReplaceLog,
+    StartEpoch,
+)
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.directory import InitialState, make_initial_state
 from paxos_twisted.storage.truncation import TruncationIndex
-from paxos_twisted_lab.simulator import epochs, membership
-from paxos_twisted_lab.simulator.disk import SimDisk
-from paxos_twisted_lab.simulator.epochs import SimEpochManager
 from paxos_twisted_lab.simulator.mutation import mutant
 from paxos_twisted_lab.simulator.node import SimNode
 
@@ -39,15 +46,15 @@ from paxos_twisted_lab.simulator.node import SimNode
 )
 def _apply_after_reconfiguration(patch: Any) -> None:
     """Keep applying commands after the reconfiguration command that ends the log."""
-    on_reconfigured = SimNode.on_reconfigured
+    transition = Reconfigurator._transition_as_member
 
-    def mutated(self: SimNode, reconfiguration: Reconfiguration) -> None:
-        driver = self.driver
-        assert driver is not None
-        on_reconfigured(self, reconfiguration)
-        self.driver, driver.state.reconfiguration = driver, None  # Keep running until the next log is ready.
+    def mutated(self: Reconfigurator, command: Reconfiguration) -> Procedure:
+        self._driver.state.reconfiguration = None
+        yield FinishTurn()
+        self._driver.state.reconfiguration = command
+        yield from transition(self, command)
 
-    patch(SimNode, "on_reconfigured", mutated)
+    patch(Reconfigurator, "_transition_as_member", mutated)
 
 
 @mutant(
@@ -62,11 +69,11 @@ def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     apply = ReplicatedState.apply
 
     def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
-        results, reconfiguration = apply(self, slot, commands), self.reconfiguration
+        results, command = apply(self, slot, commands), self.reconfiguration
         while len(results) < len(commands):
             self.reconfiguration = None
             results += apply(self, Slot(self.applied + 1), commands[len(results) :])
-        self.reconfiguration = reconfiguration
+        self.reconfiguration = command
         return results
 
     patch(ReplicatedState, "apply", mutated)
@@ -79,23 +86,19 @@ def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     engine="epaxos",
 )
 def _epaxos_second_reconfiguration(patch: Any) -> None:
-    propose, on_reconfigured = Driver.propose_reconfiguration, SimNode.on_reconfigured
-    proposed_members: dict[Driver | None, tuple[MemberInfo, ...]] = {}
+    propose, on_reconfiguration = Driver.propose_reconfiguration, Reconfigurator.on_reconfiguration
+    proposed_members: dict[Driver, tuple[MemberInfo, ...]] = {}
 
     def recording_propose(self: Driver, members: tuple[MemberInfo, ...]) -> None:
         proposed_members[self] = members
         propose(self, members)
 
-    def mutated(self: SimNode, reconfiguration: Reconfiguration) -> None:
-        on_reconfigured(
-            self,
-            msgspec.structs.replace(
-                reconfiguration, members=proposed_members.get(self.driver, reconfiguration.members)
-            ),
-        )
+    def mutated(self: Reconfigurator, command: Reconfiguration) -> None:
+        members = proposed_members.get(self._driver, command.members)
+        on_reconfiguration(self, msgspec.structs.replace(command, members=members))
 
     patch(Driver, "propose_reconfiguration", recording_propose)
-    patch(SimNode, "on_reconfigured", mutated)
+    patch(Reconfigurator, "on_reconfiguration", mutated)
 
 
 @mutant(
@@ -122,24 +125,13 @@ def _reconfiguration_uses_new_quorum(patch: Any) -> None:
 )
 def _learner_votes(patch: Any) -> None:
     """Let a node with an empty disk vote as soon as it has fetched the state."""
-    learn = SimEpochManager._advance_learner
 
-    def mutated(self: SimEpochManager, driver: Driver) -> bool:
-        result = learn(self, driver)
-        if self.learner is not None and (state := self.learner._state) is not None:
-            initial_members = max(
-                sim_node.disk.read_metadata().initial_members for sim_node in self._env.hosts.values()
-            )
-            self._call_later(
-                0,
-                self._on_fetched,
-                NodeMetadata(initial_members=initial_members, is_member=True),
-                make_initial_state(state),
-            )
-        return result
+    def mutated(self: Reconfigurator, state: ReplicatedState) -> Procedure:
+        node, storage_id = self._config.node, self._driver.join_guard.storage_id
+        members = (MemberInfo(node, "", "", storage_id),)
+        yield from self._transition_as_learner(EpochInfo(state.epoch, members), state, None)
 
-    patch(SimEpochManager, "_advance_learner", mutated)
-    patch(join_guard, "detect_state_loss", lambda watermark, peer: "")
+    patch(Reconfigurator, "_advance_learner", mutated)
 
 
 @mutant(
@@ -150,7 +142,11 @@ def _learner_votes(patch: Any) -> None:
 )
 def _members_not_persisted(patch: Any) -> None:
     """Read the membership from the configuration file after the cluster has shrunk from five nodes to three."""
-    patch(epochs, "metadata_for_epoch", lambda *args: msgspec.structs.replace(metadata_for_epoch(*args), members=()))
+    patch(
+        reconfiguration,
+        "metadata_for_epoch",
+        lambda *args: msgspec.structs.replace(metadata_for_epoch(*args), members=()),
+    )
 
 
 @mutant(
@@ -160,19 +156,19 @@ def _members_not_persisted(patch: Any) -> None:
     engine="epaxos",
 )
 def _epaxos_old_index_retained(patch: Any) -> None:
-    engine_states: dict[object, bytes] = {}
-    on_reconfigured, install = SimNode.on_reconfigured, ReplicatedState.install_from
+    engine_states: dict[NodeId, bytes] = {}
+    on_reconfiguration, init = Reconfigurator.on_reconfiguration, EPaxos.__init__
 
-    def recording_on_reconfigured(self: Any, reconfiguration: Reconfiguration) -> None:
-        engine_states[self.node] = self.engine.snapshot_state()
-        on_reconfigured(self, reconfiguration)
+    def recording_on_reconfiguration(self: Any, command: Reconfiguration) -> None:
+        engine_states[self._config.node] = self._driver.engine.snapshot_state()
+        on_reconfiguration(self, command)
 
-    def mutated(self: Any, loader: Any) -> None:
-        install(self, loader)
-        self.engine_state = self.engine_state or engine_states.get(getattr(self, "_node", None), b"")
+    def mutated(self: EPaxos, node: NodeId, members: Any, settings: Any, rng: Any, stored: Any, *args: Any) -> None:
+        stored = msgspec.structs.replace(stored, engine_state=stored.engine_state or engine_states.get(node, b""))
+        init(self, node, members, settings, rng, stored, *args)
 
-    patch(SimNode, "on_reconfigured", recording_on_reconfigured)
-    patch(ReplicatedState, "install_from", mutated)
+    patch(Reconfigurator, "on_reconfiguration", recording_on_reconfiguration)
+    patch(EPaxos, "__init__", mutated)
 
 
 @mutant(
@@ -205,17 +201,24 @@ def _epaxos_reconfiguration_unordered(patch: Any) -> None:
     patch(interference, "FULL_ACCESS", interference.EMPTY_ACCESS)
 
 
+def _after_startup(patch: Any, action: Callable[[Reconfigurator], None]) -> None:
+    """Run `action` whenever a process has recovered its first driver."""
+    init = Reconfigurator.__init__
+
+    def mutated(self: Reconfigurator, *args: Any) -> None:
+        init(self, *args)
+        action(self)
+
+    patch(Reconfigurator, "__init__", mutated)
+
+
 def _keep_old_quorum_size(patch: Any, get_role: Callable[[Any], Any]) -> None:
-    """Make one Multi-Paxos role use the previous epoch's quorum size."""
-    restore = SimNode._restore
+    """Make one Multi-Paxos role compute its quorum from the configured nodes after a restart."""
 
-    def mutated(self: SimNode, *args: Any) -> Any:
-        state, engine = restore(self, *args)
-        if self.epoch:
-            get_role(engine).quorum_size = self._env.membership.epochs[self.epoch - 1].quorum_size
-        return state, engine
+    def set_quorum_size(self: Reconfigurator) -> None:
+        get_role(self._driver.engine).quorum_size = len(self._peers) // 2 + 1
 
-    patch(SimNode, "_restore", mutated)
+    _after_startup(patch, set_quorum_size)
 
 
 @mutant(
@@ -252,7 +255,7 @@ def _election_counts_old_members(patch: Any) -> None:
 
 
 def _disable_transition_records(patch: Any) -> None:
-    patch(epochs, "switch_epoch", lambda driver, metadata: None)
+    patch(reconfiguration, "switch_epoch", lambda *args: None)
 
 
 @mutant(
@@ -276,22 +279,12 @@ def _old_votes_retained(patch: Any) -> None:
     "epoch-not-durable", "A node persists a new epoch before sending any message in it.", scenario="shrink-and-grow"
 )
 def _epoch_not_durable(patch: Any) -> None:
-    """Let a power loss restore the log from before a membership change."""
-    _disable_transition_records(patch)
-    enter, cut_power = SimDisk.enter_epoch, SimDisk.cut_power
-    old_disks: dict[SimDisk, Any] = {}
+    """Start the next epoch while a power loss could still restore the old one."""
 
-    def mutated_enter(self: SimDisk, metadata: NodeMetadata, initial_state: InitialState) -> None:
-        old_disks[self] = self.backup(), self.file_id
-        enter(self, metadata, initial_state)
+    def mutated(self: Reconfigurator, metadata: NodeMetadata, learner_state: ReplicatedState | None) -> Procedure:
+        yield StartEpoch(metadata, learner_state)
 
-    def mutated_power_loss(self: SimDisk) -> None:
-        cut_power(self)
-        if self in old_disks:
-            self.image, self.file_id = old_disks.pop(self)
-
-    patch(SimDisk, "enter_epoch", mutated_enter)
-    patch(SimDisk, "cut_power", mutated_power_loss)
+    patch(Reconfigurator, "_start_when_durable", mutated)
 
 
 @mutant(
@@ -341,22 +334,26 @@ def _first_view_mismatch(patch: Any) -> None:
 )
 def _first_round_reused(patch: Any) -> None:
     """Let the first leader after a membership change skip phase 1 again on every restart."""
-    start = SimNode.start
+    on_reconfiguration = Reconfigurator.on_reconfiguration
+    leaders: dict[int, NodeId] = {}
 
-    def mutated(self: SimNode, description: str = "starts", *, is_epoch_transition: bool = False) -> bool:
-        has_started = start(self, description, is_epoch_transition=is_epoch_transition)
-        if self.engine is not None and self.epoch and not is_epoch_transition:
-            self.engine.set_initial_leader(self._env.membership.reconfigurations[self.epoch - 1].leader)
-        return has_started
+    def recording_on_reconfiguration(self: Reconfigurator, command: Reconfiguration) -> None:
+        leaders[command.epoch + 1] = command.leader
+        on_reconfiguration(self, command)
 
-    patch(SimNode, "start", mutated)
+    def set_leader(self: Reconfigurator) -> None:
+        if epoch := self._driver.state.epoch:
+            self._driver.engine.set_initial_leader(leaders[epoch])
+
+    patch(Reconfigurator, "on_reconfiguration", recording_on_reconfiguration)
+    _after_startup(patch, set_leader)
 
 
 @mutant("sessions-end-with-epoch", "Client sessions survive a membership change.", scenario="members-change-multipaxos")
 def _sessions_end_with_epoch(patch: Any) -> None:
     """Clear the session table on a membership change, so that retried requests look new."""
 
-    def mutated(self: ReplicatedState, reconfiguration: Reconfiguration) -> None:
+    def mutated(self: ReplicatedState, command: Reconfiguration) -> None:
         self.sessions.table.replace_contents(self.sessions.table.make_empty())
 
     patch(ReplicatedState, "finish_epoch", mutated)
@@ -370,24 +367,28 @@ def _sessions_end_with_epoch(patch: Any) -> None:
 )
 def _removed_node_erased_early(patch: Any) -> None:
     """Erase the removed nodes as soon as the change is decided, before the new members have the state."""
-    patch(membership, "has_quorum_joined", lambda members, joined: True)
+    patch(node_metadata, "has_quorum_joined", lambda members, joined: True)
 
 
 @mutant(
     "removed-node-discards-state",
     "A removed node retains the state for the new members.",
     scenario="removed-members-erased-multipaxos",
-    consequence="The new members begin without the old state, and decide the first slots a second time.",
+    consequence="The only state that the new members can fetch lacks the acknowledged commands.",
 )
 def _removed_node_discards_state(patch: Any) -> None:
     """Make a removed node discard its state before the new members have fetched it."""
+    next_output = Reconfigurator.next_output
+
+    def mutated(self: Reconfigurator) -> Output | None:
+        output = next_output(self)
+        if isinstance(output, ReplaceLog) and output.metadata.fence_reason:
+            for table in self._driver.state.tables().values():
+                table.replace_contents(table.make_empty())
+        return output
+
     _disable_transition_records(patch)
-    enter = SimDisk.enter_epoch
-    patch(
-        SimDisk,
-        "enter_epoch",
-        lambda self, metadata, first: enter(self, metadata, None if metadata.fence_reason else first),
-    )
+    patch(Reconfigurator, "next_output", mutated)
 
 
 @mutant(
@@ -398,16 +399,13 @@ def _removed_node_discards_state(patch: Any) -> None:
 )
 def _storage_id_unchecked(patch: Any) -> None:
     """Admit any data directory that has the right node ID."""
-    poll = SimEpochManager.poll
 
-    def mutated(self: SimEpochManager) -> None:
-        sim_node, newer = self._host, self._find_newer_peer()
-        if sim_node.driver is not None and newer is not None:
-            storage_ids = {member.node: member.storage_id for member in newer.members}
-            sim_node.driver.join_guard.storage_id = storage_ids.get(sim_node.node, "")
-        poll(self)
+    def mutated(epoch: int, members: tuple[MemberInfo, ...], node: NodeId, storage_id: str, *args: Any) -> NodeMetadata:
+        storage_ids = {member.node: member.storage_id for member in members}
+        return metadata_for_epoch(epoch, members, node, storage_ids.get(node, storage_id), *args)
 
-    patch(SimEpochManager, "poll", mutated)
+    patch(EpochInfo, "admits", lambda self, storage_id: bool(self.members))
+    patch(reconfiguration, "metadata_for_epoch", mutated)
 
 
 @mutant(
@@ -422,7 +420,7 @@ def _removed_node_participates(patch: Any) -> None:
     def mutated(*args: Any) -> NodeMetadata:
         return msgspec.structs.replace(metadata_for_epoch(*args), is_member=True, fence_reason="")
 
-    patch(epochs, "metadata_for_epoch", mutated)
+    patch(reconfiguration, "metadata_for_epoch", mutated)
 
 
 @mutant(
@@ -433,7 +431,7 @@ def _removed_node_participates(patch: Any) -> None:
 )
 def _newer_epoch_ignored(patch: Any) -> None:
     """Never check for membership changes that happened while the node was down."""
-    patch(SimEpochManager, "poll", lambda self: None)
+    patch(Reconfigurator, "_find_newest", lambda self, reports, after_epoch: None)
 
 
 @mutant(
@@ -445,12 +443,10 @@ def _newer_epoch_ignored(patch: Any) -> None:
 def _new_format_used_early(patch: Any) -> None:
     """Use the new bank version's accounting rules before the cluster has finalized the upgrade."""
 
-    def mutated(self: SimNode) -> Application:
-        application = self._env.spec.workload.make_application(self.version)
-        application.format = self.version
-        return application
+    def set_format(self: Reconfigurator) -> None:
+        self._driver.state.application.format = self._config.newest_format
 
-    patch(SimNode, "_make_application", mutated)
+    _after_startup(patch, set_format)
 
 
 @mutant(
@@ -461,12 +457,15 @@ def _new_format_used_early(patch: Any) -> None:
 )
 def _unknown_format_ignored(patch: Any) -> None:
     """Keep using the old bank version's accounting rules after the cluster has finalized the upgrade."""
-    start = SimNode.start
+    next_output = Reconfigurator.next_output
 
-    def mutated_start(self: SimNode, *args: Any, **kwargs: Any) -> bool:
-        if self.disk.image is not None:
-            self.disk.image.format = min(self.disk.format_version, self.version)
-        return start(self, *args, **kwargs)
+    def mutated(self: Reconfigurator) -> Output | None:
+        output = next_output(self)
+        if isinstance(output, ReplaceLog):
+            state = output.build_state()._replace(format=self._config.newest_format)
+            return ReplaceLog(output.metadata, lambda: state)
+        return output
 
-    patch(SimEpochManager, "_ensure_format", lambda self, format_no: True)
-    patch(SimNode, "start", mutated_start)
+    _disable_transition_records(patch)
+    patch(ReconfigurationConfig, "supports", lambda self, format_version: True)
+    patch(Reconfigurator, "next_output", mutated)

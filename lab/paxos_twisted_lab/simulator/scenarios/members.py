@@ -53,11 +53,15 @@ def learner_joins(harness: Harness) -> None:
     for _ in range(2):
         harness.wait_for_replies(cluster, 15)
         cluster.run(200)
-    learner = host.epochs.learner
-    harness.check(learner is not None and learner.status.is_caught_up, "the learner has caught up")
+    cluster.run_until(
+        lambda: host.reconfigurator is not None and host.reconfigurator.learner.status.is_caught_up,
+        cluster.liveness_timeout_ms(),
+        "the learner has caught up",
+    )
+    state_fetches = host.state_fetches
     cluster.operator.set_members(cluster.ids)
     wait_for_epoch(cluster, 1)
-    harness.check(host.epochs.learner_promotions == 1, "the learner is promoted without another state transfer")
+    harness.check(host.state_fetches == state_fetches, "the learner is promoted without another state transfer")
     cluster.finish()
 
 

@@ -1,0 +1,53 @@
+"""Snapshots and log segments in the form in which they move between logs, nodes and archives."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.types import Slot
+from paxos_twisted.consensus.engine import DecidedRun
+from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+
+
+class InitialState(NamedTuple):
+    """The snapshot from which a restored cluster or a new epoch starts."""
+
+    snapshot: SnapshotCompleteRecord
+    chunks: Sequence[bytes]
+    format: int = LATEST_FORMAT
+    """Cluster format version."""
+
+
+def make_initial_state(state: ReplicatedState) -> InitialState:
+    """Serialize `state` as the starting point of a new log."""
+    chunks = list(iter_snapshot_chunks(state))
+    return InitialState(
+        SnapshotCompleteRecord(state.applied, len(chunks), compute_snapshot_digest(state.applied, chunks)),
+        chunks,
+        state.application.format,
+    )
+
+
+class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="segment"):
+    """Consecutive runs that were applied after `slot`."""
+
+    log_id: str
+    """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
+    slot: Slot
+    now_ms: int
+    """Time at which the node produced the segment, on its monotonic clock."""
+    runs: list[tuple[int, DecidedRun]]
+    """The runs with their decision times, on the clock of `now_ms`. The first may start at or before `slot`."""
+    is_complete: bool
+    """Whether the segment reaches the end of the applied log."""
+    next_position: tuple[str, Slot] | None = None
+    """The `(log ID, slot)` after which to continue if the log changes, as it does after a reconfiguration."""
+
+    @property
+    def end_position(self) -> tuple[str, Slot]:
+        """The `(log ID, slot)` after which the next segment starts."""
+        last_slot = Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
+        return self.next_position or (self.log_id, last_slot)

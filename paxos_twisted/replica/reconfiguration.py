@@ -1,0 +1,476 @@
+"""The state machine that moves a node from one membership epoch to the next, without performing I/O.
+
+    reconfiguration applied as a member or learner ──> append one transition record ───┐
+      without a recent snapshot ─────┐                                                 ├──> new driver
+    peers are in a newer epoch ──────┴───────────────> write a new log with a snapshot ┘
+
+The server and the simulator both run it. After each input, the host calls `next_output` until it returns None, and
+executes each output before it takes the next.
+"""
+
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
+from paxos_twisted.consensus.exported_state import InitialState, LogSegment, make_initial_state
+from paxos_twisted.consensus.node_metadata import LearnerStatus, NodeMetadata, describe_removal, metadata_for_epoch
+from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
+from paxos_twisted.replica.driver import TRANSITION_PREPARATION_TTL_MS, Driver
+from paxos_twisted.replica.epoch_transition import start_epoch, switch_epoch, switch_epoch_as_learner
+from paxos_twisted.replica.learner import Learner, ReconfigurationConfig, StagedSnapshot, check_epoch
+from paxos_twisted.replica.log_tail import ClosedLog, LogPosition, LogTail, TailPage
+from paxos_twisted.replica.peer_requests import (
+    EpochInfo,
+    Exchange,
+    FetchLog,
+    FetchState,
+    LogMessage,
+    Peer,
+    PeerReport,
+    QueryPeers,
+    Request,
+    RequestError,
+    SnapshotDownload,
+    merge_peers,
+)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+
+MISSED_LOG_TIMEOUT_S: Final = 10.0
+"""Timeout for each segment of the log that a lagging member fetches for its archivers."""
+
+
+class SuspendDriver(NamedTuple):
+    """Output: stop delivering input to the driver, and pause client requests."""
+
+
+class FinishTurn(NamedTuple):
+    """Output: call `on_response` once the current turn's replies and peer messages have been sent."""
+
+
+class LeaveEpoch(NamedTuple):
+    """Output: close the old epoch's peer links, and ask its waiting clients to retry."""
+
+    next_epoch: EpochInfo
+    is_removed: bool
+    successor: MemberInfo | None
+    """The member to redirect the waiting clients to, if it is known."""
+
+
+class WriteTransition(NamedTuple):
+    """Output: flush the disk's queue, which ends with the transition record, and report it to `on_persisted`."""
+
+    write_no: int
+
+
+class StartEpoch(NamedTuple):
+    """Output: build the next driver on the same store, and pass it to `on_driver_started`."""
+
+    metadata: NodeMetadata
+    learner_state: ReplicatedState | None
+    """The state of a promoted learner, which replaces that of the old driver."""
+
+
+class ReplaceLog(NamedTuple):
+    """Output: atomically replace the log, recover from it, and pass the new driver to `on_driver_started`."""
+
+    metadata: NodeMetadata
+    build_state: Callable[[], InitialState]
+    """Returns the new log's snapshot. It may run in another thread."""
+
+
+class AnnounceMembers(NamedTuple):
+    """Output: direct clients to these members, because this node is not one of them."""
+
+    members: tuple[MemberInfo, ...]
+
+
+class SaveLastKnown(NamedTuple):
+    """Output: cache the latest membership that this removed node has learned of, for its next start."""
+
+    last_known: NodeMetadata
+
+
+class StopForUpgrade(NamedTuple):
+    """Output: stop the node, because the next epoch has a format that this release does not support."""
+
+    format: int
+
+
+Output: TypeAlias = (
+    Request
+    | LogMessage
+    | SuspendDriver
+    | FinishTurn
+    | LeaveEpoch
+    | WriteTransition
+    | StartEpoch
+    | ReplaceLog
+    | AnnounceMembers
+    | SaveLastKnown
+    | StopForUpgrade
+)
+
+_AWAITED_OUTPUTS: Final = Request | FinishTurn | WriteTransition | StartEpoch | ReplaceLog | StopForUpgrade
+"""The outputs after which a procedure cannot continue by itself."""
+
+Procedure: TypeAlias = Generator[Output, Any, None]
+
+
+class _Handover(NamedTuple):
+    """The data that the next epoch's driver inherits in memory."""
+
+    old_metadata: NodeMetadata
+    leader: NodeId
+    closed_logs: tuple[ClosedLog, ...]
+
+
+class Reconfigurator:
+    """The reconfiguration state machine of one process.
+
+    It runs one procedure at a time: either a poll of the other nodes, or the transition after a locally applied
+    reconfiguration, which cancels any poll. Procedures are generators that yield outputs.
+
+    Args:
+        config: The node's settings.
+        driver: The driver that was recovered at startup.
+        peers: The nodes to query in that driver's epoch.
+        last_known: The value of the last `SaveLastKnown` output, or empty metadata.
+        now_ms: The current time on the monotonic clock.
+    """
+
+    def __init__(
+        self,
+        config: ReconfigurationConfig,
+        driver: Driver,
+        peers: Sequence[Peer],
+        last_known: NodeMetadata,
+        now_ms: int,
+    ) -> None:
+        self.learner = Learner(config)
+        self._config = config
+        self._driver = driver
+        self._peers = peers
+        self._last_known = last_known
+        self._now_ms = now_ms
+        self._procedure: Procedure | None = None
+        self._awaited: Output | None = None  # The output on which the procedure is blocked.
+        self._response: object = None
+        self._handover: _Handover | None = None
+        self._next_poll_ms = now_ms + config.fast_poll_interval_ms
+        self._next_fetch_ms = now_ms
+        self._has_epoch_hint = False  # A peer reported a newer epoch, and may need this node for a quorum.
+        # Supplied by the operator, since an empty node's configuration may be stale.
+        self._seed_members: tuple[MemberInfo, ...] = ()
+        self._is_writing_chunks = False
+        self._staged_until_ms = now_ms
+
+    @property
+    def learner_status(self) -> LearnerStatus | None:
+        """The learner's progress, or None if the node has joined a cluster."""
+        return None if self._has_joined else self.learner.status
+
+    @property
+    def last_known_members(self) -> tuple[MemberInfo, ...]:
+        """The members of the latest known epoch after this node's own, if any."""
+        return self._last_known.get_members_if_newer(self._driver.join_guard.metadata)
+
+    @property
+    def _has_joined(self) -> bool:
+        return bool(self._driver.join_guard.metadata.initial_members)
+
+    def next_output(self) -> Output | None:
+        """Return the next output to execute, or None if there is none until the next input."""
+        procedure = self._procedure
+        if procedure is None or self._awaited is not None:
+            return None
+        response, self._response = self._response, None
+        try:
+            output = procedure.throw(response) if isinstance(response, RequestError) else procedure.send(response)
+        except StopIteration:
+            self._procedure = None
+            return None
+        if isinstance(output, _AWAITED_OUTPUTS):
+            self._awaited = output
+        return output
+
+    def _run(self, procedure: Procedure | None) -> None:
+        self._procedure, self._awaited, self._response = procedure, None, None
+
+    # Inputs
+
+    def on_reconfiguration(self, command: Reconfiguration) -> None:
+        """Begin the transition after the driver has applied a reconfiguration."""
+        self._run(self._transition_as_member(command))
+
+    def on_newer_epoch(self) -> None:
+        """Poll early because a peer has reported a newer epoch."""
+        self._has_epoch_hint = True
+        is_participating = self._driver.join_guard.is_participating
+        self._next_poll_ms = self._now_ms + (self._config.fast_poll_interval_ms if is_participating else 0)
+
+    def on_tick(self, now_ms: int, *, has_epoch_mismatch: bool) -> None:
+        """Start a poll if one is due. `has_epoch_mismatch` is whether a peer rejects this node's epoch."""
+        self._now_ms = now_ms
+        if now_ms < self._next_poll_ms or self._procedure is not None:
+            return
+        if self._has_epoch_hint or has_epoch_mismatch or not self._driver.join_guard.is_participating:
+            self._has_epoch_hint = False
+            self._run(self._poll())
+        else:
+            self._next_poll_ms = now_ms + self._config.poll_interval_ms
+
+    def on_response(self, request: Request | FinishTurn, response: object = None) -> None:
+        """Accept a request's response or `RequestError`. Responses to a canceled poll are ignored."""
+        if request is self._awaited:
+            self._awaited, self._response = None, response
+
+    def on_persisted(self, write_no: int) -> None:
+        """Continue the transition if its record is among the writes up to `write_no`."""
+        if isinstance(self._awaited, WriteTransition) and write_no >= self._awaited.write_no:
+            self._awaited = None
+
+    def on_driver_started(self, driver: Driver, peers: Sequence[Peer], now_ms: int) -> None:
+        """Complete the transition with the new epoch's driver and peers."""
+        handover, self._handover = self._handover, None
+        assert handover is not None
+        self._run(None)
+        self._driver, self._peers, self._now_ms = driver, peers, now_ms
+        self._next_poll_ms = now_ms + self._config.fast_poll_interval_ms
+        driver.tail.closed_logs = handover.closed_logs
+        start_epoch(driver, handover.old_metadata, handover.leader, now_ms)
+
+    def prepare(self, members: tuple[MemberInfo, ...]) -> bool:
+        """Request a recent snapshot ahead of a membership change, and return whether this node is ready.
+
+        A node that has no state yet fetches it from one of `members`.
+        """
+        driver = self._driver
+        if self._has_joined:
+            return not driver.join_guard.is_participating or driver.prepare_transition()
+        if self.learner.state is None:
+            self._seed_members = members
+            return True
+        # Do not stage on top of a restored backup, since the store keeps only the newer snapshot.
+        if driver.snapshots.base_slot == NO_SLOT and self.learner.start_staging():
+            self._next_poll_ms = self._now_ms
+        self._staged_until_ms = self._now_ms + TRANSITION_PREPARATION_TTL_MS
+        return not self.learner.has_more_chunks
+
+    # Polling
+
+    def _poll(self) -> Procedure:
+        learner, started_ms = self.learner, self._now_ms
+        if self._has_joined:
+            yield from learner.discard_state()
+        if started_ms >= self._staged_until_ms:
+            learner.cancel_staging()
+        try:
+            yield from self._discover_epoch() if learner.state is None else self._advance_learner(learner.state)
+        except RequestError as error:  # The state may be partially updated.
+            yield from learner.discard_state(str(error))
+        if self._has_epoch_hint:
+            self._next_poll_ms = self._now_ms
+        elif learner.is_replicating:
+            self._next_poll_ms = started_ms + self._config.fast_poll_interval_ms
+        else:
+            # Members reject polls while they switch epochs. Quick retries would exhaust the learner's attempts and
+            # make it discard its state. The first handshake from the new epoch ends this wait early.
+            self._next_poll_ms = self._now_ms + self._config.poll_interval_ms
+
+    def _discover_epoch(self) -> Procedure:
+        """Query other nodes for a newer epoch, and start replicating as a learner if this node is new."""
+        config, join_guard = self._config, self._driver.join_guard
+        metadata, storage_id = join_guard.metadata, join_guard.storage_id
+        peers = merge_peers(
+            config.node, self._peers, [*metadata.members, *self.last_known_members] or self._seed_members
+        )
+        reports = yield from self._query(peers)
+        newest, removal = self._find_newest(reports, metadata.epoch), None
+        if newest is not None and newest.epoch.admits(storage_id):
+            yield from self._transition_from_peer(newest)
+        elif newest is not None:
+            removal = newest.epoch
+        if metadata.has_participated:
+            # All known members may have been replaced. Another configured node is trusted only if it lists this data
+            # directory, because it could belong to a different cluster with the same name.
+            others = [peer for peer in config.configured_peers if peer.node != config.node and peer not in peers]
+            reports = yield from self._query(others)
+            trusted = [report for report in reports if report.epoch.admits(storage_id)]
+            if newest := self._find_newest(trusted, metadata.epoch if removal is None else removal.number):
+                yield from self._transition_from_peer(newest)
+        elif not self._has_joined:
+            source = yield from self.learner.select_source(reports, storage_id)
+            if source is not None and self._now_ms >= self._next_fetch_ms:
+                yield from self.learner.fetch_state(source, self._peers)
+                self._next_fetch_ms = self._now_ms + config.refetch_interval_ms
+        if removal is not None:
+            yield from self._fence(removal)
+
+    def _query(self, peers: Sequence[Peer]) -> Exchange[list[PeerReport]]:
+        """Return the reports of the reachable peers that have this node's cluster name."""
+        reports = (yield QueryPeers(peers)) if peers else []
+        return [report for report in reports if report.cluster == self._config.cluster]
+
+    def _find_newest(self, reports: Sequence[PeerReport], after_epoch: int) -> PeerReport | None:
+        """Return the best source in the newest epoch after `after_epoch`, if any.
+
+        Nodes with a different forced recovery ID are ignored, unless this node is new or they list it as a member.
+        """
+        join_guard = self._driver.join_guard
+        candidates = [
+            report
+            for report in reports
+            if report.epoch.number > after_epoch
+            and (
+                not self._has_joined
+                or report.epoch.forced_recovery_id == join_guard.metadata.forced_recovery_id
+                or report.epoch.admits(join_guard.storage_id)
+            )
+        ]
+        return max(candidates, key=lambda report: (report.epoch.number, report.is_ready, report.applied), default=None)
+
+    def _advance_learner(self, state: ReplicatedState) -> Procedure:
+        if (epoch_end := (yield from self.learner.catch_up(self._peers))) is not None:
+            epoch, staged = epoch_end
+            if epoch.admits(self._driver.join_guard.storage_id):
+                yield from self._transition_as_learner(epoch, state, staged)
+            else:
+                yield from self._fence(epoch)
+        elif self.learner.has_more_chunks and not self._is_writing_chunks:
+            # Chunks are queued within a poll, so they always precede the epoch transition record.
+            chunks = yield from self.learner.next_chunks()
+            if chunks and not self._has_joined:
+                self._is_writing_chunks = True
+                self._driver.writes.add(*chunks)
+                self._driver.writes.call_when_durable(self._on_chunks_durable)
+
+    def _on_chunks_durable(self) -> None:
+        self._is_writing_chunks, self._next_poll_ms = False, self._now_ms
+
+    def _fence(self, epoch: EpochInfo) -> Procedure:
+        """Stop participating because a newer epoch does not include this node."""
+        known = self._last_known
+        if self._has_joined and (epoch.forced_recovery_id != known.forced_recovery_id or epoch.number > known.epoch):
+            self._last_known = NodeMetadata(
+                epoch=epoch.number, forced_recovery_id=epoch.forced_recovery_id, members=epoch.members
+            )
+            yield SaveLastKnown(self._last_known)
+        yield AnnounceMembers(self.last_known_members or epoch.members)
+        self._driver.join_guard.leave(describe_removal(self._config.node, epoch.number, epoch.members))
+
+    # Transitions. A procedure is never resumed after `StartEpoch`, `ReplaceLog` or `StopForUpgrade`.
+
+    def _transition_as_member(self, command: Reconfiguration) -> Procedure:
+        driver, state = self._driver, self._driver.state
+        yield from self._require_format(command.format)
+        yield SuspendDriver()
+        yield FinishTurn()
+        last_slot, formats = state.applied, (state.application.format, command.format)
+        state.finish_epoch(command)
+        epoch = EpochInfo.after(command, driver.join_guard.metadata.forced_recovery_id)
+        metadata = yield from self._leave_epoch(epoch, driver.tail.close_epoch(last_slot, state.applied))
+        if (written := switch_epoch(driver, metadata, formats)) is None:
+            yield ReplaceLog(metadata, partial(make_initial_state, state))
+        else:
+            yield from self._start_when_durable(written, None)
+
+    def _transition_as_learner(
+        self, epoch: EpochInfo, state: ReplicatedState, staged: StagedSnapshot | None
+    ) -> Procedure:
+        """Promote the learner, using its staged snapshot if possible and writing a new log otherwise."""
+        yield SuspendDriver()
+        metadata = yield from self._leave_epoch(epoch, ())
+        snapshot = None if staged is None else staged.completion_record
+        # A bootstrap during this poll may have discarded the staged chunks.
+        if self._has_joined or staged is None or snapshot is None or snapshot.slot >= state.applied:
+            yield ReplaceLog(metadata, partial(make_initial_state, state))
+        else:
+            metadata = msgspec.structs.replace(metadata, epoch_base_slot=state.applied)
+            formats = staged.format_version, state.application.format
+            written = switch_epoch_as_learner(self._driver, snapshot, staged.runs, metadata, formats)
+            yield from self._start_when_durable(written, state)
+
+    def _transition_from_peer(self, source: PeerReport) -> Procedure:
+        """Enter a peer's epoch with its snapshot. This returns only if the download fails."""
+        tail = self._driver.tail
+        try:
+            state = yield FetchState(source.peer, partial(_read_initial_state, source.epoch.number))
+        except RequestError as error:
+            yield LogMessage(f"cannot fetch snapshot from node {source.peer.node}: {error}", is_warning=True)
+            return
+        yield from self._require_format(state.format)
+        segments = yield from _fetch_missed_segments(source.peer, (tail.log_id, tail.last_slot))
+        yield SuspendDriver()
+        closed_logs = _complete_log_tail(tail, segments, self._now_ms) if segments else ()
+        metadata = yield from self._leave_epoch(source.epoch, closed_logs)
+        yield ReplaceLog(metadata, lambda: state)
+
+    def _require_format(self, format_version: int) -> Procedure:
+        if not self._config.supports(format_version):
+            yield StopForUpgrade(format_version)
+
+    def _leave_epoch(
+        self, epoch: EpochInfo, closed_logs: tuple[ClosedLog, ...]
+    ) -> Generator[Output, Any, NodeMetadata]:
+        """End the current epoch, and return the node's metadata for the next one."""
+        node, join_guard = self._config.node, self._driver.join_guard
+        self._handover = _Handover(join_guard.metadata, epoch.leader, closed_logs)
+        self._has_epoch_hint = self._is_writing_chunks = False
+        self._seed_members = ()
+        previous = msgspec.structs.replace(join_guard.metadata, forced_recovery_id=epoch.forced_recovery_id)
+        metadata = metadata_for_epoch(
+            epoch.number, epoch.members, node, join_guard.storage_id, previous, join_guard.file_id
+        )
+        successor_id = node if epoch.leader == NO_NODE else epoch.leader
+        successor = next((member for member in epoch.members if member.node == successor_id and epoch.is_applied), None)
+        yield LeaveEpoch(epoch, bool(metadata.fence_reason), successor)
+        self.learner.release_state()
+        return join_guard.prepare_next_epoch(metadata)
+
+    def _start_when_durable(self, metadata: NodeMetadata, learner_state: ReplicatedState | None) -> Procedure:
+        yield WriteTransition(self._driver.writes.last_write_no)
+        yield StartEpoch(metadata, learner_state)
+
+
+def may_be_outdated(driver: Driver, page: TailPage | None) -> bool:
+    """Return whether a node must refuse a `FetchLog` request, because other nodes may have entries after `page`."""
+    return bool(driver.not_ready_reason) and driver.state.reconfiguration is None and (page is None or page.is_complete)
+
+
+def _read_initial_state(epoch: int, download: SnapshotDownload) -> InitialState:
+    check_epoch(download, epoch)
+    if download.slot == NO_SLOT:
+        raise RequestError("it has lost its snapshot")
+    chunks = list(download.chunks)
+    return InitialState(
+        SnapshotCompleteRecord(download.slot, len(chunks), download.get_digest()), chunks, download.format
+    )
+
+
+def _fetch_missed_segments(source: Peer, position: LogPosition) -> Exchange[list[LogSegment]]:
+    """Fetch the log from `position` to the end of its epoch for archivers, or return an empty list on failure."""
+    segments: list[LogSegment] = []
+    while not (segments and segments[-1].next_position):
+        try:
+            segments.append((yield FetchLog(source, position, MISSED_LOG_TIMEOUT_S)))
+        except RequestError:
+            return []
+        if segments[-1].is_complete:  # The source is back in the old epoch, so its log has no end.
+            return []
+        position = segments[-1].end_position
+    return segments
+
+
+def _complete_log_tail(tail: LogTail, segments: Sequence[LogSegment], now_ms: int) -> tuple[ClosedLog, ...]:
+    """Append the missed segments to the log tail, and close it."""
+    last_slot = tail.last_slot
+    for segment in segments:
+        for decided_ms, run in segment.runs:
+            if run.slot + run.count - 1 > last_slot:
+                tail.add(now_ms - (segment.now_ms - decided_ms), run)
+    _, end = segments[-1].end_position
+    return tail.close_epoch(end, end)

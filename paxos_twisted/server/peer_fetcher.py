@@ -1,0 +1,141 @@
+"""Execution of the reconfiguration state machine's requests against the admin API of other nodes."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient, NodeError, NodeStatus, fetch_statuses
+from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.types import NO_NODE, NodeId
+from paxos_twisted.config.config import ClusterSettings, Config
+from paxos_twisted.consensus.exported_state import LogSegment
+from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.replica.peer_requests import (
+    Compute,
+    EpochInfo,
+    FetchLog,
+    FetchState,
+    Peer,
+    PeerReport,
+    QueryPeers,
+    Request,
+    RequestError,
+    SnapshotDownload,
+)
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.storage.archive import SegmentError, decode_segment
+from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
+
+SNAPSHOT_FETCH_TIMEOUT_S: Final = 10.0
+"""Timeout for snapshot downloads. It is generous because the source may be busy and a restart is expensive."""
+
+
+def list_peers(config: Config) -> list[Peer]:
+    """Return the nodes of a configuration with their admin addresses."""
+    return [Peer(node.id, str(node.http or "")) for node in config.nodes]
+
+
+def make_peer_client(identity: Identity | None, peer: Peer, timeout_s: float) -> AdminClient:
+    """Create a client for a peer's admin API."""
+    return AdminClient(peer.node, parse_address(peer.http) if peer.http else None, timeout_s, identity)
+
+
+class PeerFetcher:
+    """Blocking executor of requests, for use in the thread pool.
+
+    Args:
+        node: This node's ID.
+        settings: The cluster-wide settings.
+        make_client: Returns the admin client for a peer and a timeout in seconds.
+    """
+
+    def __init__(
+        self, node: NodeId, settings: ClusterSettings, make_client: Callable[[Peer, float], AdminClient]
+    ) -> None:
+        self._node = node
+        self._settings = settings
+        self._make_client = make_client
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Interrupt any download in progress. This may be called from any thread."""
+        self._is_stopped = True
+
+    def execute(self, request: Request) -> object:
+        """Return the response to a request, or a `RequestError`."""
+        try:
+            match request:
+                case QueryPeers():
+                    return self._query(request.peers)
+                case FetchState():
+                    return self._fetch_state(request)
+                case FetchLog():
+                    return self._fetch_log(request)
+                case Compute():
+                    return request.function()
+        except (NodeError, BackupError, SegmentError, RequestError) as error:
+            return RequestError(str(error))
+
+    def _query(self, peers: Sequence[Peer]) -> list[PeerReport]:
+        statuses = fetch_statuses({peer.node: self._make_client(peer, TIMEOUT_S) for peer in peers})
+        return [
+            PeerReport(
+                peer,
+                status.cluster,
+                EpochInfo(status.epoch, status.member_infos, status.recovery_id),
+                status.applied,
+                is_ready=status.ready,
+                is_leader=status.role == "leader",
+                settings_mismatch=self._describe_mismatch(status),
+            )
+            for peer in peers
+            if isinstance(status := statuses[peer.node], NodeStatus)
+        ]
+
+    def _describe_mismatch(self, status: NodeStatus) -> str:
+        if not status.settings or status.settings == self._settings.digest_without_members():
+            return ""
+        return f"node {status.node} has different settings from node {self._node}; use the same configuration file"
+
+    def _fetch_state(self, request: FetchState) -> object:
+        client = self._make_client(request.source, SNAPSHOT_FETCH_TIMEOUT_S)
+        options = {"include_engine_state": True} if request.learner == NO_NODE else {"learner": request.learner}
+        with client.post_streaming("backup", {"stale": True, **options}) as response:
+            backup = BackupReader(response)
+            header = backup.header
+            if (header.engine, header.application) != (self._settings.engine, self._settings.application):
+                raise RequestError(f"the source runs engine {header.engine} and application {header.application}")
+            return request.load(
+                SnapshotDownload(
+                    header.epoch,
+                    header.log_id,
+                    header.slot,
+                    header.format,
+                    self._until_stopped(backup),
+                    lambda: backup.digest,
+                    partial(_make_empty_state, header),
+                )
+            )
+
+    def _until_stopped(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        for chunk in chunks:
+            if self._is_stopped:
+                raise RequestError("the node is shutting down")
+            yield chunk
+
+    def _fetch_log(self, request: FetchLog) -> LogSegment:
+        log_id, slot = request.position
+        body = {"log": log_id, "slot": slot, "learner": request.learner, "wait": False}
+        with self._make_client(request.source, request.timeout_s).post_streaming("archive", body) as response:
+            return decode_segment(response.read())
+
+
+def _make_empty_state(header: BackupHeader) -> ReplicatedState:
+    application = APPLICATIONS[header.application].state_machine()
+    application.format = header.format
+    is_ordered = ENGINES[header.engine].is_totally_ordered
+    return ReplicatedState(
+        application, header.session_ttl_slots, is_ordered=is_ordered, state_quota_mib=header.state_quota_mib
+    )
