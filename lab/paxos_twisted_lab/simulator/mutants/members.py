@@ -163,9 +163,9 @@ def _epaxos_old_index_retained(patch: Any) -> None:
         engine_states[self._config.node] = self._driver.engine.snapshot_state()
         on_reconfiguration(self, command)
 
-    def mutated(self: EPaxos, node: NodeId, members: Any, settings: Any, rng: Any, stored: Any, *args: Any) -> None:
+    def mutated(self: EPaxos, node: NodeId, members: Any, settings: Any, rng: Any, stored: Any, **kwargs: Any) -> None:
         stored = msgspec.structs.replace(stored, engine_state=stored.engine_state or engine_states.get(node, b""))
-        init(self, node, members, settings, rng, stored, *args)
+        init(self, node, members, settings, rng, stored, **kwargs)
 
     patch(Reconfigurator, "on_reconfiguration", recording_on_reconfiguration)
     patch(EPaxos, "__init__", mutated)
