@@ -1,18 +1,20 @@
-"""Queue of decided commands, dequeued in batches of bounded cost to keep reactor turns short.
+"""Queue of decided commands, applied in batches of bounded cost to keep reactor turns short.
 
 A run can contain thousands of commands that take a millisecond each, and a restart can replay thousands of runs.
 Deferring them is safe because the state depends only on their order.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from paxos_twisted.common.limits import BATCH_OPS_PER_COST_UNIT
+from paxos_twisted.common.limits import BATCH_OPS_PER_COST_UNIT, Limits
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.protocol.command import Command, OpBatch
-from paxos_twisted.statemachine.application import Application, get_cost_function
+from paxos_twisted.replica.interfaces import LatencyRecorder
+from paxos_twisted.statemachine.application import get_cost_function
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 Commands = Sequence[Command[Any] | OpBatch[Any] | None]
 
@@ -23,15 +25,29 @@ def compute_op_batch_cost(op_batch: OpBatch[Any]) -> int:
 
 
 class ApplyQueue:
-    """Decided but unapplied runs, in slot order and without gaps."""
+    """Decided but unapplied runs, in slot order and without gaps.
 
-    def __init__(self, application: Application, decode: Callable[[DecidedRun], Commands]) -> None:
+    Args:
+        state: The state machine to apply them to.
+        limits: Resource limits.
+        clock: Returns monotonic time in seconds.
+        metrics: Receives the time taken to apply each batch.
+    """
+
+    def __init__(
+        self, state: ReplicatedState, limits: Limits, clock: Callable[[], float], metrics: LatencyRecorder | None = None
+    ) -> None:
+        self.remaining_budget = 0
+        """Cost that may still be applied in this reactor turn."""
         self.command_count = 0
         """Number of queued commands."""
         self.size_bytes = 0
         """Total size of the queued runs. A run counts in full until its last command is dequeued."""
-        self._cost_function = get_cost_function(application)
-        self._decode = decode
+        self._cost_function = get_cost_function(state.application)
+        self._state = state
+        self._limits = limits
+        self._clock = clock
+        self._metrics = metrics
         self._runs: deque[tuple[DecidedRun, Commands | None]] = deque()
         self._remainder: tuple[Slot, Commands] | None = None  # Remainder of a partially dequeued run.
         self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()  # (dequeued count, callback)
@@ -43,7 +59,44 @@ class ApplyQueue:
         self.command_count += run.count
         self.size_bytes += len(run.body)
 
-    def dequeue(self, max_cost: int, *, may_exceed_budget: bool = True) -> tuple[Slot, Commands, int]:
+    def begin_turn(self) -> None:
+        """Renew the cost budget."""
+        self.remaining_budget = self._limits.apply_cost_per_turn
+
+    def apply(self) -> Iterator[tuple[Slot, Commands, Sequence[Any]]]:
+        """Apply commands until the budget is spent and the queue is within its memory limit.
+
+        Commands after a reconfiguration are discarded, and their clients retry them. The caller must exhaust the
+        iterator.
+
+        Yields:
+            The first slot, the commands and the results of each batch, before the next batch is applied.
+
+        Raises:
+            UnsupportedCommandError: This version cannot decode a decided command.
+        """
+        state, limits, metrics = self._state, self._limits, self._metrics
+        while self.command_count and state.reconfiguration is None:
+            budget, is_over_limit = self.remaining_budget, self.size_bytes > limits.log_retention_bytes
+            if budget <= 0 and not is_over_limit:
+                return
+            start = self._clock()
+            slot, commands, cost = self._dequeue(
+                max(budget, 1), may_exceed_budget=is_over_limit or budget == limits.apply_cost_per_turn
+            )
+            if not commands:
+                return
+            self.remaining_budget -= cost
+            results = state.apply(slot, commands)
+            if metrics is not None:
+                metrics.on_apply(self._clock() - start)
+            yield slot, commands[: len(results)], results
+            if self._state.reconfiguration is None:
+                self._run_callbacks()
+        if state.reconfiguration is not None:
+            self.clear()
+
+    def _dequeue(self, max_cost: int, *, may_exceed_budget: bool) -> tuple[Slot, Commands, int]:
         """Dequeue commands from the first run, up to a total cost of `max_cost`.
 
         Args:
@@ -56,7 +109,8 @@ class ApplyQueue:
         """
         if self._remainder is None:
             run, decoded = self._runs[0]
-            slot, commands = run.slot, self._decode(run) if decoded is None else decoded
+            slot = run.slot
+            commands = self._state.decode_run(slot, run.count, run.body) if decoded is None else decoded
         else:
             slot, commands = self._remainder
         count, cost = self._fit_prefix(commands, max_cost, may_exceed_budget)
@@ -73,10 +127,9 @@ class ApplyQueue:
     def call_when_applied(self, callback: Callable[[], None]) -> None:
         """Call `callback` after the currently queued commands are applied, and before any later command."""
         self._callbacks.append((self._dequeued_count + self.command_count, callback))
-        self.run_callbacks()
+        self._run_callbacks()
 
-    def run_callbacks(self) -> None:
-        """Run the callbacks that are due. Call this after applying the dequeued commands."""
+    def _run_callbacks(self) -> None:
         while self._callbacks and self._callbacks[0][0] <= self._dequeued_count:
             self._callbacks.popleft()[1]()
 

@@ -1,8 +1,29 @@
 """Wiring of a replica's components, shared by the server and the simulator."""
 
+from functools import partial
+
+from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
-from paxos_twisted.replica.driver import Driver
+from paxos_twisted.replica.driver import Driver, ReplicaComponents
+from paxos_twisted.replica.flow_control import FlowControl
+from paxos_twisted.replica.idle_state_hash import IdleStateHasher, hash_executed_set
 from paxos_twisted.replica.interfaces import NO_OBSERVERS, ReplicaIO, ReplicaObservers
+from paxos_twisted.replica.join_guard import JoinGuard
+from paxos_twisted.replica.log_tail import LogTail
+from paxos_twisted.replica.peer_progress import PeerProgress
+from paxos_twisted.replica.proposal_queue import ProposalQueue
+from paxos_twisted.replica.reads import ReadCoordinator
+from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
+from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.snapshots import (
+    SnapshotManager,
+    SnapshotReceiver,
+    SnapshotSender,
+    SnapshotStore,
+    SnapshotWriter,
+)
+from paxos_twisted.replica.status import StatusReader
+from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 
@@ -22,7 +43,92 @@ def build_replica(
         io: The disk, network, clocks and runtime.
         observers: Optional receivers of measurements and applied commands.
     """
-    fields = {
-        name: getattr(group, name) for group in (config, recovered, io, observers) for name in group.__struct_fields__
-    }
-    return Driver(state=state, **fields)
+    node, limits, engine, clock, time = config.node, config.limits, recovered.engine, io.clock, io.time
+    is_ordered = recovered.partial_order_engine is None
+    cluster_clock = None if time is None else time.cluster_clock
+    writes = WriteBarrier(io.disk, recovered.last_record, io.host.flush_soon, limits)
+    # All other components send through the join guard, so that they reach only accepted peers.
+    join_guard = JoinGuard(
+        config,
+        recovered,
+        writes,
+        network=io.network,
+        host=io.host,
+        make_nonce=io.make_nonce,
+        bootstrap_blocker=io.bootstrap_blocker,
+    )
+    apply_queue = ApplyQueue(state, limits, clock, observers.metrics)
+    tail = LogTail(engine.adu, join_guard, state)
+    idle_hasher = IdleStateHasher(state, partial(hash_executed_set, node, recovered.partial_order_engine, apply_queue))
+    store = SnapshotStore(config, recovered, state, io.disk, writes)
+    snapshots = SnapshotManager(
+        recovered,
+        state,
+        apply_queue,
+        store=store,
+        writer=SnapshotWriter(
+            config, engine, state, store=store, writes=writes, clock=clock, metrics=observers.metrics
+        ),
+        sender=SnapshotSender(node, store, io.disk, join_guard),
+        receiver=SnapshotReceiver(
+            node,
+            recovered,
+            state,
+            store=store,
+            writes=writes,
+            network=join_guard,
+            is_reachable=join_guard.is_established,
+        ),
+    )
+    progress = PeerProgress(config, join_guard, idle_hasher, cluster_clock)
+    status_reader = StatusReader(
+        config,
+        recovered,
+        join_guard=join_guard,
+        writes=writes,
+        apply_queue=apply_queue,
+        snapshots=snapshots,
+        progress=progress,
+        cluster_clock=cluster_clock if time is not None and (time.uses_timestamps or time.has_deadlines) else None,
+    )
+    reads = ReadCoordinator(
+        node=node,
+        engine=engine,
+        state=state,
+        network=join_guard,
+        clock=lambda: int(clock() * 1000),
+        wall_time_ms=(lambda: 0) if cluster_clock is None else cluster_clock,
+        read_status=status_reader.read,
+        last_request_id=int(io.make_nonce(), 16) << 20 if is_ordered else 0,
+    )
+    proposal_queue = ProposalQueue(config, engine, state, io, snapshots.writer.on_proposed)
+    # Without a leader, the replicas share the budget.
+    flow_control = FlowControl(limits, limits.inflight_cost // (1 if is_ordered else len(config.addresses)))
+    request_handler = RequestHandler(
+        config, state, io, proposals=proposal_queue, flow_control=flow_control, progress=progress
+    )
+    reconfiguration_proposer = ReconfigurationProposer(
+        config,
+        engine,
+        state,
+        join_guard=join_guard,
+        proposal_queue=proposal_queue,
+        apply_queue=apply_queue,
+        reads=reads,
+    )
+    components = ReplicaComponents(
+        writes=writes,
+        join_guard=join_guard,
+        apply_queue=apply_queue,
+        tail=tail,
+        idle_hasher=idle_hasher,
+        snapshots=snapshots,
+        progress=progress,
+        status_reader=status_reader,
+        reads=reads,
+        proposal_queue=proposal_queue,
+        flow_control=flow_control,
+        request_handler=request_handler,
+        reconfiguration_proposer=reconfiguration_proposer,
+    )
+    return Driver(config, recovered, state, io, observers=observers, components=components)

@@ -1,12 +1,13 @@
 """The values from which a replica is built: its settings and the contents of its data directory."""
 
 from collections.abc import Mapping
+from typing import cast
 
 import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.engine import Engine
+from paxos_twisted.consensus.engine import Engine, PartialOrderEngine
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 
@@ -44,3 +45,8 @@ class RecoveredState(msgspec.Struct, frozen=True):
     metadata: NodeMetadata = msgspec.field(default_factory=NodeMetadata)
     is_epoch_transition: bool = False
     """True if this process wrote `metadata` while switching epochs, False after a restart."""
+
+    @property
+    def partial_order_engine(self) -> PartialOrderEngine | None:
+        """The engine if it has no total order and so stores its own state in snapshots, and otherwise None."""
+        return cast(PartialOrderEngine, self.engine) if hasattr(self.engine, "snapshot_state") else None

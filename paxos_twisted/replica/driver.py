@@ -7,20 +7,17 @@ The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twi
 (`paxos_twisted_lab.simulator.node`), so the simulator runs production code.
 """
 
-import secrets
-from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, cast, get_args
+from collections.abc import Callable, Sequence
+from typing import Any, get_args
 
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.limits import LIMITS, Limits
-from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, Engine, LinkState, Output, PartialOrderEngine
-from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output
+from paxos_twisted.consensus.events import StateDiverged
+from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.read_index import ReadIndexMessage
-from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotMessage, Throttle, TransferMessage
 from paxos_twisted.protocol.command import (
     Command,
@@ -31,27 +28,24 @@ from paxos_twisted.protocol.command import (
     SettingsChange,
     UserChange,
 )
-from paxos_twisted.replica.applier import Applier
-from paxos_twisted.replica.apply_queue import ApplyQueue, Commands
-from paxos_twisted.replica.idle_state_hash import IdleStateHasher
-from paxos_twisted.replica.interfaces import Disk, DriverHost, EventPublisher, LatencyRecorder, Network, ReplySink
+from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.flow_control import FlowControl, LoadSample
+from paxos_twisted.replica.idle_state_hash import IdleStateHasher, hash_executed_set
+from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.join_guard import JoinGuard
 from paxos_twisted.replica.log_tail import LogTail
-from paxos_twisted.replica.periodic_proposals import PeriodicProposer
-from paxos_twisted.replica.progress_reports import ProgressReporter
-from paxos_twisted.replica.proposal_queue import Entry, ProposalQueue
-from paxos_twisted.replica.proposer_time import ProposerTimeSource
+from paxos_twisted.replica.peer_progress import PeerProgress
+from paxos_twisted.replica.proposal_queue import ProposalQueue
 from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
+from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
 from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.replica.snapshots import SnapshotManager
-from paxos_twisted.replica.status import ReplicaStatus
-from paxos_twisted.replica.writes import WriteQueue
+from paxos_twisted.replica.status import ReplicaStatus, StatusReader
+from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, UnsupportedCommandError
 from paxos_twisted.statemachine.users import UserChangeOutcome
-
-TRANSITION_PREPARATION_TTL_MS = 10_000
-"""Time after the last request at which the preparation for a membership change expires."""
 
 TICK_MS = 20
 """Interval between calls to `on_tick`."""
@@ -59,169 +53,81 @@ TICK_MS = 20
 THROTTLE_DURATION_MS = 3 * TICK_MS
 """Duration of the backpressure from one `Throttle` message. The sender repeats it every tick as needed."""
 
-INITIAL_METADATA = NodeMetadata()
-"""Metadata of a node that has never participated."""
-
 
 def _noop(*_: object) -> None:
     pass
 
 
-class Driver:
-    """The logic of one node, independent of sockets, files and clocks.
+class ReplicaComponents(msgspec.Struct, frozen=True, kw_only=True):
+    """The components of a replica. Each depends only on those listed before it, and none on the driver."""
 
-    Args:
-        node: This node's ID.
-        engine: The consensus engine, restored from the log.
-        state: The replicated state, restored from the durable snapshot.
-        disk: Storage for the log and snapshots.
-        network: Transport to peers.
-        clients: Destination for replies to clients.
-        host: The runtime that schedules the driver.
-        addresses: The client address (`host:port`) of each member.
-        snapshot_interval_slots: Number of slots between snapshots.
-        snapshot: The durable snapshot, if any.
-        floor: Highest slot that may have been compacted out of the log.
-        last_record: Sequence number of the last record in the log.
-        storage_id: Random ID of the data directory.
-        file_id: File system identity of the database, or "" if unavailable.
-        metadata: The node metadata stored in the data directory.
-        is_epoch_transition: True if this process wrote `metadata` while switching epochs, False after a restart.
-        bootstrap_blocker: Returns the reason a new cluster cannot bootstrap yet, or "" if it can.
-        make_nonce: Returns a random hex string.
-        metrics: Receives latency measurements.
-        clock: Returns monotonic time in seconds.
-        time: Source of wall-clock time for proposals. Required if the application uses timestamps or deadlines.
-        subscriptions: Delivers events to subscribed clients.
-        on_applied: Called with the first slot and the commands of each applied run.
-        limits: Resource limits.
+    writes: WriteBarrier
+    join_guard: JoinGuard
+    apply_queue: ApplyQueue
+    tail: LogTail
+    idle_hasher: IdleStateHasher
+    snapshots: SnapshotManager
+    progress: PeerProgress
+    status_reader: StatusReader
+    reads: ReadCoordinator
+    proposal_queue: ProposalQueue
+    flow_control: FlowControl
+    request_handler: RequestHandler
+    reconfiguration_proposer: ReconfigurationProposer
+
+
+class Driver:
+    """Dispatcher of a replica's inputs, which also orders each turn: propose, persist, send, apply, read.
+
+    Use `paxos_twisted.replica.build.build_replica` to create one.
     """
 
     def __init__(
         self,
-        *,
-        node: NodeId,
-        engine: Engine,
+        config: ReplicaConfig,
+        recovered: RecoveredState,
         state: ReplicatedState,
-        disk: Disk,
-        network: Network,
-        clients: ReplySink,
-        host: DriverHost,
-        addresses: Mapping[NodeId, str],
-        snapshot_interval_slots: int,
-        snapshot: SnapshotCompleteRecord | None = None,
-        floor: Slot = NO_SLOT,
-        last_record: int = 0,
-        storage_id: str = "",
-        file_id: str = "",
-        metadata: NodeMetadata = INITIAL_METADATA,
-        is_epoch_transition: bool = False,
-        bootstrap_blocker: Callable[[], str] = lambda: "",
-        make_nonce: Callable[[], str] = lambda: secrets.token_hex(4),
-        metrics: LatencyRecorder | None = None,
-        clock: Callable[[], float] = lambda: 0.0,
-        time: ProposerTimeSource | None = None,
-        subscriptions: EventPublisher | None = None,
-        on_applied: Callable[[Slot, Sequence[Entry]], None] | None = None,
-        limits: Limits = LIMITS,
+        io: ReplicaIO,
+        *,
+        observers: ReplicaObservers,
+        components: ReplicaComponents,
     ) -> None:
-        self.node = node
-        self.limits = limits
-        self.engine = engine
+        self.node = config.node
+        self.limits = config.limits
+        self.addresses = config.addresses
+        self.engine = recovered.engine
         self.state = state
-        self.clients = clients
-        self.host = host
-        self.addresses = addresses
-        self.message_type: Any = engine.message_type | TransferMessage | ReadIndexMessage
+        self.host = io.host
+        self.message_type: Any = self.engine.message_type | TransferMessage | ReadIndexMessage
         """Union of all peer message types, for the codec."""
-        partial_order_engine: PartialOrderEngine | None = (
-            cast(PartialOrderEngine, engine) if hasattr(engine, "snapshot_state") else None
-        )
-        self.is_ordered = partial_order_engine is None
+        self.is_ordered = recovered.partial_order_engine is None
         """Whether all replicas apply commands in the same total order."""
-        self._partial_order_engine = partial_order_engine
-        self._initial_applied = state.applied
-        self.apply_queue = ApplyQueue(state.application, self._decode)
-        """Decided commands that have not been applied yet."""
-        self.writes = WriteQueue(disk, last_record, host.flush_soon, limits)
         self.now_ms = 0
-        self._peers = tuple(sorted(peer for peer in addresses if peer != node))
-        self.join_guard = JoinGuard(
-            node=node,
-            peers=self._peers,
-            storage_id=storage_id,
-            file_id=file_id,
-            metadata=metadata,
-            writes=self.writes,
-            network=network,
-            on_link=self._on_peer_link,
-            on_event=host.on_event,
-            stop=host.stop,
-            make_nonce=make_nonce,
-            is_epoch_transition=is_epoch_transition,
-            bootstrap_blocker=bootstrap_blocker,
-        )
-        self.network: Network = self.join_guard
-        self.tail = LogTail(engine.adu, self.join_guard, state)
-        self.idle_hasher = IdleStateHasher(state, self.executed_set_hash)
-        self.snapshots = SnapshotManager(
-            node=node,
-            engine=engine,
-            partial_order_engine=partial_order_engine,
-            state=state,
-            disk=disk,
-            network=self.network,
-            is_reachable=self.join_guard.is_established,
-            writes=self.writes,
-            interval_slots=snapshot_interval_slots,
-            latest=snapshot,
-            floor=floor,
-            drain_engine=self._drain_engine,
-            call_when_applied=self.apply_queue.call_when_applied,
-            on_installed=self._on_installed,
-            on_durable=_noop if metrics is None else metrics.on_snapshot,
-            clock=clock,
-            limits=limits,
-        )
-        self._preparation_slot = NO_SLOT  # Last applied slot when the current preparation started.
-        self._preparation_expiry_ms = 0
-        self.disk_state = DiskState.GOOD
-        # Messages waiting for a write to become durable.
-        self._pending_sends: deque[tuple[int, tuple[NodeId, ...], Any]] = deque()
-        self._metrics = metrics
-        self._clock = clock
-        self._time = time if time is not None and (time.uses_timestamps or time.has_deadlines) else None
-        self.progress_reporter = ProgressReporter(self, disk, self._peers, None if time is None else time.cluster_clock)
-        self.request_handler = RequestHandler(self, disk, self._time)
-        self._periodic_proposer = PeriodicProposer(self, time)
-        self.applier = Applier(self, subscriptions, metrics, clock)
-        self.on_applied = on_applied
-        self.reads = ReadCoordinator(
-            node=node,
-            engine=engine,
-            state=state,
-            network=self.network,
-            clock=lambda: int(clock() * 1000),
-            wall_time_ms=(lambda: 0) if time is None else time.cluster_clock,
-            make_redirect=self.request_handler.make_redirect,
-            last_request_id=int(make_nonce(), 16) << 20 if self.is_ordered else 0,
-        )
-        self.proposal_queue = ProposalQueue(
-            engine=engine,
-            apply_queue=self.apply_queue,
-            writes=self.writes,
-            snapshots=self.snapshots,
-            reads=self.reads,
-            # Without a leader, the replicas share the budget.
-            max_cost=limits.inflight_cost if self.is_ordered else limits.inflight_cost // len(addresses),
-            limits=limits,
-            clock=clock,
-            flush_soon=host.flush_soon,
-        )
+        self.on_applied = observers.on_applied
+        self.writes = components.writes
+        self.join_guard = components.join_guard
+        self.apply_queue = components.apply_queue
+        self.tail = components.tail
+        self.snapshots = components.snapshots
+        self.reads = components.reads
+        self.proposal_queue = components.proposal_queue
+        self._idle_hasher = components.idle_hasher
+        self._progress = components.progress
+        self._status_reader = components.status_reader
+        self._flow_control = components.flow_control
+        self._request_handler = components.request_handler
+        self._reconfiguration_proposer = components.reconfiguration_proposer
+        self._peers = config.peers
+        self._partial_order_engine = recovered.partial_order_engine
+        self._disk = io.disk
+        self._clients = io.clients
+        self._clock = io.clock
+        self._metrics = observers.metrics
+        self._subscriptions = observers.subscriptions
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
             **dict.fromkeys(get_args(SnapshotMessage), self.snapshots.on_message),
             **dict.fromkeys(get_args(ReadIndexMessage), self.reads.on_message),
-            ProgressReport: self.progress_reporter.on_progress,
+            ProgressReport: self._on_progress,
             Throttle: self._on_throttle,
         }
 
@@ -234,7 +140,7 @@ class Driver:
             self.join_guard.on_handshake(message)
         elif not self.join_guard.is_participating:
             if type(message) is ProgressReport:  # A joining node needs the cluster time before it can lead.
-                self.progress_reporter.record_peer_time(message)
+                self._progress.record_peer_time(message)
             return
         elif handler is None:
             self.engine.on_message(src, message)
@@ -244,11 +150,17 @@ class Driver:
 
     def on_requests(self, body: Run, commands: Sequence[Command[Any]], cost: int = 0) -> None:
         """Handle commands that arrived together. `cost` is their total cost, or 0 for one unit each."""
-        self.request_handler.on_requests(body, commands, cost)
+        if self.accepts_commands:
+            self._request_handler.on_requests(body, commands, cost)
+        else:
+            self._request_handler.redirect(commands, self.status)
 
     def on_request(self, raw: bytes, command: Command[Any] | OpBatch[Any]) -> None:
         """Handle one client command, whose original encoding is `raw`."""
-        self.request_handler.on_request(raw, command)
+        if self.accepts_commands:
+            self._request_handler.on_request(raw, command)
+        else:
+            self._request_handler.redirect((command,), self.status)
 
     def on_reads(self, batch: ReadBatch) -> None:
         """Handle reads that bypass the log."""
@@ -256,53 +168,58 @@ class Driver:
             self.reads.submit(batch)
             self.host.flush_soon()
         else:
-            batch.redirect(self.request_handler.make_redirect)
+            batch.redirect(self.status.make_redirect)
 
     def on_persisted(self, write_no: int) -> None:
         """Release the messages and callbacks that were waiting for writes up to `write_no`."""
         if self.writes.on_persisted(write_no):
-            if self._release_pending_sends():
+            if self.writes.release(self.join_guard):
                 self.host.flush_io(is_write_awaited=False)
             self.engine.on_persisted(self.writes.durable_engine_write_no)
         for action in self.writes.pop_ready_callbacks():
             action()
+            if self.snapshots.receiver.is_ready_to_install:
+                self._install_snapshot()
         self.host.flush_soon()
 
     def on_tick(self, now_ms: int) -> None:
         """Advance timers to the monotonic time `now_ms`. The host calls this every `TICK_MS`."""
         self.now_ms = self.tail.learners.now_ms = now_ms
         self.proposal_queue.on_tick(now_ms)
+        self._flow_control.on_tick(now_ms)
         self.join_guard.on_tick(now_ms)
         if not self.join_guard.is_participating:
             return
         self._report_disk_state()
         self.engine.on_tick(now_ms)
-        self._periodic_proposer.propose_due(now_ms)
-        quorum_has_space = self.progress_reporter.quorum_has_space
-        self.snapshots.is_low_on_space = self.disk_state is not DiskState.FULL and not (
-            self.progress_reporter.has_free_space and quorum_has_space
+        self.proposal_queue.propose_due(now_ms)
+        quorum_has_space = self._progress.quorum_has_space
+        self.snapshots.on_tick(
+            now_ms,
+            is_disk_full=self.writes.disk_state is DiskState.FULL,
+            is_low_on_space=not (self._progress.has_free_space and quorum_has_space),
         )
-        self.snapshots.on_tick(now_ms, is_disk_full=self.disk_state is DiskState.FULL)
         should_throttle = self.snapshots.should_throttle_for_peer or self.tail.learners.should_throttle
-        if should_throttle or (not quorum_has_space and self.snapshots.must_block_writes):
+        if should_throttle or (not quorum_has_space and self.snapshots.writer.must_block_writes):
             self._on_throttle(throttle := Throttle(self.node))
-            self.network.send(self._peers, throttle)
-        self._periodic_proposer.propose_barrier_if_due(now_ms)
-        self.idle_hasher.on_tick(now_ms)
+            self.join_guard.send(self._peers, throttle)
+        self.proposal_queue.propose_barrier_if_due(now_ms)
+        self._idle_hasher.on_tick(now_ms)
         self.reads.on_tick()
-        self.progress_reporter.on_tick(now_ms)
+        spare_bytes = self._disk.free_bytes - self.snapshots.writer.reserve_bytes
+        self._progress.on_tick(now_ms, spare_bytes, self.writes.durable_record_no)
         self.host.flush_soon()
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """Handle a state change of the connection to `node`."""
         self.join_guard.on_link(node, state)
         if state is LinkState.UP:
-            self.progress_reporter.send_soon()  # A newly connected peer needs this node's clock reading.
+            self._progress.send_soon()  # A newly connected peer needs this node's clock reading.
         self.host.flush_soon()
 
     def on_disk(self, state: DiskState) -> None:
         """Handle a change of the disk state."""
-        self.disk_state = state
+        self.writes.on_disk(state)
         self.join_guard.on_disk(state)
         self._report_disk_state()
         self.host.flush_soon()
@@ -312,7 +229,7 @@ class Driver:
     @property
     def leader(self) -> NodeId:
         """The node that accepts commands, or `NO_NODE` if it is unknown."""
-        return self.engine.leader if self.join_guard.is_participating else NO_NODE
+        return self._status_reader.leader
 
     @property
     def accepts_commands(self) -> bool:
@@ -321,42 +238,27 @@ class Driver:
 
     def executed_set_hash(self) -> str:
         """Return an identifier of the set of applied commands, or "" if the applied slot determines it."""
-        if self._partial_order_engine is None:
-            return ""
-        return (
-            self._partial_order_engine.executed_set_hash()
-            if not self.apply_queue.command_count
-            else f"node {self.node} is applying"
-        )
+        return hash_executed_set(self.node, self._partial_order_engine, self.apply_queue)
 
     @property
     def not_ready_reason(self) -> str:
         """The reason this node is not ready, or "" if it is caught up and can serve or redirect clients."""
-        if not self.join_guard.is_participating:
-            return self.join_guard.describe_problem()
-        if self.engine.not_ready_reason:
-            return self.engine.not_ready_reason
-        if self.engine.leader == NO_NODE:
-            return "no leader is known" if self.is_ordered else "this node cannot serve clients now"
-        if self._time is not None and not self._time.cluster_clock.is_ready:
-            return "waiting for clock readings from peers"
-        count = self.apply_queue.command_count
-        return f"{count} decided commands are waiting to be applied" if count > self.limits.inflight_cost else ""
+        return self._status_reader.not_ready_reason
 
     @property
     def admission_budget(self) -> int:
         """The remaining cost budget for new requests."""
-        return self.proposal_queue.admission_budget
+        return self._flow_control.compute_budget(self._sample_load())
 
     @property
     def is_throttled(self) -> bool:
         """Whether backpressure currently restricts admission to cheap requests."""
-        return self.proposal_queue.is_throttled
+        return self._flow_control.is_throttled(self._sample_load())
 
     @property
     def is_busy(self) -> bool:
         """Whether replies are delayed by load."""
-        return self.proposal_queue.is_busy
+        return self._flow_control.is_busy(self._sample_load())
 
     @property
     def durable_write_no(self) -> int:
@@ -366,25 +268,7 @@ class Driver:
     @property
     def status(self) -> ReplicaStatus:
         """An immutable view of this replica, built on each access."""
-        join_guard, snapshot, leader = self.join_guard, self.snapshots.latest, self.leader
-        return ReplicaStatus(
-            node=self.node,
-            is_ordered=self.is_ordered,
-            leader=leader,
-            leader_address=self.addresses.get(leader, ""),
-            not_ready_reason=self.not_ready_reason,
-            join_state=join_guard.state,
-            join_problems=tuple(join_guard.list_problems()),
-            established_peers=frozenset(filter(join_guard.is_established, self._peers)),
-            is_fully_connected=join_guard.is_fully_connected,
-            storage_id=join_guard.storage_id,
-            metadata=join_guard.metadata,
-            snapshot_slot=NO_SLOT if snapshot is None else snapshot.slot,
-            disk_state=self.disk_state,
-            has_free_space=self.progress_reporter.has_free_space,
-            last_write_no=self.writes.last_write_no,
-            durable_write_no=self.writes.durable_write_no,
-        )
+        return self._status_reader.read()
 
     def describe(self) -> dict[str, Any]:
         """Return the engine and state machine fields of the /status response."""
@@ -416,37 +300,12 @@ class Driver:
 
     def begin_snapshot(self, callback: Callable[[SnapshotBuilder], None]) -> None:
         """Pass `callback` a snapshot builder, including engine state, once the queued commands are applied."""
-        engine_state = self.state.engine_state  # Still current if the engine has not run since the snapshot.
-        if self._partial_order_engine is not None and (
-            self.join_guard.is_participating or self.state.applied != self._initial_applied
-        ):
-            engine_state = self._partial_order_engine.snapshot_state()
-
-        def capture() -> None:
-            builder = self.state.begin_snapshot()
-            builder.set_engine_state(engine_state)
-            callback(builder)
-
-        self.apply_queue.call_when_applied(capture)
+        self.snapshots.export(callback, is_engine_running=self.join_guard.is_participating)
 
     def prepare_transition(self) -> bool:
-        """Request a snapshot if the epoch transition record would otherwise be large.
-
-        Returns:
-            False if the caller should poll again before changing the membership. The caller waits for at most one
-            new snapshot, so that heavy write load cannot postpone the change indefinitely.
-        """
-        if self.now_ms >= self._preparation_expiry_ms:
-            self._preparation_slot = self.state.applied
-        self._preparation_expiry_ms = self.now_ms + TRANSITION_PREPARATION_TTL_MS
-        base, latest = self.snapshots.base_slot, self.snapshots.latest
-        if base is not None and self.tail.fits_since(base, self.limits.window_bytes):
-            return True
-        if not self.snapshots.is_in_progress:
-            self.snapshots.request_snapshot()
-        has_space = self.disk_state is DiskState.GOOD and self.progress_reporter.has_free_space
-        is_unchanged = self.state.applied == (NO_SLOT if latest is None else latest.slot)
-        return is_unchanged or not has_space or (base is not None and base >= self._preparation_slot)
+        """Keep the next epoch transition record small, and return False if the caller should poll again first."""
+        has_space = self.writes.disk_state is DiskState.GOOD and self._progress.has_free_space
+        return self.snapshots.prepare_transition(self.now_ms, self.tail, self.limits.window_bytes, has_space=has_space)
 
     def propose_reconfiguration(
         self,
@@ -454,43 +313,8 @@ class Driver:
         format_version: int = LATEST_FORMAT,
         on_proposed: Callable[[], None] = _noop,
     ) -> None:
-        """Propose a new membership or cluster format version.
-
-        The command is piggybacked on the next run, at which point `on_proposed` is called. This node then serves no
-        linearizable reads for the rest of its round, because it may be the last to learn that the epoch has ended.
-        """
-
-        def add_reconfiguration() -> None:
-            if self.engine.accepts_proposals:
-                self.reads.reconfiguration_round = self.engine.round
-                position = Slot(self.state.applied + self.proposal_queue.pending_count + 1)
-                candidates = self._rank_leader_candidates(members)
-                ordered_members = sorted(members, key=lambda member: [*candidates, member.node].index(member.node))
-                reconfiguration = Reconfiguration(
-                    self.state.epoch,
-                    tuple(ordered_members),
-                    position,
-                    format_version,
-                    candidates[0] if candidates else NO_NODE,
-                )
-                self.proposal_queue.add(msgspec.msgpack.encode(reconfiguration), [cast(Entry, reconfiguration)])
-                on_proposed()
-
-        if self.proposal_queue.piggyback is not None:  # Propose an earlier reconfiguration first.
-            self.proposal_queue.propose()
-        self.proposal_queue.piggyback = add_reconfiguration
-        self.host.flush_soon()
-
-    def _rank_leader_candidates(self, members: tuple[MemberInfo, ...]) -> list[NodeId]:
-        """Return the reachable members that remain in the next epoch, in order of preference as leader."""
-        if not self.is_ordered:
-            return []
-        join_guard = self.join_guard
-        remaining = [
-            member.node for member in members if (member.node, member.storage_id) in join_guard.metadata.initial_members
-        ]
-        reachable = [self.node, *filter(join_guard.is_established, reversed(self._peers))]
-        return [node for node in reachable if node in remaining]
+        """Propose a new membership or cluster format version. See `ReconfigurationProposer.propose`."""
+        self._reconfiguration_proposer.propose(members, format_version, on_proposed)
 
     def change_users(self, change: UserChange, on_done: Callable[[UserChangeOutcome], object]) -> None:
         """Propose a user change. `on_done` receives the outcome, and is never called if the proposal is lost."""
@@ -521,21 +345,34 @@ class Driver:
         """Request a snapshot regardless of the configured interval."""
         self.snapshots.request_snapshot()
 
-    def _on_peer_link(self, node: NodeId, state: LinkState) -> None:
-        self.engine.on_link(node, state)
-        if state is LinkState.UP and self.state.epoch and self.now_ms:
-            self.engine.on_tick(self.now_ms)  # Clients may be waiting for the epoch's first election.
+    def _sample_load(self) -> LoadSample:
+        proposals = self.proposal_queue
+        count = proposals.pending_count + self.apply_queue.command_count
+        return LoadSample(
+            count,
+            count and proposals.estimate_bytes(count),
+            self.reads.pending_cost,
+            self.writes.queued_bytes,
+            self.snapshots.writer.excess_bytes,
+            self.engine.accepts_proposals,
+        )
+
+    def _on_progress(self, report: ProgressReport) -> None:
+        if self._idle_hasher.diverges_from(report):
+            self.host.on_event(StateDiverged(report.sender, report.slot))
+        self.join_guard.on_progress(report.sender, report.last_record_no)
+        self._progress.on_progress(report)
 
     def _on_throttle(self, _: Throttle) -> None:
-        if self.progress_reporter.quorum_has_space:
-            self.proposal_queue.throttle(THROTTLE_DURATION_MS)
+        if self._progress.quorum_has_space:
+            self._flow_control.throttle(THROTTLE_DURATION_MS)
         else:
             # Compaction can take seconds, so reject commands instead of pausing connections, which would block reads.
-            self.request_handler.reject_until_ms = self.now_ms + THROTTLE_DURATION_MS
+            self._flow_control.block_writes(THROTTLE_DURATION_MS)
 
     def _report_disk_state(self) -> None:
         """Report the disk state to the engine. A backlogged disk counts as full, which stops votes and proposals."""
-        self.engine.on_disk(DiskState.FULL if self.writes.is_backlogged() else self.disk_state)
+        self.engine.on_disk(DiskState.FULL if self.writes.is_backlogged() else self.writes.disk_state)
 
     # End-of-turn processing
 
@@ -544,7 +381,7 @@ class Driver:
         if not self.join_guard.is_participating or self.join_guard.awaits_first_peer:
             self.writes.submit((), 0)
             return
-        self.applier.remaining_budget = self.limits.apply_cost_per_turn
+        self.apply_queue.begin_turn()
         self.proposal_queue.flush()
         output = self.engine.take_output(urgent_only=True)
         self._process_output(output)
@@ -552,29 +389,25 @@ class Driver:
         # delay noticing that the write is durable.
         if output.is_partial and not output.sends_after:
             self._process_output(self.engine.take_output())
-        self.reads.flush(max(self.applier.remaining_budget, self.limits.apply_cost_per_turn // 4))
-        self.applier.report_failures()
-        if self.applier.subscriptions is not None:
-            self.call_guarded("subscription", self.applier.subscriptions.push)
+        self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
+        self._report_failures()
+        if self._subscriptions is not None:
+            self.call_guarded("subscription", self._subscriptions.push)
         if self.apply_queue.command_count or self.reads.has_ready_reads:
             self.host.flush_soon()
-
-    def _drain_engine(self) -> None:
-        """Flush, and also process any output that the engine has deferred."""
-        self.flush()
-        self._process_output(self.engine.take_output())
 
     def _process_output(self, output: Output) -> None:
         writes = self.writes
         writes.submit(output.records, output.write_no)
-        send = self.network.send
+        send = self.join_guard.send
         for receivers, message in output.sends:
             send(receivers, message)
-        self._pending_sends.extend(output.sends_after)
-        self._release_pending_sends()
+        if output.sends_after:
+            writes.hold(output.sends_after)
+            writes.release(self.join_guard)
         apply_queue, metrics = self.apply_queue, self._metrics
         for run in output.decided:
-            self.snapshots.log_bytes += len(run.body)
+            self.snapshots.writer.log_bytes += len(run.body)
             self.tail.add(self.now_ms, run)
             decoded = self.proposal_queue.pop_decoded(run.body)
             if decoded is None:
@@ -585,32 +418,40 @@ class Driver:
                 metrics.on_commit(self._clock() - decoded[1])
         if apply_queue.command_count or output.is_partial:  # Start I/O first, because the remaining work may be slow.
             self.host.flush_io(is_write_awaited=bool(output.sends_after))
-            self.applier.apply()
+            self._apply()
         for returned in output.returned:
-            self.request_handler.on_returned(returned)
+            self._request_handler.on_returned(returned, self.status)
         for event in output.events:
             self.host.on_event(event)
         for peer in output.snapshot_requesters:
-            self.snapshots.offer(peer)
+            self.snapshots.sender.offer(peer)
         if output.is_snapshot_stale:
             self.snapshots.request_snapshot()
 
-    def _release_pending_sends(self) -> bool:
-        """Send the messages whose writes are now durable, and return whether there were any."""
-        pending_sends, durable = self._pending_sends, self.writes.durable_engine_write_no
-        if not pending_sends or pending_sends[0][0] > durable:
-            return False
-        while pending_sends and pending_sends[0][0] <= durable:
-            _, receivers, message = pending_sends.popleft()
-            self.network.send(receivers, message)
-        return True
-
-    def _decode(self, run: DecidedRun) -> Commands:
+    def _apply(self) -> None:
+        """Apply decided commands and deliver their results. A failing observer does not prevent the replies."""
+        subscriptions, reconfiguration = self._subscriptions, None
         try:
-            return self.state.decode_run(run.slot, run.count, run.body)
+            for slot, commands, results in self.apply_queue.apply():
+                self._report_failures()
+                if self.on_applied is not None:
+                    self.call_guarded("log", self.on_applied, slot, commands)
+                if subscriptions is not None and subscriptions.has_subscribers:
+                    self.call_guarded("subscription", subscriptions.on_applied, commands, results)
+                self._clients.send_results(commands, results)
+                reconfiguration = self.state.reconfiguration
         except UnsupportedCommandError as error:
             self.host.stop(str(error))
             raise
+        if reconfiguration is not None:
+            self.end_epoch(reconfiguration)
+
+    def _report_failures(self) -> None:
+        """Emit an event for each application exception that the state machine has caught."""
+        if failures := self.state.failures:
+            for failure in failures:
+                self.host.on_event(failure)
+            failures.clear()
 
     def end_epoch(self, reconfiguration: Reconfiguration) -> None:
         """Shut down the engine and notify the host after a reconfiguration has been applied."""
@@ -622,9 +463,11 @@ class Driver:
         self._process_output(output)
         self.host.on_reconfigured(reconfiguration)
 
-    def _on_installed(self) -> None:
-        """Reset the components that depend on the state after a snapshot has replaced it."""
-        self.apply_queue.clear()
-        self.tail.reset(self.state.applied)
-        if self.applier.subscriptions is not None:
-            self.applier.subscriptions.on_installed()
+    def _install_snapshot(self) -> None:
+        """Process the decisions that belong to the current state, and then replace it with a downloaded snapshot."""
+        self.flush()
+        self._process_output(self.engine.take_output())
+        if self.snapshots.install():
+            self.tail.reset(self.state.applied)
+            if self._subscriptions is not None:
+                self._subscriptions.on_installed()

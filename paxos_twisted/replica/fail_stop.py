@@ -34,12 +34,12 @@ class FailStopDriver:
     @property
     def admission_budget(self) -> int:
         """The remaining cost budget for new requests."""
-        return self.driver.proposal_queue.admission_budget
+        return self.driver.admission_budget
 
     @property
     def is_throttled(self) -> bool:
         """Whether backpressure currently restricts admission to cheap requests."""
-        return self.driver.proposal_queue.is_throttled
+        return self.driver.is_throttled
 
     @property
     def leader(self) -> NodeId:
@@ -49,7 +49,7 @@ class FailStopDriver:
     @property
     def is_busy(self) -> bool:
         """Whether replies are delayed by load."""
-        return self.driver.proposal_queue.is_busy
+        return self.driver.is_busy
 
     @property
     def durable_write_no(self) -> int:

@@ -2,12 +2,21 @@
 
 from collections.abc import Callable
 
-from paxos_twisted.common.types import NO_SLOT
+from paxos_twisted.common.types import NO_SLOT, NodeId
+from paxos_twisted.consensus.engine import PartialOrderEngine
 from paxos_twisted.consensus.state_transfer import ProgressReport
+from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
 
 IDLE_THRESHOLD_MS = 1000
 """Time for which the state must be unchanged before it is hashed."""
+
+
+def hash_executed_set(node: NodeId, engine: PartialOrderEngine | None, apply_queue: ApplyQueue) -> str:
+    """Return an identifier of the set of applied commands, or "" if the applied slot determines it."""
+    if engine is None:
+        return ""
+    return f"node {node} is applying" if apply_queue.command_count else engine.executed_set_hash()
 
 
 class IdleStateHasher:

@@ -36,7 +36,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, LinkState
-from paxos_twisted.consensus.events import Event, Joined, JoinPending, NodeFenced, PeerRejected
+from paxos_twisted.consensus.events import Joined, JoinPending, NodeFenced, PeerRejected
 from paxos_twisted.consensus.node_metadata import (
     BOOTSTRAP_WAIT_REASON,
     INCARNATION_HISTORY_MAX,
@@ -47,8 +47,9 @@ from paxos_twisted.consensus.node_metadata import (
     extract_backup_digest,
     extract_process_nonce,
 )
-from paxos_twisted.replica.interfaces import Network
-from paxos_twisted.replica.writes import WriteQueue
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.interfaces import DriverHost, Network
+from paxos_twisted.replica.write_barrier import WriteBarrier
 
 RETRANSMIT_INTERVAL_MS = 100
 """Interval at which an unanswered join handshake is retransmitted."""
@@ -107,55 +108,45 @@ class PeerJoinState:
 
 
 class JoinGuard:
-    """Filter between the driver and the network that sends only to accepted peers.
+    """Filter between the engine and the network that exposes only accepted peers.
 
     Args:
-        node: This node's ID.
-        peers: IDs of the other members.
-        storage_id: Random ID of the data directory.
-        file_id: File system identity of the database, or "" if unavailable.
-        metadata: The node metadata stored in the data directory.
+        config: Identifies this node and its peers.
+        recovered: The identity and metadata of the data directory, and the engine to notify of available peers.
         writes: Queue through which the metadata is persisted.
         network: The underlying transport.
-        on_link: Called when a peer becomes available or unavailable to the engine.
-        on_event: Receives events for logs and metrics.
-        stop: Stops the process if it is fenced after it has participated.
+        host: Receives events, and stops the process if it is fenced after it has participated.
         make_nonce: Returns a random hex string for use in incarnation IDs.
-        is_epoch_transition: True if this process wrote `metadata` while switching epochs, False after a restart.
         bootstrap_blocker: Returns the reason a new cluster cannot bootstrap yet, or "" if it can.
     """
 
     def __init__(
         self,
+        config: ReplicaConfig,
+        recovered: RecoveredState,
+        writes: WriteBarrier,
         *,
-        node: NodeId,
-        peers: tuple[NodeId, ...],
-        storage_id: str,
-        file_id: str,
-        metadata: NodeMetadata,
-        writes: WriteQueue,
         network: Network,
-        on_link: Callable[[NodeId, LinkState], None],
-        on_event: Callable[[Event], None],
-        stop: Callable[[str], None],
+        host: DriverHost,
         make_nonce: Callable[[], str],
-        is_epoch_transition: bool = False,
         bootstrap_blocker: Callable[[], str] = lambda: "",
     ) -> None:
+        peers, metadata, file_id = config.peers, recovered.metadata, recovered.file_id
+        is_epoch_transition = recovered.is_epoch_transition
         self.state = JoinState.FENCED if metadata.fence_reason else JoinState.JOINING
         self.is_participating = False
         """Whether the engine may run."""
         self.metadata = metadata
         """The latest metadata, which may not be durable yet."""
         self.peer_records = {peer.node: peer for peer in metadata.peers}
-        self._node = node
-        self.storage_id = storage_id
+        self._node = config.node
+        self.storage_id = recovered.storage_id
         self.file_id = file_id
         self._writes = writes
         self._network = network
-        self._on_link = on_link
-        self._on_event = on_event
-        self._stop = stop
+        self._engine = recovered.engine
+        self._on_event = host.on_event
+        self._stop = host.stop
         self._make_nonce = make_nonce
         self._bootstrap_blocker = bootstrap_blocker
         self._is_epoch_transition = is_epoch_transition
@@ -248,7 +239,7 @@ class JoinGuard:
             peer.problem = peer.fence_reason = ""
         self._advance()
         if state is LinkState.REFUSED and self.is_participating:
-            self._on_link(node, state)
+            self._engine.on_link(node, state)
 
     def on_handshake(self, handshake: JoinHandshake) -> None:
         """Process a peer's join handshake, ignoring duplicates and reordered messages."""
@@ -423,7 +414,9 @@ class JoinGuard:
                 peer.is_established = is_established
                 self._has_participated = True
                 self._receiver_cache.clear()
-                self._on_link(node, LinkState.UP if is_established else LinkState.LOST)
+                self._engine.on_link(node, LinkState.UP if is_established else LinkState.LOST)
+                if is_established and self.metadata.epoch and self._now_ms:
+                    self._engine.on_tick(self._now_ms)  # Clients may be waiting for the epoch's first election.
         self._all_established = all(peer.is_established for peer in self._peers.values())
         for node, peer in self._peers.items():
             self._send_handshake(node, peer)

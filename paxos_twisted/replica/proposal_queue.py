@@ -1,29 +1,32 @@
-"""Batching of client commands into runs, and the admission budget that bounds queuing delay."""
+"""Batching of commands into runs, including those that a node proposes on a timer."""
 
-from collections import deque
 from collections.abc import Callable, Sequence
-from math import ceil
 from typing import Any
 
 from paxos_twisted.common.limits import (
-    BUSY_COMMANDS,
-    CHEAP_RESERVE_BYTES,
-    CHEAP_RESERVE_COST,
     PROPOSED_BYTES_MAX,
-    Limits,
 )
 from paxos_twisted.consensus.engine import Batch, Engine
-from paxos_twisted.protocol.command import Command, OpBatch, Run
-from paxos_twisted.replica.apply_queue import ApplyQueue
-from paxos_twisted.replica.reads import ReadCoordinator
-from paxos_twisted.replica.snapshots import SnapshotManager
-from paxos_twisted.replica.writes import WriteQueue
+from paxos_twisted.protocol.client import NoLeader, Reply, make_reply
+from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Command, OpBatch, Run, pad_op_batch
+from paxos_twisted.replica.config import ReplicaConfig
+from paxos_twisted.replica.interfaces import ReplicaIO
+from paxos_twisted.replica.status import RETRY_AFTER_MS
+from paxos_twisted.statemachine.failures import ApplicationFailed
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.sessions import FAILED
 
 DECODED_COMMANDS_MAX = 32_768
 """Maximum number of commands cached in decoded form. An evicted run is decoded again when applied."""
 
 PIGGYBACK_TIMEOUT_MS = 200
 """Idle time after which a piggybacked command stops waiting for client commands."""
+
+BARRIER_STAGGER_MS = 1000
+"""Delay between successive replicas' barrier proposals. The first proposal almost always suffices."""
+
+URGENT_BARRIER_SESSIONS = 32_768
+"""Number of new sessions at which replicas stop staggering barrier proposals, in case the first in line is down."""
 
 Entry = Command[Any] | OpBatch[Any] | None
 
@@ -32,43 +35,34 @@ class ProposalQueue:
     """Queue that batches commands until they are proposed and caches them, decoded, until they are decided.
 
     Args:
+        config: The replica's settings.
         engine: Receives the runs.
-        apply_queue: Decided commands, which count against the budget until they are applied.
-        writes: The disk write queue, a source of backpressure.
-        snapshots: The snapshot manager, a source of backpressure.
-        reads: Pending reads, which count against the budget.
-        max_cost: This node's share of `Limits.inflight_cost`.
-        limits: Resource limits.
-        clock: Returns monotonic time in seconds.
-        flush_soon: Schedules a flush of the driver.
+        state: Determines which commands the node must propose on its own.
+        io: Provides the clocks and the host.
+        on_proposed: Receives the size in bytes of each proposed run.
     """
 
     def __init__(
         self,
-        *,
+        config: ReplicaConfig,
         engine: Engine,
-        apply_queue: ApplyQueue,
-        writes: WriteQueue,
-        snapshots: SnapshotManager,
-        reads: ReadCoordinator,
-        max_cost: int,
-        limits: Limits,
-        clock: Callable[[], float],
-        flush_soon: Callable[[], None],
+        state: ReplicatedState,
+        io: ReplicaIO,
+        on_proposed: Callable[[int], None],
     ) -> None:
-        self.limits = limits
-        self.now_ms = 0
-        """The time of the last tick."""
-        self.piggyback: Callable[[], None] | None = None
-        """One-shot callback that appends a command to the next run, so that it needs no separate write."""
+        self.uses_timestamps = io.time is not None and io.time.uses_timestamps
+        """Whether client commands must pass through `stamp_and_add`."""
+        self._config = config
+        self._run_bytes = config.limits.run_bytes
         self._engine = engine
-        self._apply_queue = apply_queue
-        self._writes = writes
-        self._snapshots = snapshots
-        self._reads = reads
-        self._max_cost = max_cost
-        self._clock = clock
-        self._flush_soon = flush_soon
+        self._state = state
+        self._clock = io.clock
+        self._time = io.time
+        self._flush_soon = io.host.flush_soon
+        self._on_event = io.host.on_event
+        self._on_proposed = on_proposed
+        self._now_ms = 0
+        self._piggyback: Callable[[], None] | None = None
         self._bodies: list[bytes] = []
         self._commands: list[Entry] = []
         self._bytes = 0
@@ -78,29 +72,66 @@ class ProposalQueue:
         # Locally proposed runs: encoded body -> (decoded commands, proposal time).
         self._decoded: dict[bytes, tuple[list[Entry], float]] = {}
         self._decoded_count = self._decoded_bytes = 0
-        # Cost accounting for admitted commands that have not been applied, in arrival order.
-        self._admitted_count = self._inflight_cost = 0
-        self._costs: deque[tuple[int, int]] = deque()  # (cumulative command count, cost of the batch)
-        self._throttled_until_ms = 0
-        self._tick_cost = 0  # Cost admitted since the last tick.
+        self._barrier_due_ms: int | None = None
+        self._generation = 0  # The generation in which the barrier was scheduled.
 
     def on_tick(self, now_ms: int) -> None:
-        """Record the monotonic time and reset the per-tick cost."""
-        self.now_ms, self._tick_cost = now_ms, 0
+        """Record the monotonic time."""
+        self._now_ms = now_ms
+
+    @property
+    def pending_count(self) -> int:
+        """The number of commands that are queued, or proposed but not decided."""
+        return len(self._commands) + self._engine.pending_count
+
+    def estimate_bytes(self, count: int) -> int:
+        """Estimate the size of `count` commands from the average of the cached ones, rounding up."""
+        return -(-count * self._decoded_bytes // self._decoded_count) if self._decoded_count else 0
 
     # Batching
 
     def fits(self, body: Run) -> bool:
         """Return whether `body` fits in the current run."""
-        return self._bytes + len(body) <= self.limits.run_bytes
+        return self._bytes + len(body) <= self._run_bytes
 
     def add(self, body: Run, commands: Sequence[Entry]) -> None:
         """Enqueue commands, first proposing the current run if they do not fit."""
-        if self._bytes + len(body) > self.limits.run_bytes:
+        if self._bytes + len(body) > self._run_bytes:
             self.propose()
         self._bodies.append(body)
         self._commands += commands
         self._bytes += len(body)
+        self._flush_soon()
+
+    def stamp_and_add(self, raw: bytes, command: Command[Any]) -> Reply | None:
+        """Enqueue one command, with a timestamp if the application needs it.
+
+        Returns:
+            None on success, or the reply for the client if the command could not be stamped.
+        """
+        if self._time is not None and self.uses_timestamps:
+            if not self._time.cluster_clock.is_ready:
+                text = f"node {self._config.node} has just started and is waiting for clock readings from peers"
+                return NoLeader(command.client, command.seq, RETRY_AFTER_MS, text)
+            try:
+                raw, command = self._time.stamp(command)
+            except Exception as error:
+                self._on_event(ApplicationFailed.from_exception("propose", error, command))
+                return make_reply(command, FAILED)
+        self.add(raw, (command,))
+        return None
+
+    def add_op_batch(self, raw: bytes, op_batch: OpBatch[Any]) -> None:
+        """Propose an operation batch as a run of its own, with one slot per operation."""
+        self.propose()
+        self._submit(pad_op_batch(raw, op_batch), [op_batch, *[None] * (len(op_batch.ops) - 1)], avoid_split=True)
+        self._flush_soon()
+
+    def piggyback(self, add_command: Callable[[], None]) -> None:
+        """Call `add_command` just before the next run is proposed, so that its command needs no separate write."""
+        if self._piggyback is not None:
+            self.propose()
+        self._piggyback = add_command
         self._flush_soon()
 
     def flush(self) -> None:
@@ -108,32 +139,32 @@ class ProposalQueue:
         if self._bodies:
             if not self._should_keep_batching and not self._defer_if_growing():
                 self.propose()
-        elif self.piggyback is not None and self.now_ms - self._last_proposal_ms >= PIGGYBACK_TIMEOUT_MS:
+        elif self._piggyback is not None and self._now_ms - self._last_proposal_ms >= PIGGYBACK_TIMEOUT_MS:
             self.propose()
 
     def propose(self) -> None:
         """Propose the current run immediately."""
-        if self.piggyback is not None:
-            piggyback, self.piggyback = self.piggyback, None
+        if self._piggyback is not None:
+            piggyback, self._piggyback = self._piggyback, None
             piggyback()
         if not self._bodies:
             return
         body, commands = b"".join(self._bodies), self._commands
         self._bodies, self._commands, self._bytes = [], [], 0
         self._last_run_length, self._previous_length = len(commands), 0
-        self.submit(body, commands)
+        self._submit(body, commands)
 
-    def submit(self, body: bytes, commands: list[Entry], *, avoid_split: bool = False) -> None:
+    def _submit(self, body: bytes, commands: list[Entry], *, avoid_split: bool = False) -> None:
         """Submit a run directly to the engine and cache its decoded commands."""
         self.pop_decoded(body)  # A client retry may have cached identical bytes.
-        self._last_proposal_ms = self.now_ms
+        self._last_proposal_ms = self._now_ms
         self._decoded[body] = commands, self._clock()
         self._decoded_count += len(commands)
         self._decoded_bytes += len(body)
         # Runs that the engine splits or merges never match their cache entries, which must be evicted here.
         while self._decoded_count > DECODED_COMMANDS_MAX or self._decoded_bytes > PROPOSED_BYTES_MAX:
             self.pop_decoded(next(iter(self._decoded)))
-        self._snapshots.proposed_bytes += len(body)
+        self._on_proposed(len(body))
         self._engine.on_propose(Batch(body, len(commands), avoid_split))
 
     def pop_decoded(self, body: bytes) -> tuple[list[Entry], float] | None:
@@ -152,7 +183,7 @@ class ProposalQueue:
         still pipelined over high-latency links.
         """
         engine = self._engine
-        return self._last_proposal_ms == self.now_ms and engine.pending_count > 0 and engine.accepts_proposals
+        return self._last_proposal_ms == self._now_ms and engine.pending_count > 0 and engine.accepts_proposals
 
     def _defer_if_growing(self) -> bool:
         """Defer the proposal by a turn if over a quarter of the batch is new, and return whether it was deferred.
@@ -167,77 +198,34 @@ class ProposalQueue:
         self._flush_soon()
         return True
 
-    # Admission control
+    # Proposals on a timer
 
-    def throttle(self, duration_ms: int) -> None:
-        """Limit admission to `Limits.throttled_cost_per_tick` for `duration_ms`."""
-        self._throttled_until_ms = self.now_ms + duration_ms
+    def propose_due(self, now_ms: int) -> None:
+        """Enqueue the application operations whose deadline has passed."""
+        if self._time is None or not (self._time.has_deadlines and self._engine.accepts_proposals):
+            return
+        try:
+            proposals = self._time.poll_due(now_ms, self._state.session_start)
+        except Exception as error:
+            self._on_event(ApplicationFailed.from_exception("propose", error, (now_ms,)))
+            return
+        for raw, command in proposals:
+            self.stamp_and_add(raw, command)
 
-    def charge(self, count: int, cost: int) -> None:
-        """Charge `count` admitted commands with a total of `cost` to the budget."""
-        cost = min(cost, self._max_cost)  # Cap the charge, so that one expensive request cannot block cheap ones.
-        self._admitted_count += count
-        self._inflight_cost += cost
-        self._tick_cost += cost
-        self._costs.append((self._admitted_count, cost))
-
-    @property
-    def pending_count(self) -> int:
-        """An upper bound on the number of admitted commands that have not been applied."""
-        return len(self._commands) + self._engine.pending_count + self._apply_queue.command_count
-
-    @property
-    def inflight_cost(self) -> int:
-        """The total cost of pending commands and reads."""
-        applied, costs = self._admitted_count - self.pending_count, self._costs
-        while costs and costs[0][0] <= applied:
-            self._inflight_cost -= costs.popleft()[1]
-        return self._inflight_cost + self._reads.pending_cost
-
-    @property
-    def admission_budget(self) -> int:
-        """The remaining cost budget for new requests.
-
-        At 0 or below, only cheap requests are admitted. At `-CHEAP_RESERVE_COST`, none are.
-        """
-        is_throttled = self.is_throttled
-        if self._is_congested(self.pending_count) or (
-            is_throttled and self._snapshots.should_throttle(CHEAP_RESERVE_BYTES)
-        ):
-            return -CHEAP_RESERVE_COST
-        budget = self._max_cost - self.inflight_cost
-        if is_throttled and self.now_ms < self._throttled_until_ms:
-            share = ceil(self.limits.throttled_cost_per_tick * self._max_cost / self.limits.inflight_cost)
-            budget = min(budget, share - self._tick_cost - CHEAP_RESERVE_COST)
-        return max(min(budget, 0) if is_throttled else budget, -CHEAP_RESERVE_COST)
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether replies are delayed by load, in which case retrying elsewhere would only add to it."""
-        pending_count = self.pending_count
-        exceeds_run_size = pending_count * self._decoded_bytes > self.limits.run_bytes * self._decoded_count
-        return (
-            exceeds_run_size
-            or pending_count >= BUSY_COMMANDS
-            or self.admission_budget <= self.limits.inflight_cost // 2
-            or self.is_throttled
-        )
-
-    def _is_congested(self, pending_count: int) -> bool:
-        """Return whether the backlog is large enough to stop reading from clients entirely."""
-        if (
-            pending_count >= self.limits.proposals // 2
-            or self._writes.queued_bytes >= self.limits.writes_queued_bytes // 4
-        ):
-            return True
-        # Estimate the pending bytes from the average size of the cached commands.
-        return pending_count * self._decoded_bytes > PROPOSED_BYTES_MAX * self._decoded_count
-
-    @property
-    def is_throttled(self) -> bool:
-        """Whether clients are throttled for a snapshot or a lagging peer.
-
-        A node that accepts no commands is never throttled, because it must keep reading requests to redirect them.
-        """
-        is_throttled = self._snapshots.should_throttle(0) or self.now_ms < self._throttled_until_ms
-        return is_throttled and self._engine.accepts_proposals
+    def propose_barrier_if_due(self, now_ms: int) -> None:
+        """Propose a session barrier or usage update if needed, staggered across replicas to avoid duplicates."""
+        state, config = self._state, self._config
+        command = state.barrier if state.needs_barrier else RECOMPUTE_USAGE if state.needs_usage_update else None
+        if command is None:
+            self._barrier_due_ms = None
+            return
+        # Several barriers may be needed in a row.
+        if self._barrier_due_ms is None or self._generation != state.session_start:
+            self._generation = state.session_start
+            nodes = sorted(config.addresses)
+            rank = (nodes.index(config.node) - state.session_start) % len(nodes)
+            is_overdue = state.sessions.new_session_count >= URGENT_BARRIER_SESSIONS
+            self._barrier_due_ms = now_ms if is_overdue else now_ms + rank * BARRIER_STAGGER_MS
+        if now_ms >= self._barrier_due_ms and self._engine.accepts_proposals:
+            self._barrier_due_ms = now_ms + len(config.addresses) * BARRIER_STAGGER_MS
+            self._engine.on_propose(Batch(command, 1))

@@ -27,6 +27,7 @@ from paxos_twisted.consensus.read_index import (
 )
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest, Reply
 from paxos_twisted.replica.interfaces import Network
+from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 RETRANSMIT_TIMEOUT_MS = 40
@@ -80,7 +81,7 @@ class ReadCoordinator:
         network: Transport to peers.
         clock: Returns monotonic time in milliseconds.
         wall_time_ms: Returns the cluster time, for applications that use timestamps.
-        make_redirect: Builds the reply for a `(client, seq)` that this node cannot serve.
+        read_status: Returns the status from which redirects are built.
         last_request_id: Initial value of the request counter. It must be random, so that replies to an earlier
             incarnation do not match.
     """
@@ -94,7 +95,7 @@ class ReadCoordinator:
         network: Network,
         clock: Callable[[], int],
         wall_time_ms: Callable[[], int],
-        make_redirect: Callable[[int, int], Reply],
+        read_status: Callable[[], ReplicaStatus],
         last_request_id: int,
     ) -> None:
         self.pending_cost = 0
@@ -109,7 +110,7 @@ class ReadCoordinator:
         self._network = network
         self._clock = clock
         self._wall_time_ms = wall_time_ms
-        self._make_redirect = make_redirect
+        self._read_status = read_status
         self._next_request = PendingReadIndex()  # Collects newly arrived reads.
         self._in_flight: PendingReadIndex | None = None
         self._claim: LeaderClaim | None = None  # The claim being confirmed, or None if the request went to the leader.
@@ -279,7 +280,7 @@ class ReadCoordinator:
         request, self._next_request = self._next_request, PendingReadIndex()
         for batch in request.reads:
             self.pending_cost -= batch.cost
-            batch.redirect(self._make_redirect)
+            batch.redirect(self._read_status().make_redirect)
 
 
 def _claim_key(claim: LeaderClaim | None) -> tuple[Round, tuple[NodeId, ...]] | None:

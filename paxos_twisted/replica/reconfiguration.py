@@ -19,7 +19,7 @@ from paxos_twisted.consensus.exported_state import InitialState, LogSegment, mak
 from paxos_twisted.consensus.node_metadata import LearnerStatus, NodeMetadata, describe_removal, metadata_for_epoch
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
-from paxos_twisted.replica.driver import TRANSITION_PREPARATION_TTL_MS, Driver
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.epoch_transition import start_epoch, switch_epoch, switch_epoch_as_learner
 from paxos_twisted.replica.learner import Learner, ReconfigurationConfig, StagedSnapshot, check_epoch
 from paxos_twisted.replica.log_tail import ClosedLog, LogPosition, LogTail, TailPage
@@ -37,6 +37,7 @@ from paxos_twisted.replica.peer_requests import (
     SnapshotDownload,
     merge_peers,
 )
+from paxos_twisted.replica.snapshots import TRANSITION_PREPARATION_TTL_MS
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 MISSED_LOG_TIMEOUT_S: Final = 10.0

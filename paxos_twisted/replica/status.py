@@ -2,11 +2,17 @@
 
 import msgspec
 
-from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.protocol.client import NoLeader, Redirect, Reply, RequestRejected
-from paxos_twisted.replica.join_guard import JoinState
+from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.cluster_clock import ClusterClock
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.join_guard import JoinGuard, JoinState
+from paxos_twisted.replica.peer_progress import PeerProgress
+from paxos_twisted.replica.snapshots import SnapshotManager
+from paxos_twisted.replica.write_barrier import WriteBarrier
 
 RETRY_AFTER_MS = 10
 """Retry delay suggested to clients while there is no leader: about the duration of an election."""
@@ -62,3 +68,76 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
             text = f"the disk of node {self.node} is full; nothing was changed"
             return RequestRejected(client, seq, "disk-full", text)
         return NoLeader(client, seq, RETRY_AFTER_MS, f"node {self.node} has no known leader")
+
+
+class StatusReader:
+    """Read-only view that derives a replica's status from its components.
+
+    `cluster_clock` is given only if the application needs the cluster time to serve clients.
+    """
+
+    def __init__(
+        self,
+        config: ReplicaConfig,
+        recovered: RecoveredState,
+        *,
+        join_guard: JoinGuard,
+        writes: WriteBarrier,
+        apply_queue: ApplyQueue,
+        snapshots: SnapshotManager,
+        progress: PeerProgress,
+        cluster_clock: ClusterClock | None,
+    ) -> None:
+        self._config = config
+        self._peers = config.peers
+        self._engine = recovered.engine
+        self._is_ordered = recovered.partial_order_engine is None
+        self._join_guard = join_guard
+        self._writes = writes
+        self._apply_queue = apply_queue
+        self._snapshots = snapshots
+        self._progress = progress
+        self._cluster_clock = cluster_clock
+
+    @property
+    def leader(self) -> NodeId:
+        """The node that accepts commands, or `NO_NODE` if it is unknown."""
+        return self._engine.leader if self._join_guard.is_participating else NO_NODE
+
+    @property
+    def not_ready_reason(self) -> str:
+        """The reason this node is not ready, or "" if it is caught up and can serve or redirect clients."""
+        if not self._join_guard.is_participating:
+            return self._join_guard.describe_problem()
+        if self._engine.not_ready_reason:
+            return self._engine.not_ready_reason
+        if self._engine.leader == NO_NODE:
+            return "no leader is known" if self._is_ordered else "this node cannot serve clients now"
+        if self._cluster_clock is not None and not self._cluster_clock.is_ready:
+            return "waiting for clock readings from peers"
+        count = self._apply_queue.command_count
+        return (
+            f"{count} decided commands are waiting to be applied" if count > self._config.limits.inflight_cost else ""
+        )
+
+    def read(self) -> ReplicaStatus:
+        """Return the current status."""
+        join_guard, snapshot, leader = self._join_guard, self._snapshots.latest, self.leader
+        return ReplicaStatus(
+            node=self._config.node,
+            is_ordered=self._is_ordered,
+            leader=leader,
+            leader_address=self._config.addresses.get(leader, ""),
+            not_ready_reason=self.not_ready_reason,
+            join_state=join_guard.state,
+            join_problems=tuple(join_guard.list_problems()),
+            established_peers=frozenset(filter(join_guard.is_established, self._peers)),
+            is_fully_connected=join_guard.is_fully_connected,
+            storage_id=join_guard.storage_id,
+            metadata=join_guard.metadata,
+            snapshot_slot=NO_SLOT if snapshot is None else snapshot.slot,
+            disk_state=self._writes.disk_state,
+            has_free_space=self._progress.has_free_space,
+            last_write_no=self._writes.last_write_no,
+            durable_write_no=self._writes.durable_write_no,
+        )

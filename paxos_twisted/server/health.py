@@ -54,7 +54,7 @@ class HealthMonitor:
             for peer, link in components.links.links.items():
                 if (rtt_ms := link.rtt_ms()) is not None:
                     self._metrics.peer_rtt[str(peer)].observe(rtt_ms / 1000)
-        if components.driver.progress_reporter.has_free_space is not self._has_free_space:
-            self._has_free_space = components.driver.progress_reporter.has_free_space
+        if components.driver.status.has_free_space is not self._has_free_space:
+            self._has_free_space = components.driver.status.has_free_space
             status = "recovered" if self._has_free_space else "is low; rejecting writes that grow the state"
             log.warn("free disk space {status}", status=status)

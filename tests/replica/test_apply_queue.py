@@ -1,4 +1,4 @@
-"""Tests that decided commands are dequeued exactly once, in order and in batches of bounded cost."""
+"""Tests that decided commands are applied exactly once, in order and in batches of bounded cost."""
 
 from typing import Any
 
@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankOpBatch
-from paxos_twisted.common.limits import BATCH_OPS_PER_COST_UNIT, LIMITS, OP_BATCH_MAX
+from paxos_twisted.common.limits import BATCH_OPS_PER_COST_UNIT, LIMITS, OP_BATCH_MAX, Limits
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.protocol.command import NOOP, Command, OpBatch, pad_op_batch, wrap_in_array
+from paxos_twisted.protocol.command import NOOP, Command, OpBatch, pad_op_batch
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -24,9 +24,15 @@ class VariableCostBank(Bank):
         return op.amount if op.kind == BALANCE else 1
 
 
-def make_queue(bank: Bank) -> tuple[ApplyQueue, ReplicatedState]:
+def make_queue(bank: Bank, max_cost: int = LIMITS.apply_cost_per_turn) -> tuple[ApplyQueue, ReplicatedState]:
     state = ReplicatedState(bank, 10**6)
-    return ApplyQueue(bank, lambda run: state.decoder.decode(wrap_in_array(run.body, run.count))), state
+    return ApplyQueue(state, Limits(apply_cost_per_turn=max_cost), lambda: 0.0), state
+
+
+def run_turn(queue: ApplyQueue) -> list[Any]:
+    """Return the commands that the queue applies in one turn."""
+    queue.begin_turn()
+    return [command for _, commands, _ in queue.apply() for command in commands]
 
 
 def encode_command(seq: int, cost: int) -> bytes:
@@ -36,7 +42,7 @@ def encode_command(seq: int, cost: int) -> bytes:
 
 @given(st.lists(st.lists(st.integers(1, 40), min_size=1, max_size=20), max_size=8), st.integers(1, 60))
 def test_batch_exceeds_budget_only_as_single_command(runs: list[list[int]], max_cost: int) -> None:
-    queue, state = make_queue(VariableCostBank())
+    queue, state = make_queue(VariableCostBank(), max_cost)
     seq = 0
     for costs in runs:
         body = b"".join(encode_command(seq + offset, cost) for offset, cost in enumerate(costs, 1))
@@ -44,8 +50,8 @@ def test_batch_exceeds_budget_only_as_single_command(runs: list[list[int]], max_
         seq += len(costs)
     assert queue.command_count == seq
     while queue.command_count:
-        slot, commands, cost = queue.dequeue(max_cost)
-        state.apply(slot, commands)  # Also asserts that slots are contiguous.
+        commands = run_turn(queue)  # The state also asserts that slots are contiguous.
+        cost = max_cost - queue.remaining_budget
         assert cost == sum(command.op.amount for command in commands if command is not None)
         assert cost <= max_cost or len(commands) == 1
     assert state.applied == seq - 1
@@ -53,33 +59,32 @@ def test_batch_exceeds_budget_only_as_single_command(runs: list[list[int]], max_
 
 
 def test_expensive_command_waits_for_next_turn() -> None:
-    queue, state = make_queue(VariableCostBank())
+    queue, state = make_queue(VariableCostBank(), 10)
     queue.add(DecidedRun(Slot(0), 1, encode_command(1, 1)), None)
     queue.add(DecidedRun(Slot(1), 1, encode_command(2, 40)), None)
-    state.apply(*queue.dequeue(10)[:2])
-    assert queue.dequeue(9, may_exceed_budget=False) == (1, [], 0)
-    state.apply(*queue.dequeue(10)[:2])
+    run_turn(queue)
+    assert state.applied == 0
+    run_turn(queue)
     assert state.applied == 1
 
 
 def test_callback_runs_before_later_commands_are_applied() -> None:
-    queue, state = make_queue(Bank())
+    queue, state = make_queue(Bank(), 2)
     calls: list[Any] = []
     queue.call_when_applied(lambda: calls.append("immediately"))
     queue.add(DecidedRun(Slot(0), 3, NOOP * 3), None)
     queue.call_when_applied(lambda: calls.append(state.applied))
     queue.add(DecidedRun(Slot(3), 3, NOOP * 3), None)
     while queue.command_count:
-        slot, commands, _ = queue.dequeue(2)
-        state.apply(slot, commands)
-        queue.run_callbacks()
+        run_turn(queue)
     assert calls == ["immediately", 2]
 
 
-def test_largest_op_batch_is_dequeued_in_one_turn() -> None:
+def test_largest_op_batch_is_applied_in_one_turn() -> None:
     queue, _ = make_queue(Bank())
     op_batch = OpBatch(ClientId(1), -1, 1, 1, BankOpBatch.from_ops([BankOp(DEPOSIT, 1, 1)] * OP_BATCH_MAX))
     queue.add(DecidedRun(Slot(0), OP_BATCH_MAX, pad_op_batch(encode(op_batch), op_batch)), None)
-    _, commands, cost = queue.dequeue(LIMITS.apply_cost_per_turn)
+    commands = run_turn(queue)
+    cost = LIMITS.apply_cost_per_turn - queue.remaining_budget
     assert len(commands) == OP_BATCH_MAX
     assert LIMITS.apply_cost_per_turn < cost == 1 + OP_BATCH_MAX // BATCH_OPS_PER_COST_UNIT

@@ -3,7 +3,8 @@
 import itertools
 import random
 from collections.abc import Callable, Sequence
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import msgspec
 import pytest
@@ -30,7 +31,7 @@ from paxos_twisted.protocol.client import (
     make_reply,
 )
 from paxos_twisted.protocol.command import Command, OpBatch
-from paxos_twisted.replica import proposal_queue
+from paxos_twisted.replica import flow_control, proposal_queue
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import THROTTLE_DURATION_MS, TICK_MS, Driver
@@ -217,9 +218,10 @@ def test_admission_stops_at_pending_bytes_limit(monkeypatch: pytest.MonkeyPatch)
     cluster, driver, _ = start_cluster(alpha=3)
     size = len(make_command(1)[0])
     monkeypatch.setattr(proposal_queue, "PROPOSED_BYTES_MAX", 100 * size)
+    monkeypatch.setattr(flow_control, "PROPOSED_BYTES_MAX", 100 * size)
     cluster.isolated = set(MEMBERS) - {driver.node}
     for seq in range(1, 1000, 10):
-        if driver.proposal_queue.admission_budget <= 0:
+        if driver.admission_budget <= 0:
             break
         for number in range(seq, seq + 10):
             driver.on_request(*make_command(number))
@@ -227,7 +229,7 @@ def test_admission_stops_at_pending_bytes_limit(monkeypatch: pytest.MonkeyPatch)
     assert driver.engine.pending_count in range(95, 115)
     cluster.isolated = set()
     cluster.run(5000)
-    assert driver.proposal_queue.admission_budget > 0
+    assert driver.admission_budget > 0
     assert driver.engine.pending_count == 0
     assert sum(map(len, driver.proposal_queue._decoded)) <= 100 * size
 
@@ -249,30 +251,30 @@ def test_heartbeats_are_answered_while_applying_backlog() -> None:
 
 def test_admission_budget_tracks_inflight_cost() -> None:
     cluster, driver, _ = start_cluster(Limits(inflight_cost=100))
-    assert driver.proposal_queue.admission_budget == 100
+    assert driver.admission_budget == 100
     raw, request = make_command(1)
     driver.on_requests(raw, (request,), 70)
-    assert driver.proposal_queue.admission_budget == 30
+    assert driver.admission_budget == 30
     raw, request = make_command(2)
     driver.on_requests(raw, (request,), 70)
-    assert driver.proposal_queue.admission_budget == -40, "the reserve for cheap requests should remain"
+    assert driver.admission_budget == -40, "the reserve for cheap requests should remain"
     cluster.run(TICK_MS)
-    assert driver.proposal_queue.admission_budget == 100
+    assert driver.admission_budget == 100
 
 
 def test_node_is_busy_above_byte_or_command_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proposal_queue, "BUSY_COMMANDS", 20)
+    monkeypatch.setattr(flow_control, "BUSY_COMMANDS", 20)
     cluster, driver, _ = start_cluster()
     cluster.isolated = set(MEMBERS) - {driver.node}
     for seq in range(1, 20):
         driver.on_request(*make_command(seq))
     cluster.run(TICK_MS)
-    assert not driver.proposal_queue.is_busy
-    driver.proposal_queue.limits = Limits(run_bytes=10 * len(make_command(1)[0]))
-    assert driver.proposal_queue.is_busy
-    driver.proposal_queue.limits = LIMITS
-    monkeypatch.setattr(proposal_queue, "BUSY_COMMANDS", 19)
-    assert driver.proposal_queue.is_busy
+    assert not driver.is_busy
+    driver._flow_control._limits = Limits(run_bytes=10 * len(make_command(1)[0]))
+    assert driver.is_busy
+    driver._flow_control._limits = LIMITS
+    monkeypatch.setattr(flow_control, "BUSY_COMMANDS", 19)
+    assert driver.is_busy
 
 
 def test_proposal_is_deferred_while_batch_keeps_growing() -> None:
@@ -404,9 +406,9 @@ def test_throttled_node_admits_limited_cheap_requests_per_tick() -> None:
     seqs = itertools.count(1)
     for _ in range(3):
         driver.on_message(other, Throttle(other))
-        assert driver.proposal_queue.is_throttled
+        assert driver.is_throttled
         admitted = 0
-        while -CHEAP_RESERVE_COST < driver.proposal_queue.admission_budget <= 0:
+        while -CHEAP_RESERVE_COST < driver.admission_budget <= 0:
             raw, request = make_command(next(seqs))
             driver.on_requests(raw, [request])
             cluster.settle()
@@ -414,7 +416,7 @@ def test_throttled_node_admits_limited_cheap_requests_per_tick() -> None:
         assert admitted == LIMITS.throttled_cost_per_tick
         cluster.run(TICK_MS)
     cluster.run(THROTTLE_DURATION_MS)
-    assert (driver.proposal_queue.is_throttled, driver.proposal_queue.admission_budget) == (False, LIMITS.inflight_cost)
+    assert (driver.is_throttled, driver.admission_budget) == (False, LIMITS.inflight_cost)
 
 
 def test_low_disk_space_rejects_only_growing_operations() -> None:
@@ -510,7 +512,7 @@ def test_request_is_rejected_when_all_disks_are_full() -> None:
 
 def test_leaderless_node_with_full_disk_sends_clients_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
     _, driver, host = start_cluster()
-    monkeypatch.setattr(driver, "is_ordered", False)
+    monkeypatch.setattr(driver._status_reader, "_is_ordered", False)
     driver.on_disk(DiskState.FULL)
     driver.engine.resign("disk-full")
     driver.on_request(*make_command(1))
@@ -580,7 +582,12 @@ def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
     cluster = InMemoryCluster()
     host = cluster.hosts[node]
     engine = EPaxos(node, (node,), EPaxosSettings(), random.Random(0), application=bank)
-    driver = build_replica(ReplicaConfig(node=node, addresses={node: "host:1"}, snapshot_interval_slots=10**9), RecoveredState(engine=engine), ReplicatedState(bank, 10**6, is_ordered=False), ReplicaIO(disk=host, network=host, clients=host, host=host))  # fmt: skip
+    driver = build_replica(
+        ReplicaConfig(node=node, addresses={node: "host:1"}, snapshot_interval_slots=10**9),
+        RecoveredState(engine=engine),
+        ReplicatedState(bank, 10**6, is_ordered=False),
+        ReplicaIO(disk=host, network=host, clients=host, host=host),
+    )
     cluster.drivers = {node: driver}
     cluster.messages.clear()
     cluster.run(1000)
@@ -693,7 +700,7 @@ def test_failing_observers_do_not_prevent_replies() -> None:
     def broken_log(slot: int, commands: Any) -> None:
         raise KeyError(slot)
 
-    driver.applier.subscriptions, driver.on_applied = FailingPublisher(), broken_log
+    driver._subscriptions, driver.on_applied = FailingPublisher(), broken_log
     driver.on_request(*make_command(1))
     cluster.settle()
     assert [reply.result.balance for reply in host.replies if isinstance(reply, OpReply)] == [10]
@@ -728,7 +735,8 @@ def test_stamp_failure_rejects_request_without_proposing() -> None:
     def stamp(command: Command[Any]) -> Any:
         raise ValueError("no time")
 
-    driver.request_handler._stamp = stamp
+    driver.proposal_queue.uses_timestamps = True
+    driver.proposal_queue._time = cast(Any, SimpleNamespace(stamp=stamp, cluster_clock=SimpleNamespace(is_ready=True)))
     driver.on_request(*make_command(1))
     assert [reply.reason for reply in host.replies if isinstance(reply, RequestRejected)] == ["failed"]
     assert driver.engine.pending_count == 0
@@ -739,7 +747,7 @@ def test_failing_growth_check_rejects_request_on_low_disk_space(monkeypatch: pyt
     for node_host in cluster.hosts.values():
         node_host.free_bytes = ADMIN_RESERVE_BYTES
     cluster.run(1000)
-    assert not driver.progress_reporter.quorum_has_space
+    assert not driver._progress.quorum_has_space
 
     def may_grow_state(self: Bank, op: BankOp) -> bool:
         raise ValueError("application bug")

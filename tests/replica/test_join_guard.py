@@ -21,8 +21,9 @@ from paxos_twisted.consensus.node_metadata import (
 )
 from paxos_twisted.consensus.records import PromiseRecord, Record
 from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.join_guard import RETRANSMIT_INTERVAL_MS, WAIT_WARNING_DELAY_MS, JoinGuard, JoinState
-from paxos_twisted.replica.writes import WriteQueue
+from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted.storage.database import connect, read_all
 from paxos_twisted.storage.directory import DATABASE_FILE, bootstrap, create, get_file_id
@@ -47,7 +48,7 @@ class FakeDataDirectory:
 
 
 class FakeNode:
-    """A running node with a fake disk and network."""
+    """A running node with a fake engine, disk and network."""
 
     def __init__(self, cluster: "FakeCluster", node: NodeId, is_epoch_transition: bool) -> None:
         self.cluster, self.node = cluster, node
@@ -57,21 +58,30 @@ class FakeNode:
         self.stop_reason = ""
         self.is_disk_stalled = False
         self._pending: list[tuple[int, Sequence[Record]]] = []
-        self.writes = WriteQueue(self, self.directory.records, lambda: None)
+        self.writes = WriteBarrier(self, self.directory.records, lambda: None)
         self.guard = JoinGuard(
-            node=node,
-            peers=tuple(other for other in MEMBERS if other != node),
-            storage_id=self.directory.storage_id,
-            file_id=self.directory.file_id,
-            metadata=self.directory.metadata,
-            writes=self.writes,
+            ReplicaConfig(node, dict.fromkeys(MEMBERS, ""), 1000),
+            RecoveredState(
+                engine=self,
+                storage_id=self.directory.storage_id,
+                file_id=self.directory.file_id,
+                metadata=self.directory.metadata,
+                is_epoch_transition=is_epoch_transition,
+            ),
+            self.writes,
             network=self,
-            on_link=lambda peer, state: self.link_events.append((peer, state)),
-            on_event=self.events.append,
-            stop=self.stop,
+            host=self,
             make_nonce=lambda: f"nonce {next(cluster.nonces)}",
-            is_epoch_transition=is_epoch_transition,
         )
+
+    def on_link(self, peer: NodeId, state: LinkState) -> None:
+        self.link_events.append((peer, state))
+
+    def on_tick(self, now_ms: int) -> None:
+        pass
+
+    def on_event(self, event: Event) -> None:
+        self.events.append(event)
 
     def stop(self, reason: str) -> None:
         self.stop_reason = reason

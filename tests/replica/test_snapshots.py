@@ -19,9 +19,10 @@ from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica import snapshots as snapshots_module
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
-from paxos_twisted.replica.driver import TICK_MS, TRANSITION_PREPARATION_TTL_MS
+from paxos_twisted.replica.driver import TICK_MS
 from paxos_twisted.replica.epoch_transition import switch_epoch
 from paxos_twisted.replica.interfaces import ReplicaIO
+from paxos_twisted.replica.snapshots import TRANSITION_PREPARATION_TTL_MS
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 VALUE = b"v" * 60_000
@@ -231,7 +232,7 @@ def test_long_log_speeds_up_snapshot(log_bytes: int, seconds_per_chunk: int, exp
     node.driver.snapshots.request_snapshot()
     node.tick()
     chunk_counts = [len(node.chunk_sizes)]
-    node.driver.snapshots.log_bytes = log_bytes
+    node.driver.snapshots.writer.log_bytes = log_bytes
     for _ in range(3):
         before = len(node.chunk_sizes)
         node.sync()
@@ -245,7 +246,7 @@ def test_fast_writers_are_throttled_but_not_starved() -> None:
     node.driver.snapshots.request_snapshot()
     written = stall_ticks = max_stall_ticks = 0
     while not node.has_snapshot:
-        if node.driver.proposal_queue.admission_budget <= 0:
+        if node.driver.admission_budget <= 0:
             stall_ticks += 1
         else:
             max_stall_ticks, stall_ticks = max(max_stall_ticks, stall_ticks), 0
@@ -265,9 +266,9 @@ def test_node_that_accepts_no_commands_is_not_throttled() -> None:
     for _ in range(5):
         node.put()
         node.tick()
-    assert node.driver.proposal_queue.admission_budget == 0, "cheap requests should still be admitted"
+    assert node.driver.admission_budget == 0, "cheap requests should still be admitted"
     node.driver.engine.resign("operator")
-    assert node.driver.proposal_queue.admission_budget > 0
+    assert node.driver.admission_budget > 0
 
 
 def test_snapshot_is_aborted_on_low_space_and_retried() -> None:

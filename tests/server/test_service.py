@@ -469,10 +469,10 @@ def test_disk_full_state_reaches_engine_and_clears(cluster: InProcessCluster) ->
     leader = cluster.leader
     node = cluster.nodes[leader]
     node._on_full(True)
-    cluster.pump(lambda: node.inputs.driver.disk_state is DiskState.FULL)
+    cluster.pump(lambda: node.inputs.driver.status.disk_state is DiskState.FULL)
     cluster.pump(lambda: cluster.leader not in (0, leader))
     node._on_full(False)
-    cluster.pump(lambda: node.inputs.driver.disk_state is DiskState.GOOD)
+    cluster.pump(lambda: node.inputs.driver.status.disk_state is DiskState.GOOD)
 
 
 # Membership

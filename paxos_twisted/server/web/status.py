@@ -100,7 +100,7 @@ def _build_status(state_hash: StateHash, node: "NodeService", components: NodeCo
         "ready": reason is None,
         "not_ready": reason or "",
         "disk": {
-            "state": driver.disk_state.value if driver.progress_reporter.has_free_space else "full",
+            "state": driver.status.disk_state.value if driver.status.has_free_space else "full",
             "write_no": driver.writes.last_write_no,
             "durable_write_no": driver.writes.durable_write_no,
             "bytes": store.metrics.size_bytes + store.metrics.wal_bytes,

@@ -6,6 +6,7 @@ import msgspec
 
 from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata, PeerWatermark
 from paxos_twisted.replica import join_guard
+from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.join_guard import JoinGuard, PeerJoinState
 from paxos_twisted_lab.simulator.mutation import mutant
 
@@ -81,8 +82,9 @@ def _disk_copy_unverified(patch: Any) -> None:
     """Start from a disk copy, which may lack recent votes, without checking with all peers."""
     init = JoinGuard.__init__
 
-    def mutated(self: JoinGuard, *, metadata: NodeMetadata, file_id: str, **kwargs: Any) -> None:
-        init(self, metadata=metadata, file_id=metadata.file_id or file_id, **kwargs)
+    def mutated(self: JoinGuard, config: ReplicaConfig, recovered: RecoveredState, *args: Any, **kwargs: Any) -> None:
+        file_id = recovered.metadata.file_id or recovered.file_id
+        init(self, config, msgspec.structs.replace(recovered, file_id=file_id), *args, **kwargs)
 
     patch(JoinGuard, "__init__", mutated)
 

@@ -24,6 +24,7 @@ from paxos_twisted.protocol.command import NOOP, Command, OpBatch, split_run, wr
 from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.sessions import SessionManager
@@ -479,12 +480,12 @@ def _install_lowers_round(patch: Any) -> None:
 def _reply_without_decision(patch: Any) -> None:
     """Report success for commands that the engine has abandoned."""
 
-    def mutated(self: RequestHandler, returned: ReturnedBatch) -> None:
-        commands = self._driver.state.decoder.decode(wrap_in_array(returned.batch.body, returned.batch.count))
+    def mutated(self: RequestHandler, returned: ReturnedBatch, status: ReplicaStatus) -> None:
+        commands = self._state.decoder.decode(wrap_in_array(returned.batch.body, returned.batch.count))
         for command in commands:
             if isinstance(command, Command):
                 result = BankResult(command.op.account, 0)
-                self._driver.clients.reply(command.client, OpReply(command.client, command.seq, result))
+                self._clients.reply(command.client, OpReply(command.client, command.seq, result))
 
     patch(RequestHandler, "on_returned", mutated)
 
@@ -498,8 +499,8 @@ def _unknown_reported_as_rejected(patch: Any) -> None:
     """Make a deposed leader report commands as failed, although they may still be decided."""
     handle_returned = RequestHandler.on_returned
 
-    def mutated(self: RequestHandler, returned: ReturnedBatch) -> None:
-        handle_returned(self, msgspec.structs.replace(returned, proposed=False))
+    def mutated(self: RequestHandler, returned: ReturnedBatch, status: ReplicaStatus) -> None:
+        handle_returned(self, msgspec.structs.replace(returned, proposed=False), status)
 
     patch(RequestHandler, "on_returned", mutated)
 

@@ -1,10 +1,13 @@
-"""Tests for the scheduling of session barriers."""
+"""Tests for batching and the scheduling of session barriers."""
 
 from types import SimpleNamespace
-from typing import Any, cast
 
+from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.replica.periodic_proposals import PeriodicProposer
+from paxos_twisted.replica.proposal_queue import ProposalQueue
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from tests.replica.fakes import RecordingIO, make_config, make_deposit
 
 
 def count_barriers(alive: tuple[int, ...], new_session_count: int) -> list[int]:
@@ -13,10 +16,7 @@ def count_barriers(alive: tuple[int, ...], new_session_count: int) -> list[int]:
     sessions = SimpleNamespace(new_session_count=new_session_count)
     state = SimpleNamespace(needs_barrier=True, barrier=b"", session_start=0, sessions=sessions)
     engine = SimpleNamespace(accepts_proposals=True, on_propose=proposed.append)
-    proposers = [
-        PeriodicProposer(cast(Any, SimpleNamespace(node=node, addresses=(1, 2, 3), state=state, engine=engine)), None)
-        for node in alive
-    ]
+    proposers = [ProposalQueue(make_config(node), engine, state, RecordingIO().io, lambda size: None) for node in alive]
     counts = []
     for generation in range(6):
         state.session_start = generation
@@ -34,3 +34,17 @@ def test_consecutive_barriers_are_not_delayed() -> None:
 
 def test_overdue_barrier_does_not_wait_for_dead_node() -> None:
     assert all(count_barriers((1, 2), new_session_count=100_000))
+
+
+def test_full_run_is_proposed_and_cached() -> None:
+    proposed, sizes = list[Batch](), list[int]()
+    engine = SimpleNamespace(on_propose=proposed.append)
+    raw, command = make_deposit(1)
+    config = make_config(limits=Limits(run_bytes=2 * len(raw)))
+    queue = ProposalQueue(config, engine, ReplicatedState(Bank(), 1000), RecordingIO().io, sizes.append)
+    for _ in range(3):
+        queue.add(raw, [command])
+    assert (proposed, sizes) == ([Batch(raw * 2, 2)], [2 * len(raw)])
+    assert queue.estimate_bytes(5) == 5 * len(raw)
+    assert queue.pop_decoded(raw * 2) == ([command, command], 0.0)
+    assert queue.pop_decoded(raw * 2) is None

@@ -1,9 +1,12 @@
-"""Ordering of a node's disk writes, and callbacks that wait for their durability."""
+"""Ordering of a node's disk writes, and the messages and callbacks that wait for their durability."""
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 from paxos_twisted.common.limits import LIMITS, Limits
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import (
     EpochTransitionRecord,
@@ -13,16 +16,21 @@ from paxos_twisted.consensus.records import (
     TruncationRecord,
     payload_size,
 )
-from paxos_twisted.replica.interfaces import Disk
+from paxos_twisted.replica.interfaces import Disk, Network
 
 _UNNUMBERED_TYPES = frozenset(
     {SnapshotChunkRecord, SnapshotCompleteRecord, TruncationRecord, NodeMetadata, EpochTransitionRecord}
 )
 """Record types that are stored outside the log and so have no sequence number."""
 
+HeldMessage = tuple[int, tuple[NodeId, ...], Any]
+"""The engine write number that a message waits for, its receivers, and the message."""
 
-class WriteQueue:
+
+class WriteBarrier:
     """Queue that combines a turn's engine and node records into one write, numbered from 1.
+
+    It holds back each message that reveals a promise or vote until the corresponding write is durable.
 
     Args:
         disk: The storage to write to.
@@ -42,6 +50,7 @@ class WriteQueue:
         """Sequence number of the last durable record, as reported to peers."""
         self.queued_bytes = 0
         """Size of the commands that are submitted but not yet durable."""
+        self.disk_state = DiskState.GOOD
         self._disk = disk
         self._queued_bytes_max = limits.writes_queued_bytes
         self._last_record = last_record
@@ -51,6 +60,7 @@ class WriteQueue:
         self._node_records: list[Record] = []
         self._piggybacked: Record | None = None  # Written first, since it predates all of `_node_records`.
         self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()  # (write number, callback)
+        self._held: deque[HeldMessage] = deque()
         self._is_backlogged = False
 
     def add(self, *records: Record) -> None:
@@ -104,6 +114,24 @@ class WriteQueue:
             self.queued_bytes -= size
             self.durable_engine_write_no = max(self.durable_engine_write_no, engine_write_no)
         return self.durable_engine_write_no > previous
+
+    def on_disk(self, state: DiskState) -> None:
+        """Record a change of the disk state."""
+        self.disk_state = state
+
+    def hold(self, messages: Sequence[HeldMessage]) -> None:
+        """Hold back messages, given in write order, until their writes are durable."""
+        self._held.extend(messages)
+
+    def release(self, network: Network) -> bool:
+        """Send the messages whose writes are now durable, and return whether there were any."""
+        held, durable = self._held, self.durable_engine_write_no
+        if not held or held[0][0] > durable:
+            return False
+        while held and held[0][0] <= durable:
+            _, receivers, message = held.popleft()
+            network.send(receivers, message)
+        return True
 
     def pop_ready_callbacks(self) -> Iterator[Callable[[], None]]:
         """Remove and yield the callbacks whose writes are durable."""

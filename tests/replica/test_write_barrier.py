@@ -12,7 +12,8 @@ from paxos_twisted.consensus.records import (
     TruncationRecord,
     VoteRecord,
 )
-from paxos_twisted.replica.writes import WriteQueue
+from paxos_twisted.replica.write_barrier import WriteBarrier
+from tests.replica.fakes import TWO, RecordingIO
 
 ENGINE_RECORD = PromiseRecord(7)
 NODE_RECORD = AduRecord(5)
@@ -26,13 +27,13 @@ class RecordingDisk:
         self.written.append((write_no, list(records)))
 
 
-def make_write_queue(last_record: int = 0) -> tuple[WriteQueue, RecordingDisk, list[str]]:
+def make_barrier(last_record: int = 0) -> tuple[WriteBarrier, RecordingDisk, list[str]]:
     disk, calls = RecordingDisk(), list[str]()
-    return WriteQueue(disk, last_record, lambda: calls.append("flush")), disk, calls  # type: ignore[arg-type]
+    return WriteBarrier(disk, last_record, lambda: calls.append("flush")), disk, calls  # type: ignore[arg-type]
 
 
 def test_node_records_precede_engine_records_in_one_write() -> None:
-    writes, disk, calls = make_write_queue()
+    writes, disk, calls = make_barrier()
     writes.submit([], 0)
     assert disk.written == []
     writes.add(NODE_RECORD)
@@ -42,7 +43,7 @@ def test_node_records_precede_engine_records_in_one_write() -> None:
 
 
 def test_engine_write_numbers_skip_node_writes() -> None:
-    writes, _, _ = make_write_queue()
+    writes, _, _ = make_barrier()
     writes.add(NODE_RECORD)
     writes.submit([], 0)
     writes.submit([ENGINE_RECORD], 1)
@@ -52,7 +53,7 @@ def test_engine_write_numbers_skip_node_writes() -> None:
 
 
 def test_progress_counts_only_durable_log_records() -> None:
-    writes, _, _ = make_write_queue(last_record=10)
+    writes, _, _ = make_barrier(last_record=10)
     writes.add(NODE_RECORD, SnapshotChunkRecord(Slot(3), 0, b"rows"))
     writes.submit([ENGINE_RECORD], 1)
     assert writes.durable_record_no == 10
@@ -61,7 +62,7 @@ def test_progress_counts_only_durable_log_records() -> None:
 
 
 def test_callback_runs_once_after_write_is_durable() -> None:
-    writes, _, _ = make_write_queue()
+    writes, _, _ = make_barrier()
     calls: list[str] = []
     writes.submit([ENGINE_RECORD], 1)
     writes.add(NODE_RECORD)
@@ -75,7 +76,7 @@ def test_callback_runs_once_after_write_is_durable() -> None:
 
 
 def test_backlog_detection_has_hysteresis() -> None:
-    writes, _, _ = make_write_queue()
+    writes, _, _ = make_barrier()
     eighth = b"x" * (LIMITS.writes_queued_bytes // 8)
     for write_no in range(1, 5):
         assert not writes.is_backlogged()
@@ -84,3 +85,16 @@ def test_backlog_detection_has_hysteresis() -> None:
     for write_no, expected in ((1, True), (2, True), (3, True), (4, False)):
         writes.on_persisted(write_no)
         assert writes.is_backlogged() is expected
+
+
+def test_message_is_held_until_its_engine_write_is_durable() -> None:
+    (writes, _, _), network = make_barrier(), RecordingIO()
+    writes.add(NODE_RECORD)
+    writes.submit([], 0)
+    for engine_write_no, message in enumerate(("promise", "vote"), 1):
+        writes.submit([ENGINE_RECORD], engine_write_no)
+        writes.hold([(engine_write_no, (TWO,), message)])
+    for write_no, expected in enumerate(([], ["promise"], ["promise", "vote"]), 1):
+        writes.on_persisted(write_no)
+        assert writes.release(network) is bool(expected)
+        assert network.sent == expected

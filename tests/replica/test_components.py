@@ -1,0 +1,195 @@
+"""Tests that build the replica's components from their collaborators, without a driver."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.read_index import LeaderClaim
+from paxos_twisted.protocol.client import NoLeader, Redirect, RequestRejected
+from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.config import RecoveredState
+from paxos_twisted.replica.flow_control import FlowControl
+from paxos_twisted.replica.idle_state_hash import IdleStateHasher
+from paxos_twisted.replica.join_guard import JoinGuard, JoinState
+from paxos_twisted.replica.peer_progress import PeerProgress
+from paxos_twisted.replica.proposal_queue import ProposalQueue
+from paxos_twisted.replica.reads import ReadCoordinator
+from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
+from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.snapshots import (
+    SnapshotManager,
+    SnapshotReceiver,
+    SnapshotSender,
+    SnapshotStore,
+    SnapshotWriter,
+)
+from paxos_twisted.replica.status import ReplicaStatus, StatusReader
+from paxos_twisted.replica.write_barrier import WriteBarrier
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from tests.replica.fakes import ONE, TWO, RecordingIO, make_config, make_deposit
+
+
+class SnapshotNode:
+    """The snapshot components of one node."""
+
+    def __init__(self, node: NodeId) -> None:
+        config, io, state = make_config(node), RecordingIO(), ReplicatedState(Bank(), 1000)
+        self.io, self.state, self.compacted, self.installed = io, state, [], []
+        engine = SimpleNamespace(
+            adu=NO_SLOT, catch_up_bytes_sent=0, on_snapshot=self.compacted.append, on_installed=self.installed.append
+        )
+        self.recovered = recovered = RecoveredState(engine)
+        self.writes = writes = WriteBarrier(io, 0, io.flush_soon)
+        self.apply_queue = ApplyQueue(state, LIMITS, io.io.clock)
+        store = SnapshotStore(config, recovered, state, io, writes)
+        self.writer = SnapshotWriter(config, engine, state, store=store, writes=writes, clock=io.io.clock)
+        self.sender = SnapshotSender(node, store, io, io)
+        self.receiver = SnapshotReceiver(
+            node, recovered, state, store=store, writes=writes, network=io, is_reachable=lambda peer: True
+        )
+        self.manager = SnapshotManager(
+            recovered,
+            state,
+            self.apply_queue,
+            store=store,
+            writer=self.writer,
+            sender=self.sender,
+            receiver=self.receiver,
+        )
+
+    def sync(self) -> None:
+        self.writes.submit((), 0)
+        self.writes.on_persisted(self.writes.last_write_no)
+        for callback in self.writes.pop_ready_callbacks():
+            callback()
+
+
+def make_progress(io: RecordingIO) -> PeerProgress:
+    return PeerProgress(make_config(), io, IdleStateHasher(ReplicatedState(Bank(), 1000), lambda: ""), None)
+
+
+def read_new_node_status() -> ReplicaStatus:
+    node, config = SnapshotNode(ONE), make_config()
+    guard = JoinGuard(config, node.recovered, node.writes, network=node.io, host=node.io, make_nonce=lambda: "1")
+    return StatusReader(
+        config,
+        node.recovered,
+        join_guard=guard,
+        writes=node.writes,
+        apply_queue=node.apply_queue,
+        snapshots=node.manager,
+        progress=make_progress(node.io),
+        cluster_clock=None,
+    ).read()
+
+
+def test_snapshot_takes_effect_only_when_durable() -> None:
+    source, target = SnapshotNode(ONE), SnapshotNode(TWO)
+    source.state.apply(Slot(0), [make_deposit(1)[1]])
+    source.writer.begin(b"")
+    while source.writer.is_in_progress:
+        source.writer.advance()
+    assert not source.compacted
+    source.sync()
+    assert source.compacted == [0]
+
+    target.writer.begin(b"")
+    source.sender.offer(TWO)
+    target.manager.on_message(source.io.sent.pop())
+    assert not target.writer.is_in_progress, "a download supersedes the local snapshot"
+    while target.io.sent:
+        source.sender.on_request(target.io.sent.pop(0))
+        target.receiver.on_data(source.io.sent.pop())
+        target.sync()
+    assert not target.receiver.is_ready_to_install
+    target.sync()
+    assert (target.receiver.is_ready_to_install, target.state.applied) == (True, NO_SLOT)
+    assert target.manager.install()
+    assert (target.installed, target.state.applied, target.manager.latest) == ([0], 0, source.manager.latest)
+
+
+def test_writes_are_rejected_once_a_majority_is_low_on_space() -> None:
+    io, config, state = RecordingIO(), make_config(), ReplicatedState(Bank(), 1000)
+    progress = make_progress(io)
+    proposals = ProposalQueue(config, SimpleNamespace(pending_count=0), state, io.io, lambda size: None)
+    handler = RequestHandler(
+        config, state, io.io, proposals=proposals, flow_control=FlowControl(LIMITS, 100), progress=progress
+    )
+    raw, command = make_deposit(1)
+    progress.on_tick(1, spare_bytes=0, last_record=7)
+    (report,) = io.sent
+    assert (report.has_free_space, report.last_record_no) == (False, 7)
+    handler.on_requests(raw, [command])
+    assert (proposals.pending_count, io.replies) == (1, [])
+    progress.on_progress(msgspec.structs.replace(report, sender=TWO))
+    handler.on_requests(raw, [command])
+    assert (proposals.pending_count, [reply.reason for reply in io.replies]) == (1, ["disk-full"])
+
+
+@pytest.mark.parametrize(
+    ("changes", "reply_type", "text"),
+    [
+        ({"join_state": JoinState.JOINING}, NoLeader, "waiting for 2, 3"),
+        ({}, NoLeader, "no known leader"),
+        ({"leader": ONE}, NoLeader, "no known leader"),
+        ({"leader": TWO, "leader_address": "host2:1", "disk_state": DiskState.FULL}, Redirect, "host2:1"),
+        ({"disk_state": DiskState.FULL}, RequestRejected, "disk-full"),
+        ({"disk_state": DiskState.FULL, "is_ordered": False}, NoLeader, "its disk is full"),
+    ],
+)
+def test_redirect_follows_from_status(changes: dict[str, Any], reply_type: type, text: str) -> None:
+    status = msgspec.structs.replace(read_new_node_status(), **{"join_state": JoinState.MEMBER, **changes})
+    reply = status.make_redirect(77, 1)
+    assert type(reply) is reply_type
+    assert text in repr(reply)
+
+
+def test_leader_serves_no_reads_after_proposing_reconfiguration() -> None:
+    io, config, state, proposed, outcomes = RecordingIO(), make_config(), ReplicatedState(Bank(), 1000), [], []
+    claim = LeaderClaim(rnd=1, slot=NO_SLOT, voters=(), required_acks=0)
+    engine = SimpleNamespace(
+        leader=ONE, leader_claim=claim, round=1, accepts_proposals=True, pending_count=0, on_propose=proposed.append
+    )
+    reads = ReadCoordinator(
+        node=ONE,
+        engine=engine,
+        state=state,
+        network=io,
+        clock=lambda: 0,
+        wall_time_ms=lambda: 0,
+        read_status=read_new_node_status,
+        last_request_id=0,
+    )
+    proposals = ProposalQueue(config, engine, state, io.io, lambda size: None)
+    guard = JoinGuard(
+        config, RecoveredState(engine), WriteBarrier(io, 0, io.flush_soon), network=io, host=io, make_nonce=lambda: "1"
+    )
+    proposer = ReconfigurationProposer(
+        config,
+        engine,
+        state,
+        join_guard=guard,
+        proposal_queue=proposals,
+        apply_queue=ApplyQueue(state, LIMITS, io.io.clock),
+        reads=reads,
+    )
+    batch = SimpleNamespace(
+        max_staleness_ms=0,
+        cost=1,
+        reads=(),
+        send_results=lambda _: outcomes.append("served"),
+        redirect=lambda _: outcomes.append("redirected"),
+    )
+    proposer.propose((), LATEST_FORMAT, lambda: outcomes.append("proposed"))
+    for _ in range(2):
+        reads.submit(batch)
+        reads.flush(10)
+        proposals.propose()
+    assert (outcomes, len(proposed)) == (["served", "proposed", "redirected"], 1)
