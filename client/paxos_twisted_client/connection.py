@@ -41,9 +41,9 @@ from paxos_twisted.protocol.handshake import (
     HandshakeRejected,
     UserWelcome,
 )
+from paxos_twisted.security.identity import TlsError
 from paxos_twisted.transport.dial import describe_connect_failure
 from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
-from paxos_twisted.transport.tls import TlsError
 from paxos_twisted_client.codec import Codec
 from paxos_twisted_client.timeouts import Timeouts
 

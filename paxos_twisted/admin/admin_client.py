@@ -21,7 +21,13 @@ from paxos_twisted.consensus.node_metadata import LearnerStatus
 from paxos_twisted.observability.recording_segment import RecordingUpdate
 from paxos_twisted.observability.trace_types import TraceBatch
 from paxos_twisted.protocol.command import MemberInfo
-from paxos_twisted.security.identity import Identity, IdentityError, describe_tls_error, load_client_identity
+from paxos_twisted.security.identity import (
+    Certificate,
+    Identity,
+    IdentityError,
+    describe_tls_error,
+    load_client_identity,
+)
 from paxos_twisted.statemachine.settings import ReplicatedSettings
 
 TIMEOUT_S: Final = 2.0
@@ -351,7 +357,7 @@ class AdminClient:
         except ConnectionRefusedError as error:
             raise NodeNotListeningError(f"{address}: connection refused") from error
         except ssl.SSLError as error:
-            raise NodeUnreachableError(f"{address}: {describe_tls_error(error)}") from error
+            raise NodeUnreachableError(f"{address}: {describe_tls_error(error.reason or str(error))}") from error
         except AuthenticationError as error:
             raise NodeUnreachableError(f"{address}: {error}") from error
         except (OSError, http.client.HTTPException) as error:
@@ -367,10 +373,9 @@ class AdminClient:
         connection = connect(address, self.timeout_s)
         if self._identity is None:
             return connection
-        credentials = self._identity.credentials
-        tls_socket = credentials.client_context.wrap_socket(connection)
+        tls_socket = self._identity.credentials.client_context.wrap_socket(connection)
         try:
-            credentials.verify_node(tls_socket.getpeercert() or {}, self.node)
+            self._identity.verify_node(Certificate.from_ssl(tls_socket), self.node)
         except AuthenticationError:
             tls_socket.close()
             raise

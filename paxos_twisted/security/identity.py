@@ -15,7 +15,8 @@ import re
 import ssl
 import stat
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -35,7 +36,7 @@ USER_NAME_PATTERN: Final = re.compile(rf"(?!{CA_NAME}$|{NODE}-)[a-z0-9][a-z0-9._
 """Pattern of valid user names. It excludes names that would collide with CA or node files."""
 
 NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
-"""X509_V_FLAG_NO_CHECK_TIME. Expiry is checked by `Credentials.verify`, which gives nodes a grace period."""
+"""X509_V_FLAG_NO_CHECK_TIME. Expiry is checked by `Identity.verify`, which gives nodes a grace period."""
 
 SERIAL_RANDOM_BITS: Final = 64
 """Number of random low bits in a certificate's serial number.
@@ -67,11 +68,38 @@ class IdentityError(ValueError):
     """A certificate, key or CA is unusable. The message is suitable for end users."""
 
 
+class TlsError(Exception):
+    """The TLS handshake, certificate verification or record processing failed."""
+
+
 ANONYMOUS: Final = Principal("", "client", "without a certificate")
 """The principal of a TLS client that presents no certificate."""
 
-Certificate = Mapping[str, Any]
-"""A decoded certificate, as returned by `ssl.SSLObject.getpeercert`."""
+
+class Certificate(NamedTuple):
+    """The fields of a certificate that verification uses, independent of the TLS library."""
+
+    uris: tuple[str, ...]
+    """The URIs among the subject alternative names."""
+    serial_number: int
+    expires_s: float
+    """Expiry time in Unix seconds."""
+
+    @classmethod
+    def from_ssl(cls, connection: ssl.SSLSocket | ssl.SSLObject) -> "Certificate":
+        """Read the server's certificate from a standard library connection that has completed its handshake."""
+        fields: Any = connection.getpeercert()
+        uris = tuple(value for kind, value in fields.get("subjectAltName", ()) if kind == "URI")
+        return cls(uris, int(fields["serialNumber"], 16), ssl.cert_time_to_seconds(fields["notAfter"]))
+
+
+@dataclass(frozen=True, repr=False)  # Keep the key out of logs.
+class PemBundle:
+    """The contents of an identity's files, for any TLS library. A token user has only `ca`."""
+
+    ca: bytes
+    certificate: bytes = b""
+    key: bytes = b""
 
 
 class Credentials(NamedTuple):
@@ -81,51 +109,11 @@ class Credentials(NamedTuple):
     principal: Principal
     expires_s: float
     """Expiry time of the certificate in Unix seconds."""
+    pem: PemBundle
     client_context: ssl.SSLContext
-    server_context: ssl.SSLContext
-    """Context for inbound connections. Client certificates are optional."""
+    """Context for standard library clients. It is built at load time, because `ssl` reads keys only from files."""
     revoked: frozenset[str] = frozenset()
     """The `Principal.name` of each node whose certificate is revoked."""
-
-    def verify(self, certificate: Certificate) -> Principal:
-        """Return the principal of a certificate whose signature TLS has already verified.
-
-        A node's certificate is accepted for `NODE_GRACE_S` after it expires.
-
-        Raises:
-            AuthenticationError: The certificate has expired or identifies no principal of this cluster.
-        """
-        principal = parse_principal(certificate)
-        if principal is None:
-            raise AuthenticationError("the certificate identifies neither a node nor a user")
-        if principal.cluster != self.principal.cluster:
-            raise AuthenticationError(
-                f"the certificate belongs to cluster {escape_control_chars(principal.cluster)}, "
-                f"not to {self.principal.cluster}"
-            )
-        expires_s = parse_expiry(certificate)
-        if time.time() - expires_s > (NODE_GRACE_S if principal.kind == NODE else 0):
-            raise AuthenticationError(
-                f"the certificate of {escape_control_chars(str(principal))} "
-                f"expired on {format_date(expires_s)}; {RENEW_HINT}"
-            )
-        return principal
-
-    def verify_node(self, certificate: Certificate, node: int | None) -> Principal:
-        """Verify that a server's certificate belongs to `node`, or to any node if that is None.
-
-        Raises:
-            AuthenticationError: The certificate fails `verify`, is revoked or belongs to a different principal.
-        """
-        principal = self.verify(certificate)
-        if principal.kind != NODE or principal.name != str(node or principal.name):
-            raise AuthenticationError(
-                f"the certificate identifies {escape_control_chars(str(principal))}, "
-                f"not {'a node' if node is None else f'node {node}'}"
-            )
-        if principal.name in self.revoked:
-            raise AuthenticationError(f"the certificate of {principal} has been revoked")
-        return principal
 
     @property
     def expiry_warning(self) -> str:
@@ -146,11 +134,11 @@ ISSUE_HINT: Final = (
 
 def parse_principal(certificate: Certificate) -> Principal | None:
     """Return the principal in a certificate's SPIFFE URI, or None if it has no valid one."""
-    uris = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
+    uris = certificate.uris
     parts = uris[0].removeprefix("spiffe://").split("/") if len(uris) == 1 else []
     if len(parts) != 3 or parts[1] not in (NODE, USER) or not all(parts):
         return None
-    issued_ms = int(certificate.get("serialNumber", "0"), 16) >> SERIAL_RANDOM_BITS
+    issued_ms = certificate.serial_number >> SERIAL_RANDOM_BITS
     return Principal(parts[0], parts[1], parts[2], issued_ms if issued_ms < 1 << 48 else 0)
 
 
@@ -181,20 +169,15 @@ def _read_revoked_nodes(directory: Path) -> frozenset[str]:
     return frozenset(entry_pattern.findall(text))
 
 
-def parse_expiry(certificate: Certificate) -> float:
-    """Return a certificate's expiry time in Unix seconds."""
-    return float(ssl.cert_time_to_seconds(certificate["notAfter"]))
-
-
 def format_date(time_s: float) -> str:
     """Format a Unix time as a human-readable UTC date."""
     return time.strftime("%-d %B %Y", time.gmtime(time_s))
 
 
-def describe_tls_error(error: ssl.SSLError) -> str:
-    """Return a human-readable explanation of a failed TLS connection."""
-    reason = error.reason or str(error)
-    if isinstance(error, ssl.SSLCertVerificationError):
+def describe_tls_error(reason: str) -> str:
+    """Explain an OpenSSL error reason, given as a mnemonic (`HTTP_REQUEST`) or as text (`http request`)."""
+    reason = reason.upper().replace(" ", "_")
+    if reason == "CERTIFICATE_VERIFY_FAILED":
         return "the remote certificate was signed by a different CA and belongs to another cluster"
     if "UNKNOWN_CA" in reason or ("CERTIFICATE" in reason and "ALERT" in reason):
         return f"the remote end rejected our certificate ({_format_reason(reason)})"
@@ -229,6 +212,7 @@ class Identity:
         self._credentials = load_credentials(file)
         self._next_check_s = time.monotonic() + RELOAD_INTERVAL_S
         self._next_warning_s = 0.0
+        self._cluster_offset_s: float | None = None  # The cluster time minus the monotonic time.
         self._first_reporters: dict[int, str] = {}  # Node -> first node to report its revocation.
 
     @property
@@ -255,6 +239,57 @@ class Identity:
                 self._next_warning_s = time.monotonic() + DAY_S
                 self.on_warning(warning)
         return self._credentials
+
+    def now_s(self) -> float:
+        """Return the Unix time for expiry checks: the cluster time if it is known, and otherwise the local time."""
+        return time.time() if self._cluster_offset_s is None else time.monotonic() + self._cluster_offset_s
+
+    def record_cluster_time(self, time_ms: int) -> None:
+        """Record the time that the cluster agrees on, so that a wrong local clock does not lock clients out."""
+        self._cluster_offset_s = time_ms / 1000 - time.monotonic()
+
+    def verify(self, certificate: Certificate) -> Principal:
+        """Return the principal of a certificate whose signature TLS has already verified.
+
+        A node's certificate is accepted for `NODE_GRACE_S` after it expires.
+
+        Raises:
+            AuthenticationError: The certificate has expired or identifies no principal of this cluster.
+        """
+        principal = parse_principal(certificate)
+        if principal is None:
+            raise AuthenticationError("the certificate identifies neither a node nor a user")
+        if principal.cluster != self.credentials.principal.cluster:
+            raise AuthenticationError(
+                f"the certificate belongs to cluster {escape_control_chars(principal.cluster)}, "
+                f"not to {self.credentials.principal.cluster}"
+            )
+        expires_s, now_s = certificate.expires_s, self.now_s()
+        if principal.kind == NODE:
+            # The local clock must agree, because only a connected peer can correct a wrong cluster time.
+            now_s = min(now_s, time.time()) - NODE_GRACE_S
+        if now_s > expires_s:
+            raise AuthenticationError(
+                f"the certificate of {escape_control_chars(str(principal))} "
+                f"expired on {format_date(expires_s)}; {RENEW_HINT}"
+            )
+        return principal
+
+    def verify_node(self, certificate: Certificate, node: int | None) -> Principal:
+        """Verify that a server's certificate belongs to `node`, or to any node if that is None.
+
+        Raises:
+            AuthenticationError: The certificate fails `verify`, is revoked or belongs to a different principal.
+        """
+        principal = self.verify(certificate)
+        if principal.kind != NODE or principal.name != str(node or principal.name):
+            raise AuthenticationError(
+                f"the certificate identifies {escape_control_chars(str(principal))}, "
+                f"not {'a node' if node is None else f'node {node}'}"
+            )
+        if principal.name in self.credentials.revoked:
+            raise AuthenticationError(f"the certificate of {principal} has been revoked")
+        return principal
 
     def record_revocations(self, nodes: Iterable[int], reporter: str) -> None:
         """Record that the node `reporter` reports the certificates of `nodes` as revoked.
@@ -349,10 +384,11 @@ def load_credentials(file: Path) -> Credentials:
     """
     key, ca_file = file.with_suffix(".key"), file.with_name(f"{CA_NAME}.crt")
     is_token_user = file == ca_file  # Token users have no certificate of their own.
+    file_stats, contents = _stat_files(file), {}
     for path in (file,) if is_token_user else (file, key, ca_file):
         try:
             mode = stat.S_IMODE(path.stat().st_mode)
-            path.open("rb").close()
+            contents[path] = path.read_bytes()
         except FileNotFoundError as error:
             raise IdentityError(f"{path} does not exist; {ISSUE_HINT}") from error
         except OSError as error:
@@ -367,12 +403,13 @@ def load_credentials(file: Path) -> Credentials:
         raise IdentityError(f"{ca_file} contains no certificate") from error
     revoked = _read_revoked_nodes(file.parent)
     if is_token_user:
+        _check_unchanged(file, file_stats)
         if not client_context.get_ca_certs():
             raise IdentityError(f"{ca_file} is not a CA certificate")
         names: Any = client_context.get_ca_certs()[0].get("subjectAltName", ())
         cluster = dict(names).get("URI", "").removeprefix("spiffe://")
         return Credentials(
-            file, Principal(cluster, *ANONYMOUS[1:]), math.inf, client_context, server_context, revoked=revoked
+            file, Principal(cluster, *ANONYMOUS[1:]), math.inf, PemBundle(contents[ca_file]), client_context, revoked
         )
     try:
         for context in client_context, server_context:
@@ -390,18 +427,24 @@ def load_credentials(file: Path) -> Credentials:
     principal = parse_principal(certificate)
     if principal is None:
         raise IdentityError(f"{file} identifies neither a node nor a user of a cluster")
-    return Credentials(file, principal, parse_expiry(certificate), client_context, server_context, revoked)
+    _check_unchanged(file, file_stats)
+    pem = PemBundle(contents[ca_file], contents[file], contents[key])
+    return Credentials(file, principal, certificate.expires_s, pem, client_context, revoked)
+
+
+def _check_unchanged(file: Path, file_stats: list[tuple[int, ...] | None]) -> None:
+    """Check that the contents that were read are the ones that `ssl` has validated."""
+    if _stat_files(file)[:3] != file_stats[:3]:  # The revocation file is read only once.
+        raise IdentityError(f"{file}, its key or its CA changed while being loaded; try again")
 
 
 def _make_context(protocol: int, ca_file: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # `Credentials.verify` checks the SPIFFE URI instead.
+    context.check_hostname = False  # `Identity.verify` checks the SPIFFE URI instead.
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= NO_CHECK_TIME
     context.set_ecdh_curve("prime256v1")  # OpenSSL 3.0's default makes handshakes two to three times slower.
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0  # Disable resumption, which could outlive a change of certificates.
     context.load_verify_locations(ca_file)
     return context
 
@@ -416,7 +459,7 @@ def _run_self_handshake(client_context: ssl.SSLContext, server_context: ssl.SSLC
             endpoint.do_handshake()
         except ssl.SSLWantReadError:
             continue
-    return client.getpeercert() or {}
+    return Certificate.from_ssl(client)
 
 
 def _stat_files(file: Path) -> list[tuple[int, ...] | None]:

@@ -15,10 +15,10 @@ from paxos_twisted.common.portability import read_tcp_rtt_ms, tune_keepalive
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.frames import HEADER_BYTES, FrameError, FrameReader
 from paxos_twisted.protocol.json_lines import to_json_line
+from paxos_twisted.security.identity import TlsError
 from paxos_twisted.server.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, ConnectionLru
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.transport.interfaces import DelayedCall, Transport
-from paxos_twisted.transport.tls import TlsError, TlsProtocol
 
 WRITE_CHUNK_BYTES: Final = 256 * 1024
 """Approximate maximum size of a single write to the transport."""
@@ -94,11 +94,6 @@ class FrameConnection(protocol.Protocol):
         return self.reader.buffered_bytes + self.pending_bytes + getattr(self.transport, "unsent_bytes", 0)
 
     # Called by the handler
-
-    def mark_authenticated(self) -> None:
-        """Lift the TLS layer's restrictions on unauthenticated connections."""
-        if isinstance(self.transport, TlsProtocol):
-            self.transport.is_authenticated = True
 
     def send(self, payload: bytes) -> None:
         """Queue a frame for the end of this turn. This never raises, and does nothing on a closing connection."""

@@ -1,4 +1,4 @@
-"""Periodic measurement of tick lateness, peer round-trip times and free disk space."""
+"""Periodic measurement of tick lateness, peer round-trip times, the cluster time and free disk space."""
 
 from typing import Final
 
@@ -49,6 +49,8 @@ class HealthMonitor:
         # Heartbeats are sent on ticks, so tick lateness is heartbeat lateness.
         self._metrics.heartbeat_lateness.observe(max(now_s - self._last_tick_s - TICK_MS / 1000, 0.0))
         self._last_tick_s = now_s
+        if (identity := components.links.local_node.identity) is not None and components.cluster_clock.is_ready:
+            identity.record_cluster_time(components.cluster_clock())
         if now_s >= self._next_rtt_sample_s:
             self._next_rtt_sample_s = now_s + RTT_SAMPLE_INTERVAL_S
             for peer, link in components.links.links.items():

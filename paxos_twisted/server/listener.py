@@ -94,7 +94,6 @@ class _HandshakeHandler:
             handler = self._listener.clients.accept_client(self.connection, hello)
         if handler is not None:
             self.connection.handler = handler
-            self.connection.mark_authenticated()
             handler.on_frames(frames)
 
     def on_framing_error(self, detail: str) -> None:

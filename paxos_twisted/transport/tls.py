@@ -1,366 +1,316 @@
-"""A TLS 1.3 protocol wrapper built on the standard library's `ssl.SSLObject`.
+"""Mutual authentication on top of `twisted.protocols.tls`.
 
-The wrapper sits between a protocol and its transport:
+Twisted and OpenSSL perform the handshake and the encryption, and check the CA's signature. This module adds the check
+of the peer's name, expiry and revocation (see `paxos_twisted.security.identity`), and limits the rate of handshakes.
 
-    protocol  ── write ──>  TlsProtocol  ── records ──>  transport
-              <── data ───               <── records ──
-
-As without TLS, the protocol is connected as soon as the socket is. Its writes are buffered until the handshake and
-certificate verification succeed (`paxos_twisted.security.identity`). If they fail, the protocol's `connectionLost`
-receives a `TlsError`.
-
-Twisted's own TLS uses twice as much CPU time, and cannot verify certificates under the systemd unit's
-`MemoryDenyWriteExecute` setting.
+The contexts have no Python callbacks, unlike those of `CertificateOptions` and `optionsForClientTLS`. A cffi callback
+needs writable, executable memory, which the systemd unit's `MemoryDenyWriteExecute` setting forbids.
 """
 # mypy: disallow-untyped-calls=False
-# Failure is unannotated.
+# twisted.protocols and Failure are mostly unannotated.
 
-import ssl
 from collections import deque
-from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
+from collections.abc import Callable, Iterable
+from functools import lru_cache, partial
 from typing import Any, Final
 
+import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from OpenSSL import SSL, crypto
 from twisted.internet.error import ConnectionAborted
-from twisted.internet.interfaces import IAddress
-from twisted.internet.protocol import ClientFactory, Factory, Protocol, connectionDone
+from twisted.internet.interfaces import (
+    IAddress,
+    IHandshakeListener,
+    IOpenSSLClientConnectionCreator,
+    IOpenSSLServerConnectionCreator,
+)
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
+from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
-from zope.interface import directlyProvides, providedBy  # type: ignore[import-untyped]
+from zope.interface import implementer  # type: ignore[import-untyped]
 
-from paxos_twisted.common.principal import NODE, AuthenticationError, Principal
-from paxos_twisted.security.identity import ANONYMOUS, Certificate, Credentials, Identity, describe_tls_error
+from paxos_twisted.common.principal import AuthenticationError, Principal
+from paxos_twisted.protocol.frames import encode_frame
+from paxos_twisted.protocol.handshake import HandshakeRejected
+from paxos_twisted.security.identity import (
+    ANONYMOUS,
+    NO_CHECK_TIME,
+    Certificate,
+    Identity,
+    PemBundle,
+    TlsError,
+    describe_tls_error,
+)
 from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
 from paxos_twisted.transport.interfaces import Clock
 
 HANDSHAKE_RECORD_TYPE: Final = b"\x16"
 """First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""
 
-RECORD_BYTES_MAX: Final = 16_384
-"""Maximum plaintext size of a TLS record."""
-
-RECORD_HEADER_BYTES: Final = 5
-"""Size of a record header: the content type, the version and a two-byte length."""
-
-RECORD_TYPES: Final = range(20, 24)
-
-OVERHEAD_BYTES_MAX: Final = 32 * 1024
-"""Allowance for records without application data, in addition to 0.1% of the data received.
-
-The limit stops a peer from wasting CPU with key updates, or memory with input after its close_notify.
-"""
-
-EMPTY_RECORD_COST_BYTES: Final = 1024
-"""Minimum overhead charged for a record without application data."""
-
-UNAUTHENTICATED_RECORD_COST_BYTES: Final = 128
-"""Overhead charged per data record before a client without a certificate authenticates, to deter tiny records."""
-
-SMALL_RECORD_BYTES: Final = 1024
-SMALL_RECORDS_MAX: Final = 64
-"""Number of small records that a client can send without receiving output before it is throttled.
-
-A single read can contain 3000 one-byte records.
-"""
-
-THROTTLE_INTERVAL_S: Final = 0.002
-"""Time between resumptions of throttled connections, which are served one at a time."""
+INPUT_CHUNK_BYTES: Final = 16_384
+"""Maximum input to pass to OpenSSL at once. Its buffer never shrinks, and the memory budget does not cover it."""
 
 HANDSHAKE_STEPS_PER_TURN: Final = 4
 """Maximum number of handshake steps per reactor turn. Each takes up to 1 ms and precedes authentication."""
 
 
-class TlsError(Exception):
-    """The TLS handshake, certificate verification or record processing failed."""
+@lru_cache(maxsize=16)
+def _make_context(pem: PemBundle) -> SSL.Context:
+    """Build a context for either side. Servers must present a certificate; clients may use a token instead."""
+    context = SSL.Context(SSL.TLS_METHOD)
+    context.set_min_proto_version(SSL.TLS1_3_VERSION)
+    context.set_verify(SSL.VERIFY_PEER)
+    context.set_tmp_ecdh(SECP256R1())  # The group that `Credentials.client_context` uses.
+    context.set_options(SSL.OP_NO_TICKET)  # A resumed session could outlive a change of certificates.
+    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
+    context.set_mode(SSL.MODE_RELEASE_BUFFERS)
+    store = context.get_cert_store()
+    assert store is not None
+    store.set_flags(NO_CHECK_TIME)
+    for authority in x509.load_pem_x509_certificates(pem.ca):
+        store.add_cert(crypto.X509.from_cryptography(authority))
+    if pem.certificate:
+        leaf, *intermediates = x509.load_pem_x509_certificates(pem.certificate)
+        context.use_certificate(leaf)
+        for intermediate in intermediates:
+            context.add_extra_chain_cert(intermediate)
+        key: Any = load_pem_private_key(pem.key, None)
+        context.use_privatekey(key)
+    return context
 
 
-class TlsScheduler:
-    """Scheduler that spreads server-side TLS work over reactor turns, so that it cannot starve other traffic.
+@implementer(IOpenSSLClientConnectionCreator, IOpenSSLServerConnectionCreator)
+class _ConnectionCreator:
+    """Creator of OpenSSL connections that use an identity's current credentials."""
 
-    Handshakes share one queue. Connections that send many small records share a second, slower one.
+    def __init__(self, identity: Identity) -> None:
+        self._identity = identity
+
+    def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
+        return SSL.Connection(_make_context(self._identity.credentials.pem))
+
+    serverConnectionForTLS = clientConnectionForTLS
+
+
+@implementer(IHandshakeListener)
+class _PlaintextBuffer(Protocol):
+    """The protocol above Twisted's TLS layer, which holds decrypted data until the peer has been verified."""
+
+    def __init__(self) -> None:
+        self.chunks: list[bytes] = []
+        self.is_handshake_complete = False
+        self.error = ""
+
+    def handshakeCompleted(self) -> None:
+        self.is_handshake_complete = True
+
+    def dataReceived(self, data: bytes) -> None:
+        self.chunks.append(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if type(reason.value) is SSL.Error:
+            _library, _function, text = reason.value.args[0][0]
+            self.error = describe_tls_error(text)
+            reason.cleanFailure()  # Break the reference cycle through the traceback.
+
+
+def _read_peer_certificate(connection: SSL.Connection) -> Certificate | None:
+    try:
+        certificate = connection.get_peer_certificate(as_cryptography=True)
+        if certificate is None:
+            return None
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.ExtensionNotFound, x509.UnsupportedGeneralNameType) as error:
+        raise AuthenticationError("the certificate identifies neither a node nor a user") from error
+    uris = tuple(names.get_values_for_type(x509.UniformResourceIdentifier))
+    return Certificate(uris, certificate.serial_number, certificate.not_valid_after_utc.timestamp())
+
+
+class TlsProtocol(ProtocolWrapper):
+    """A TLS connection that exchanges data only with a verified peer.
+
+    The wrapped protocol is connected as soon as the socket is, so its deadlines and limits cover the handshake. If the
+    handshake or the verification fails, its `connectionLost` receives a `TlsError`.
     """
 
-    def __init__(self, clock: Clock, is_exempt: Callable[[Principal | None], bool] = lambda principal: False) -> None:
-        self.limiter = HandshakeRateLimiter(clock, is_exempt)
-        self.clock = clock
-        self._pending: deque[TlsProtocol] = deque()
-        self._steps_left = HANDSHAKE_STEPS_PER_TURN
-        self._throttled: dict[TlsProtocol, None] = {}  # An ordered set. A timer runs while it is non-empty.
-
-    def schedule_handshake(self, connection: "TlsProtocol") -> None:
-        """Run a connection's next handshake step now, or pause reading until a later turn has capacity."""
-        self._pending.append(connection)
-        if self._steps_left:
-            self._run_next_step()
-        else:
-            connection.transport.pauseProducing()
-
-    def throttle(self, connection: "TlsProtocol") -> None:
-        """Pause a connection that has sent too many small records, and queue it for resumption."""
-        if not self._throttled:
-            self.clock.callLater(THROTTLE_INTERVAL_S, self._resume_next_throttled)
-        self._throttled[connection] = None
-        connection.transport.pauseProducing()
-
-    def _resume_next_throttled(self) -> None:
-        connection = next(iter(self._throttled))
-        del self._throttled[connection]
-        if self._throttled:
-            self.clock.callLater(THROTTLE_INTERVAL_S, self._resume_next_throttled)
-        connection.resume_after_throttle()
-
-    def _run_next_step(self) -> None:
-        if self._steps_left == HANDSHAKE_STEPS_PER_TURN:
-            self.clock.callLater(0, self._begin_turn)
-        self._steps_left -= 1
-        self._pending.popleft().process_records()
-
-    def _begin_turn(self) -> None:
-        self._steps_left = HANDSHAKE_STEPS_PER_TURN
-        while self._pending and self._steps_left:
-            self._pending[0].transport.resumeProducing()
-            self._run_next_step()
-
-
-class TlsProtocol(Protocol):
-    """The TLS layer of one connection, which acts as the transport of the wrapped protocol.
-
-    Args:
-        inner: The wrapped protocol.
-        credentials: The local certificate and trust settings.
-        context: The client or server context from `credentials`.
-        verify_peer: On the client side, maps the server's certificate to a principal or rejects it.
-        scheduler: On the server side, the scheduler for handshake steps.
-    """
-
+    factory: Any
     transport: Any
-    _is_plaintext = False
+    wrappedProtocol: Any
 
-    def __init__(
-        self,
-        inner: Any,
-        credentials: Credentials,
-        context: ssl.SSLContext,
-        *,
-        verify_peer: Callable[[Certificate], Principal] | None = None,
-        scheduler: TlsScheduler | None = None,
-    ) -> None:
-        self.inner = inner
+    def __init__(self, factory: Any, protocol: Any) -> None:
+        super().__init__(factory, protocol)
         self.principal: Principal | None = None
         """The verified peer, `ANONYMOUS` if it sent no certificate, or None without a completed handshake."""
-        self.is_authenticated = False
-        """Whether the wrapped protocol has authenticated and admitted the peer."""
-        self.on_close: Callable[[Principal | None, bool], object] = lambda principal, is_probe: None
-        self._credentials = credentials
-        self._verify_peer = verify_peer
-        self._scheduler = scheduler
-        # BIOs never shrink, so they are fed one record at a time.
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._receive_buffer = b""  # Unprocessed or incomplete records.
-        self._overhead_bytes = self._data_bytes = self._small_records = 0
-        self._is_throttled = False  # Complete records are waiting in `_receive_buffer`.
-        self._is_paused = False  # Paused by the wrapped protocol.
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=scheduler is not None)
-        self._pending_writes: list[bytes] | None = []  # None once the handshake has completed.
-        self._has_received_data = False  # Tracked only on the server side.
+        self._plaintext = _PlaintextBuffer()
+        # Output is already coalesced, so Twisted's buffering subclass would only add a timer per write.
+        self._tls = TLSMemoryBIOProtocol(factory.tls_factory, self._plaintext)
+        self._pending_writes: list[bytes] = []
         self._is_closing = False
-        self._is_lost = False
         self._error = ""
-
-    def __getattr__(self, name: str) -> Any:
-        """Delegate all other attributes to the underlying transport."""
-        return getattr(self.transport, name)
 
     # Called by the wrapped protocol
 
     def write(self, data: bytes) -> None:
-        """Encrypt and send data, or buffer it until the handshake completes."""
-        if self._pending_writes is not None:
+        """Encrypt and send data, or buffer it until the peer has been verified."""
+        if self.principal is None:
             self._pending_writes.append(data)
-            return
-        if self._is_closing or self._error:
-            return
-        self._small_records = 0
-        if 0 < len(data) <= RECORD_BYTES_MAX:  # Fast path: a single record.
-            self._tls.write(data)
-            self.transport.write(self._outgoing.read())
-            return
-        records = []
-        for offset in range(0, len(data), RECORD_BYTES_MAX):
-            self._tls.write(data[offset : offset + RECORD_BYTES_MAX])
-            records.append(self._outgoing.read())
-        self.transport.write(b"".join(records))
-
-    def writeSequence(self, iovec: Any) -> None:
-        """Write the concatenation of several byte strings."""
-        self.write(b"".join(iovec))
-
-    def pauseProducing(self) -> None:
-        """Stop delivering data to the wrapped protocol."""
-        self._is_paused = True
-        self.transport.pauseProducing()
-
-    def resumeProducing(self) -> None:
-        """Resume delivering data, subject to throttling."""
-        self._is_paused = False
-        if self._is_throttled and self._scheduler is not None:
-            self._scheduler.throttle(self)
         else:
-            self.transport.resumeProducing()
+            self._tls.write(data)
+
+    def writeSequence(self, data: Iterable[bytes]) -> None:
+        self.write(b"".join(data))
 
     def loseWriteConnection(self) -> None:
         """Send close_notify and half-close the connection. Further input is discarded."""
-        if self._send_close_notify():
+        if self._shut_down():
             self.transport.loseWriteConnection()
 
     def loseConnection(self) -> None:
-        """Send close_notify and close the connection."""
-        if self._send_close_notify():
-            self.transport.loseConnection()
+        """Send close_notify and close the connection, without waiting for the peer's close_notify."""
+        if self._shut_down():
+            super().loseConnection()
 
-    def _send_close_notify(self) -> bool:
-        """Start TLS shutdown, or abort the connection and return False if the handshake is incomplete."""
-        if self._pending_writes is not None:
+    def _shut_down(self) -> bool:
+        """Send close_notify, or abort the connection and return False if the handshake is incomplete."""
+        self._is_closing = True
+        if not self._plaintext.is_handshake_complete:
             self.transport.abortConnection()
             return False
-        if not self._is_closing:
-            self._is_closing = True
-            with suppress(ssl.SSLError):  # The peer's close_notify has not arrived yet.
-                self._tls.unwrap()
-            self.transport.write(self._outgoing.read())
+        self._tls.loseConnection()
         return True
 
     # Called by the transport
 
     def connectionMade(self) -> None:
-        self.inner.makeConnection(self)
-        self._advance_handshake()
+        self._tls.makeConnection(self.transport)
 
     def dataReceived(self, data: bytes) -> None:
-        if self._error or self._is_closing:
+        """Decrypt one read, and deliver all of its records in one call."""
+        if self._is_closing:
             return
-        if self.is_authenticated and not self._receive_buffer and self._small_records < SMALL_RECORDS_MAX:
-            size = len(data) - RECORD_HEADER_BYTES
-            # Fast path: exactly one complete record.
-            if 0 < size <= RECORD_BYTES_MAX and data[3] << 8 | data[4] == size:
-                self._incoming.write(data)
-                if plaintext := self._read():
-                    self._small_records += size < SMALL_RECORD_BYTES
-                    self._data_bytes += size
-                    self.inner.dataReceived(plaintext)
-                    return
-                self._charge_overhead(max(size, EMPTY_RECORD_COST_BYTES))
-                data = b""
-        if not self._has_received_data and self._scheduler is not None:
-            self._has_received_data = True
-            if not data.startswith(HANDSHAKE_RECORD_TYPE):
-                self.on_plaintext(data)
-                return
-        self._receive_buffer += data
-        if self._pending_writes is not None and self._scheduler is not None:
-            self._scheduler.schedule_handshake(self)
-        else:
-            self.process_records()
-
-    def resume_after_throttle(self) -> None:
-        """Process another batch of small records, unless the wrapped protocol has paused reading."""
-        if not self._is_paused:
-            self.transport.resumeProducing()
-            self._small_records = 0
-            self.process_records()
-
-    def process_records(self) -> None:
-        """Process buffered records, advancing the handshake and delivering application data."""
-        buffer, offset, self._is_throttled = self._receive_buffer, 0, False
-        chunks: list[bytes] = []
-        while offset + RECORD_HEADER_BYTES <= len(buffer) and not (self._error or self._is_lost or self._is_closing):
-            # OpenSSL rejects longer records.
-            size = RECORD_HEADER_BYTES + min(buffer[offset + 3] << 8 | buffer[offset + 4], RECORD_BYTES_MAX + 256)
-            if offset + size > len(buffer) and buffer[offset] in RECORD_TYPES:
-                break
-            if size < SMALL_RECORD_BYTES:
-                if (
-                    self._small_records >= SMALL_RECORDS_MAX
-                    and self._scheduler
-                    and self.principal
-                    and self.principal.kind != NODE
-                ):
-                    self._is_throttled = True
-                    self._scheduler.throttle(self)
-                    break
-                self._small_records += 1
-            self._incoming.write(buffer[offset : offset + size])
-            offset, plaintext = offset + size, b""
-            if self._pending_writes is not None:
-                self._advance_handshake()
-            elif plaintext := self._read():
-                chunks.append(plaintext)
-                self._data_bytes += len(plaintext)
-                if self.is_authenticated or self.principal is not ANONYMOUS:
-                    continue
-            self._charge_overhead(
-                UNAUTHENTICATED_RECORD_COST_BYTES if plaintext else max(size, EMPTY_RECORD_COST_BYTES)
-            )
-        self._receive_buffer = buffer[offset:]
-        if chunks:
-            self.inner.dataReceived(b"".join(chunks))
-        if self._error and not self._is_lost:
-            self.transport.loseConnection()
-
-    def _charge_overhead(self, size: int) -> None:
-        self._overhead_bytes += size
-        if self._overhead_bytes > OVERHEAD_BYTES_MAX + self._data_bytes // 1000:
-            self._error = self._error or "the peer sent too many empty or tiny TLS records"
-
-    def _read(self) -> bytes:
-        try:
-            return self._tls.read(RECORD_BYTES_MAX)
-        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
-            pass
-        except ssl.SSLError as error:
-            self._error = describe_tls_error(error)
-        return b""
+        for offset in range(0, len(data), INPUT_CHUNK_BYTES):
+            self._tls.dataReceived(data[offset : offset + INPUT_CHUNK_BYTES])
+        if self.principal is None and self._plaintext.is_handshake_complete:
+            self._verify_peer()
+        chunks, self._plaintext.chunks = self._plaintext.chunks, []
+        if chunks and self.principal is not None:
+            self.wrappedProtocol.dataReceived(b"".join(chunks))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if self._error:
-            reason = Failure(TlsError(self._error))
-        self._is_lost = True
-        self.on_close(
-            self.principal, self._is_plaintext or not (self._has_received_data or reason.check(ConnectionAborted))
-        )
-        inner = self.inner
-        del self.inner  # Break the reference cycle; the cyclic GC runs rarely in this process.
-        inner.connectionLost(reason)
+        self._is_closing = True
+        if self._tls.connected:
+            # Otherwise Twisted builds a Failure for the missing close_notify, whose traceback keeps the OpenSSL state
+            # alive until the cyclic GC runs. Both frames and HTTP detect truncation by themselves.
+            self._tls.getHandle().set_shutdown(SSL.SENT_SHUTDOWN | SSL.RECEIVED_SHUTDOWN)
+            self._tls.connectionLost(reason)
+        error = self._error or self._plaintext.error
+        super().connectionLost(Failure(TlsError(error)) if error else reason)
 
-    def on_plaintext(self, data: bytes) -> None:
-        """Reject a connection that did not start with a TLS handshake."""
-        self._error = "the peer sent plaintext, but this node requires TLS (security: tls)"
-        self.transport.loseConnection()
-
-    def _advance_handshake(self) -> None:
+    def _verify_peer(self) -> None:
         try:
-            self._tls.do_handshake()
-            self.transport.write(self._outgoing.read())
-            certificate = self._tls.getpeercert()
-            if self._verify_peer is not None:
-                self.principal = self._verify_peer(certificate or {})
-            else:
-                self.principal = self._credentials.verify(certificate) if certificate else ANONYMOUS
-        except ssl.SSLWantReadError:
-            self.transport.write(self._outgoing.read())
-        except ssl.SSLError as error:
-            self.transport.write(self._outgoing.read())  # Send the TLS alert.
-            self._error = describe_tls_error(error)
+            self.principal = self.factory.verify(_read_peer_certificate(self._tls.getHandle()))
         except AuthenticationError as error:
             self._error = str(error)
+            self._reject_peer()
+            return
+        self._tls.writeSequence(self._pending_writes)
+        self._pending_writes.clear()
+
+    def _reject_peer(self) -> None:
+        self.loseConnection()
+
+
+class _ServerProtocol(TlsProtocol):
+    """An inbound connection, which starts TLS when the client does."""
+
+    def __init__(self, factory: Any, protocol: Any, on_close: Callable[[Principal | None, bool], None]) -> None:
+        super().__init__(factory, protocol)
+        self._on_close = on_close
+        self._is_plaintext = False
+
+    def connectionMade(self) -> None:
+        """Wait for the first byte, so that an idle connection allocates no TLS state."""
+
+    def dataReceived(self, data: bytes) -> None:
+        if self.principal is not None or self._is_closing:
+            super().dataReceived(data)
+        elif self._is_plaintext:
+            self.wrappedProtocol.dataReceived(data)
+        elif self._tls.connected or data.startswith(HANDSHAKE_RECORD_TYPE):
+            if not self._tls.connected:
+                self._tls.makeConnection(self.transport)
+            self.factory.scheduler.run_step(self.transport, partial(super().dataReceived, data))
         else:
-            pending_writes, self._pending_writes = self._pending_writes, None
-            if pending_writes:
-                self.write(b"".join(pending_writes))
+            self._on_plaintext(data)
+
+    def _on_plaintext(self, data: bytes) -> None:
+        if self.factory.allows_plaintext:
+            self._is_plaintext = True
+            self.wrappedProtocol.dataReceived(data)
+        else:
+            self._is_closing, self._error = True, "the peer sent plaintext, but this node requires TLS (security: tls)"
+            self.transport.write(self.factory.plaintext_rejection)
+            self.transport.loseConnection()
+
+    def write(self, data: bytes) -> None:
+        if self._is_plaintext:
+            self.transport.write(data)
+        else:
+            super().write(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        is_probe = self._is_plaintext or not (self._tls.connected or reason.check(ConnectionAborted))
+        self._on_close(self.principal, is_probe)
+        super().connectionLost(reason)
+
+    def _shut_down(self) -> bool:
+        return self._is_plaintext or super()._shut_down()
+
+    def _reject_peer(self) -> None:
+        """Send the reason and half-close, because a close with unread input would reset the connection."""
+        self._tls.write(self.factory.encode_rejection(self._error))
+        self.loseWriteConnection()
 
 
-class TlsServerFactory(Factory[Protocol]):
-    """Server factory that wraps another factory's protocols in TLS.
+class TlsScheduler:
+    """The limits on inbound handshakes that all ports of a node share.
+
+    Args:
+        clock: The reactor's clock.
+        is_exempt: Predicate for principals that the per-address rate limit does not charge.
+    """
+
+    def __init__(self, clock: Clock, is_exempt: Callable[[Principal | None], bool] = lambda principal: False) -> None:
+        self.limiter = HandshakeRateLimiter(clock, is_exempt)
+        self.clock = clock
+        self._pending: deque[tuple[Any, Callable[[], None]]] = deque()
+        self._steps_left = HANDSHAKE_STEPS_PER_TURN
+
+    def run_step(self, transport: Any, step: Callable[[], None]) -> None:
+        """Run a handshake step now, or pause its transport until a later turn has capacity."""
+        if not self._steps_left:
+            transport.pauseProducing()
+            self._pending.append((transport, step))
+            return
+        if self._steps_left == HANDSHAKE_STEPS_PER_TURN:
+            self.clock.callLater(0, self._begin_turn)
+        self._steps_left -= 1
+        step()
+
+    def _begin_turn(self) -> None:
+        self._steps_left = HANDSHAKE_STEPS_PER_TURN
+        while self._pending and self._steps_left:
+            transport, step = self._pending.popleft()
+            if not transport.disconnecting:
+                transport.resumeProducing()
+                self.run_step(transport, step)
+
+
+class TlsServerFactory(WrappingFactory[TlsProtocol]):
+    """Server factory that requires TLS for the framed protocol of peers and clients.
 
     Args:
         factory: The wrapped factory.
@@ -370,121 +320,68 @@ class TlsServerFactory(Factory[Protocol]):
     """
 
     noisy = False
+    allows_plaintext = False
 
     def __init__(
         self, factory: Any, identity: Identity, scheduler: TlsScheduler, plaintext_rejection: bytes = b""
     ) -> None:
-        self.factory = factory
-        self.identity = identity
+        super().__init__(factory)
+        self.tls_factory = TLSMemoryBIOFactory(_ConnectionCreator(identity), False, factory, scheduler.clock)
         self.scheduler = scheduler
         self.plaintext_rejection = plaintext_rejection
+        self._identity = identity
 
-    def doStart(self) -> None:
-        """Start the wrapped factory."""
-        self.factory.doStart()
-
-    def doStop(self) -> None:
-        """Stop the wrapped factory."""
-        self.factory.doStop()
-
-    def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
+    def buildProtocol(self, addr: IAddress | None) -> TlsProtocol | None:  # type: ignore[override]
         """Accept a connection, or return None to close it if its address exceeds the rate limit."""
         limiter, host = self.scheduler.limiter, getattr(addr, "host", "")
-        inner = self.factory.buildProtocol(addr) if limiter.try_accept(host) else None
-        if inner is None:
+        protocol = self.wrappedFactory.buildProtocol(addr) if limiter.try_accept(host) else None
+        if protocol is None:
             return None
-        protocol = self.wrap_protocol(inner, self.identity.credentials)
-        protocol.on_close = partial(limiter.record_close, host, self.scheduler.clock.seconds())
-        return protocol
+        return _ServerProtocol(self, protocol, partial(limiter.record_close, host, self.scheduler.clock.seconds()))
 
-    def wrap_protocol(self, inner: Any, credentials: Credentials) -> TlsProtocol:
-        """Wrap a protocol in a server-side TLS layer."""
-        return _TlsOnlyProtocol(self, inner, credentials)
+    def verify(self, certificate: Certificate | None) -> Principal:
+        """Return the client's principal, or raise `AuthenticationError`."""
+        return ANONYMOUS if certificate is None else self._identity.verify(certificate)
 
-
-class _TlsOnlyProtocol(TlsProtocol):
-    """A server-side connection that requires TLS."""
-
-    def __init__(self, server_factory: TlsServerFactory, inner: Any, credentials: Credentials) -> None:
-        super().__init__(inner, credentials, credentials.server_context, scheduler=server_factory.scheduler)
-        self._server_factory = server_factory
-
-    def on_plaintext(self, data: bytes) -> None:
-        """Send the unencrypted rejection, then close the connection."""
-        self.transport.write(self._server_factory.plaintext_rejection)
-        super().on_plaintext(data)
+    def encode_rejection(self, reason: str) -> bytes:
+        """Encode the reply to a client whose certificate fails verification."""
+        return encode_frame(msgspec.msgpack.encode(HandshakeRejected("certificate", reason)))
 
 
 class OptionalTlsServerFactory(TlsServerFactory):
-    """Server factory that accepts both TLS and plaintext. Plaintext connections have no principal."""
+    """Server factory for the HTTP port, which also accepts plaintext from health checks and browsers.
 
-    def wrap_protocol(self, inner: Any, credentials: Credentials) -> TlsProtocol:
-        """Wrap a protocol in a layer that detects TLS from the first byte."""
-        return _OptionalTlsProtocol(inner, credentials, credentials.server_context, scheduler=self.scheduler)
+    Plaintext connections have no principal.
+    """
 
+    allows_plaintext = True
 
-class _OptionalTlsProtocol(TlsProtocol):
-    """A server-side connection that becomes a pass-through if the client does not use TLS."""
-
-    def makeConnection(self, transport: Any) -> None:
-        # twisted.web checks whether its transport is an IPushProducer.
-        directlyProvides(self, providedBy(transport))
-        super().makeConnection(transport)
-
-    def on_plaintext(self, data: bytes) -> None:
-        """Switch to pass-through mode."""
-        self._is_plaintext = True
-        self._pending_writes = None
-        self.inner.dataReceived(data)
-
-    def dataReceived(self, data: bytes) -> None:
-        if self._is_plaintext:
-            self.inner.dataReceived(data)
-        else:
-            super().dataReceived(data)
-
-    def write(self, data: bytes) -> None:
-        if self._is_plaintext:
-            self.transport.write(data)
-        else:
-            super().write(data)
-
-    def loseConnection(self) -> None:
-        if self._is_plaintext:
-            self.transport.loseConnection()
-        else:
-            super().loseConnection()
+    def encode_rejection(self, reason: str) -> bytes:
+        body = f"{reason}\n".encode()
+        return b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
 
 
-class TlsClientFactory(ClientFactory[Protocol]):
+class TlsClientFactory(WrappingFactory[TlsProtocol]):
     """Client factory that wraps another factory's protocol in TLS.
 
     Args:
         factory: The wrapped factory.
         identity: The local TLS identity.
+        clock: The reactor's clock.
         node: The node ID that the server's certificate must have, or None to accept any node of the cluster.
     """
 
     noisy = False
+    protocol = TlsProtocol
 
-    def __init__(self, factory: Any, identity: Identity, node: int | None = None) -> None:
-        self._factory = factory
+    def __init__(self, factory: Any, identity: Identity, clock: Clock, node: int | None = None) -> None:
+        super().__init__(factory)
+        self.tls_factory = TLSMemoryBIOFactory(_ConnectionCreator(identity), True, factory, clock)
         self._identity = identity
         self._node = node
 
-    def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
-        """Build the wrapped protocol and its client-side TLS layer."""
-        inner, credentials = self._factory.buildProtocol(addr), self._identity.credentials
-        return (
-            None
-            if inner is None
-            else TlsProtocol(inner, credentials, credentials.client_context, verify_peer=self._verify_peer)
-        )
-
-    def _verify_peer(self, certificate: Certificate) -> Principal:
-        """Verify the server against the current credentials, in case it was revoked during the handshake."""
-        return self._identity.credentials.verify_node(certificate, self._node)
-
-    def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
-        """Forward the failure to the wrapped factory."""
-        self._factory.clientConnectionFailed(connector, reason)
+    def verify(self, certificate: Certificate | None) -> Principal:
+        """Return the server's principal, or raise `AuthenticationError`."""
+        if certificate is None:
+            raise AuthenticationError("the server presented no certificate")
+        return self._identity.verify_node(certificate, self._node)

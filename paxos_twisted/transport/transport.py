@@ -15,7 +15,6 @@ from paxos_twisted.common.limits import DIAL_TIMEOUT_S
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.dial import Connector, HostnameConnector
 from paxos_twisted.transport.interfaces import ListeningPort, Reactor
-from paxos_twisted.transport.tls import TlsClientFactory
 from paxos_twisted.transport.write_through import WriteThroughFactory
 
 ENDPOINT_TIMEOUT_S: Final = 30.0
@@ -83,7 +82,11 @@ class TcpEndpoint:
     def connect(self, protocolFactory: Any) -> "Deferred[Any]":
         """Connect, and return a cancelable Deferred of the protocol that the factory builds."""
         attempt = _EndpointFactory(self._reactor, protocolFactory)
-        factory = attempt if self._identity is None else TlsClientFactory(attempt, self._identity)
+        factory: ClientFactory[Any] = attempt
+        if self._identity is not None:
+            from paxos_twisted.transport.tls import TlsClientFactory  # noqa: PLC0415  # pyOpenSSL is slow to import.
+
+            factory = TlsClientFactory(attempt, self._identity, self._reactor)
         attempt.connector = self._sockets.connect(self._address, factory, ENDPOINT_TIMEOUT_S)
         return attempt.connected
 

@@ -3,6 +3,7 @@
 import json
 import shutil
 import socket
+import ssl
 import struct
 import threading
 import time
@@ -23,7 +24,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.observability.logs import BURST
 from paxos_twisted.security.ca import issue_certificates
-from paxos_twisted.security.identity import DAY_S, Identity, load_credentials, make_token_identity
+from paxos_twisted.security.identity import DAY_S, Identity, make_token_identity
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
@@ -223,9 +224,9 @@ def test_clients_reject_node_with_revoked_certificate(cluster: LocalCluster, tmp
     client = connect(cluster.config_path, "bank", identity=shutil.copytree(certs, tmp_path / "certs") / "operator.crt")
     running_identity = client._identity
     assert running_identity is not None
-    attacker = load_credentials(certs / "node-5.crt").server_context.wrap_socket(
-        socket.create_server(("127.0.0.1", 0)), server_side=True
-    )
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certs / "node-5.crt", certs / "node-5.key")
+    attacker = context.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True)
     with attacker, ThreadPoolExecutor() as pool, client as bank:
         bank.deposit(19, 1)
         assert "ca.revoked" in run("paxosctl", "-c", cluster.config_path, "user", "revoke-credentials", "node-5").stderr

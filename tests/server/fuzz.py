@@ -267,7 +267,7 @@ def http_target() -> FuzzTarget:
     add_test_user(node.components.clients.users, "all")
 
     def feed(data: bytes) -> None:
-        protocol = node.http._site.factory.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
+        protocol = node.http._site.wrappedFactory.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
         transport: Any = StringTransport()
         transport.abortConnection, transport.principal = (
             transport.loseConnection,
@@ -369,10 +369,9 @@ def tls_record_target() -> FuzzTarget:
                     tls.write(line)
             node.dataReceived(outgoing.read())
             server.end_turn()
-        assert node._incoming.pending < 65_536, "unreadable input is accumulating"
-        assert node.is_authenticated or not server.clients.streams, (
-            "an admitted client is still charged for its records"
-        )
+            if transport.is_closing or transport.is_aborted:  # A real transport stops reading.
+                break
+            assert line != b"?" or transport.is_half_closed or b"!" in data, "input after close_notify would accumulate"
         transport.disconnect()
         server.clock.advance(1)
 

@@ -4,6 +4,7 @@ Mutants that need a whole cluster are in `paxos_twisted_lab.simulator.mutants.pe
 """
 
 import inspect
+import re
 import textwrap
 from collections.abc import Callable
 from functools import partial
@@ -11,19 +12,18 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted.security import identity
-from paxos_twisted.security.identity import Credentials, Identity, IdentityError
+from paxos_twisted.security.identity import Identity, IdentityError
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import UserTable
-from paxos_twisted.transport.tls import TlsProtocol, TlsServerFactory
+from paxos_twisted.transport.tls import TlsProtocol, _make_context, _ServerProtocol
 from tests.server.clients import test_port as clients
 from tests.statemachine import test_quotas as quota
 from tests.statemachine import test_users as users
 from tests.transport import test_tls as tls
 
-certs = tls.certs
+certs, other_certs = tls.certs, tls.other_certs
 wrong_server_test = partial(partial, tls.test_no_data_is_sent_to_wrong_server)
 
 MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
@@ -40,7 +40,7 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
         tls.test_peer_hello_must_match_certificate,
     ),
     "user certificate is accepted for a server": (
-        Credentials.verify_node,
+        Identity.verify_node,
         "principal.kind != NODE or ",
         "",
         wrong_server_test(
@@ -48,24 +48,36 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
         ),
     ),
     "node of another cluster is accepted": (
-        Credentials.verify,
-        "principal.cluster != self.principal.cluster",
+        Identity.verify,
+        "principal.cluster != self.credentials.principal.cluster",
         "False",
         tls.test_same_ca_with_different_cluster_is_rejected,
     ),
     "data is sent before verification": (
-        TlsProtocol._advance_handshake,
-        "do_handshake()",
-        "do_handshake(); [*map(self._tls.write, self._pending_writes)]",
+        TlsProtocol.write,
+        "self.principal is None",
+        "False",
         wrong_server_test(
             server_name="node-1", expected_node=2, message="the certificate identifies node 1, not node 2"
         ),
     ),
     "session resumption is enabled": (
-        identity._make_context,
-        "num_tickets = 0",
-        "num_tickets = 2",
-        tls.test_session_tickets_are_disabled,
+        _make_context.__wrapped__,
+        "set_options(SSL.OP_NO_TICKET)",
+        "set_session_id(b'node')",
+        tls.test_sessions_are_not_resumed,
+    ),
+    "CA signature is not checked": (
+        _make_context.__wrapped__,
+        "VERIFY_PEER",
+        "VERIFY_NONE",
+        tls.test_client_certificate_from_another_ca_is_rejected,
+    ),
+    "data from a rejected peer is delivered": (
+        TlsProtocol.dataReceived,
+        "chunks and self.principal is not None",
+        "chunks",
+        partial(tls.test_expired_certificates, name="old", days_ago=1, is_accepted=False),
     ),
     "connections are rechecked before the change": (
         UserTable.apply,
@@ -74,9 +86,9 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
         clients.test_user_is_limited_to_own_sessions_and_disconnected_on_deletion,
     ),
     "plaintext is accepted": (
-        TlsServerFactory.wrap_protocol,
-        "_TlsOnlyProtocol(",
-        "OptionalTlsServerFactory.wrap_protocol(",
+        _ServerProtocol._on_plaintext,
+        "self.factory.allows_plaintext",
+        "True",
         tls.test_plaintext_client_gets_plaintext_rejection,
     ),
     "invalid renewed certificate is fatal": (
@@ -134,7 +146,7 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_is_caught(name: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     function, original, replacement, test = MUTANTS[name]
-    source = textwrap.dedent(inspect.getsource(function)).removeprefix("@property\n")
+    source = re.sub(r"\A@.*\n", "", textwrap.dedent(inspect.getsource(function)))
     assert source.count(original) == 1, "the source has changed; update this mutant"
     fixture_names = [
         parameter.name

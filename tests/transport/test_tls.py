@@ -1,9 +1,13 @@
 """Tests for the TLS layer, its resource limits, and certificate loading."""
 
 import datetime as dt
+import gc
 import os
+import ssl
+import time
+import weakref
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -11,6 +15,7 @@ from unittest.mock import patch
 
 import pytest
 from cryptography.hazmat.primitives import serialization
+from OpenSSL import SSL
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
@@ -20,8 +25,10 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.security import ca, identity
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import (
+    Certificate,
     Identity,
     IdentityError,
+    TlsError,
     get_node_cert_path,
     load_client_identity,
     load_credentials,
@@ -29,12 +36,8 @@ from paxos_twisted.security.identity import (
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.transport.tls import (
     HANDSHAKE_STEPS_PER_TURN,
-    RECORD_BYTES_MAX,
-    SMALL_RECORDS_MAX,
     OptionalTlsServerFactory,
     TlsClientFactory,
-    TlsError,
-    TlsProtocol,
     TlsScheduler,
     TlsServerFactory,
 )
@@ -70,7 +73,7 @@ class MemoryTransport:
     def __init__(self) -> None:
         self.pending = b""
         self.sent = b""
-        self.is_closing = False
+        self.is_closing = self.disconnecting = False
         self.is_paused = False
 
     def write(self, data: bytes) -> None:
@@ -135,7 +138,7 @@ def connect_tls(
 ) -> tuple[RecordingProtocol, RecordingProtocol, Loopback]:
     client, client_factory = make_protocol(SECRET)
     server, server_factory = make_protocol()
-    dial_factory = TlsClientFactory(client_factory, Identity(client_cert), node)
+    dial_factory = TlsClientFactory(client_factory, Identity(client_cert), Clock(), node)
     return (
         client,
         server,
@@ -182,16 +185,88 @@ def test_revocation_during_handshake_is_enforced(certs: Path) -> None:
     )
     listen_factory = TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), TlsScheduler(Clock()))
     with patch.object(Loopback, "pump"):
-        connection = Loopback(TlsClientFactory(client_factory, ann), listen_factory)
+        connection = Loopback(TlsClientFactory(client_factory, ann, Clock()), listen_factory)
     for reporter in "2", "3":
         ann.record_revocations([1], reporter)
     connection.pump()
     assert (client.close_reason, server.received) == ("the certificate of node 1 has been revoked", b"")
 
 
-def test_session_tickets_are_disabled(certs: Path) -> None:
-    _, _, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
-    assert not connection.protocols[0]._tls.session.has_ticket
+def shake_hands(context: ssl.SSLContext, port: Any, session: ssl.SSLSession | None = None) -> ssl.SSLObject:
+    """Connect a standard library client to a server factory in memory."""
+    incoming, outgoing, transport = ssl.MemoryBIO(), ssl.MemoryBIO(), MemoryTransport()
+    client, server = context.wrap_bio(incoming, outgoing, session=session), port.buildProtocol(None)
+    server.makeConnection(transport)
+    for _ in range(3):
+        with suppress(ssl.SSLWantReadError):
+            client.read()
+        server.dataReceived(outgoing.read())
+        port.scheduler.clock.advance(0)
+        incoming.write(transport.pending)
+        transport.pending = b""
+    return client
+
+
+def make_port(certs: Path) -> TlsServerFactory:
+    return TlsServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), TlsScheduler(Clock()))
+
+
+def test_sessions_are_not_resumed(tmp_path: Path) -> None:
+    issue_certificates(tmp_path, "demo", {1: []})
+    context, port = load_credentials(tmp_path / "operator.crt").client_context, make_port(tmp_path)
+    second = shake_hands(context, port, shake_hands(context, port).session)
+    assert (second.version(), second.session_reused) == ("TLSv1.3", False)
+
+
+def test_tls_1_2_is_rejected(certs: Path) -> None:
+    context = load_credentials(certs / "ann.crt").client_context
+    context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
+    with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
+        shake_hands(context, make_port(certs))
+
+
+def test_client_certificate_from_another_ca_is_rejected(tmp_path: Path, other_certs: Path) -> None:
+    issue_certificates(tmp_path, "demo", {1: []})
+    context = load_credentials(other_certs / "operator.crt").client_context
+    context.verify_mode = ssl.CERT_NONE
+    with pytest.raises(ssl.SSLError, match="ALERT"):
+        shake_hands(context, make_port(tmp_path))
+
+
+def test_port_serves_the_last_valid_certificate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(identity, "RELOAD_INTERVAL_S", 0)
+    issue_certificates(tmp_path, "demo", {1: []})
+    context, port = load_credentials(tmp_path / "ca.crt").client_context, make_port(tmp_path)
+    original = shake_hands(context, port).getpeercert()
+    issue_certificates(tmp_path, "demo", {1: []}, force=True)
+    renewed = shake_hands(context, port).getpeercert()
+    (tmp_path / "node-1.key").write_text("half a k")
+    assert original != renewed == shake_hands(context, port).getpeercert()
+
+
+def test_credentials_do_not_print_the_key(certs: Path) -> None:
+    assert "PRIVATE KEY" not in repr(load_credentials(certs / "ann.crt"))
+
+
+@pytest.mark.parametrize(
+    ("kind", "local_days", "cluster_days", "is_accepted"),
+    [
+        ("user", 400, 0, True),
+        ("user", 0, 400, False),
+        ("node", 400, 0, True),
+        ("node", 0, 400, True),
+        ("node", 400, 400, False),
+    ],
+)
+def test_expiry_follows_cluster_time(
+    certs: Path, kind: str, local_days: int, cluster_days: int, is_accepted: bool
+) -> None:
+    node, now_s, principal = Identity(certs / "node-1.crt"), time.time(), None
+    certificate = Certificate((f"spiffe://{node.credentials.principal.cluster}/{kind}/2",), 1, now_s + 86_400)
+    node.record_cluster_time(int(now_s + cluster_days * 86_400) * 1000)
+    with patch.object(time, "time", lambda: now_s + local_days * 86_400), suppress(identity.AuthenticationError):
+        principal = node.verify(certificate)
+    assert (principal is not None) is is_accepted
 
 
 def test_same_cluster_name_with_different_ca_is_rejected(certs: Path, other_certs: Path) -> None:
@@ -202,10 +277,9 @@ def test_same_cluster_name_with_different_ca_is_rejected(certs: Path, other_cert
 
 
 def test_same_ca_with_different_cluster_is_rejected(certs: Path) -> None:
-    credentials = load_credentials(certs / "ann.crt")
-    certificate = {"subjectAltName": (("URI", "spiffe://other/node/1"),), "notAfter": "Jan  1 00:00:00 2090 GMT"}
+    certificate = Certificate(("spiffe://other/node/1",), 1, time.time() + 86_400)
     with pytest.raises(identity.AuthenticationError, match="the certificate belongs to cluster other, not to demo-"):
-        credentials.verify(certificate)
+        Identity(certs / "ann.crt").verify(certificate)
 
 
 @pytest.mark.parametrize(
@@ -219,9 +293,10 @@ def test_expired_certificates(
     issue_certificates(tmp_path, "demo", {2: []})
     monkeypatch.setattr(ca, "CLOCK_SKEW_ALLOWANCE", dt.timedelta(days=100))
     assert issue_certificates(tmp_path, "demo", {1: []}, ["old"], days=-days_ago) == ["node-1", "old"]
-    _, server, _ = connect_tls(tmp_path / f"{name}.crt", tmp_path / "node-2.crt")
+    client, server, _ = connect_tls(tmp_path / f"{name}.crt", tmp_path / "node-2.crt")
     assert (server.received == SECRET) is is_accepted
     if not is_accepted:
+        assert server.close_reason.encode() in client.received
         assert "expired on" in server.close_reason
         assert "paxosctl cert renew" in server.close_reason
     assert "expired on" in load_credentials(tmp_path / f"{name}.crt").expiry_warning
@@ -261,7 +336,7 @@ def test_plaintext_client_gets_plaintext_rejection(certs: Path) -> None:
 def test_tls_client_reports_plaintext_server(certs: Path) -> None:
     client, client_factory = make_protocol(SECRET)
     _, server_factory = make_protocol(b"\0\0\0\1no frame")
-    Loopback(TlsClientFactory(client_factory, Identity(certs / "ann.crt")), server_factory)
+    Loopback(TlsClientFactory(client_factory, Identity(certs / "ann.crt"), Clock()), server_factory)
     assert (
         client.close_reason
         == "the remote end does not use TLS; it is another program, or its cluster.yml has security: plaintext"
@@ -271,7 +346,7 @@ def test_tls_client_reports_plaintext_server(certs: Path) -> None:
 def test_optional_tls_port_accepts_both_modes(certs: Path) -> None:
     for wrap, principal in (
         (lambda factory: factory, "None"),
-        (lambda factory: TlsClientFactory(factory, Identity(certs / "ann.crt")), "user ann"),
+        (lambda factory: TlsClientFactory(factory, Identity(certs / "ann.crt"), Clock()), "user ann"),
     ):
         _, client_factory = make_protocol(b"GET /metrics")
         server, server_factory = make_protocol(b"")
@@ -292,7 +367,7 @@ def test_handshakes_per_turn_are_bounded(certs: Path) -> None:
         _, client_factory = make_protocol(SECRET)
         server, server_factory = make_protocol()
         servers.append(server)
-        dial_factory = TlsClientFactory(client_factory, Identity(certs / "ann.crt"))
+        dial_factory = TlsClientFactory(client_factory, Identity(certs / "ann.crt"), Clock())
         connections.append(Loopback(dial_factory, TlsServerFactory(server_factory, node_identity, scheduler)))
     completed = 0
     while completed < len(servers):
@@ -313,15 +388,14 @@ def test_half_close_flushes_output_and_discards_input(certs: Path) -> None:
     assert client.received == b"final data"
     client_tls.write(b", still coming")
     server_tls.dataReceived(connection.transports[0].pending)
-    assert (server.received, server_tls._incoming.pending) == (SECRET, 0)
+    assert server.received == SECRET
 
 
-def test_input_after_close_notify_is_not_buffered(certs: Path) -> None:
+def test_close_notify_closes_the_connection(certs: Path) -> None:
     _, _, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
     client_tls, server_tls = connection.protocols
     client_tls.loseWriteConnection()
     server_tls.dataReceived(connection.transports[0].pending + bytes(1 << 20))
-    assert server_tls._incoming.pending < 4 * RECORD_BYTES_MAX
     assert connection.transports[1].is_closing
 
 
@@ -332,78 +406,25 @@ def test_fragmented_small_records_are_delivered(certs: Path) -> None:
     data = connection.transports[0].pending
     for offset in range(0, len(data), 7):
         connection.protocols[1].dataReceived(data[offset : offset + 7])
-        run_timers(connection)
     assert (server.received, server.close_reason) == (SECRET + 3000 * b".", "")
-
-
-def run_timers(connection: Loopback) -> None:
-    clock = connection.protocols[1]._scheduler.clock
-    while clock.getDelayedCalls():
-        clock.advance(1)
-
-
-@pytest.mark.parametrize(("name", "is_throttled"), [("ann", True), ("node-2", False)])
-def test_small_records_throttle_clients_but_not_nodes(certs: Path, name: str, is_throttled: bool) -> None:
-    _, server, connection = connect_tls(certs / f"{name}.crt", certs / "node-1.crt")
-    (client_tls, server_tls), transport, data = connection.protocols, connection.transports[1], bytes(range(256)) * 4
-    server.received = b""
-    for byte in data:
-        client_tls.write(bytes((byte,)))
-    connection.pump()
-    received = server.received
-    assert (len(received) <= SMALL_RECORDS_MAX) is transport.is_paused is is_throttled
-    server_tls.pauseProducing()
-    run_timers(connection)
-    assert (server.received, transport.is_paused) == (received, True), "a paused protocol must receive no data"
-    server_tls.resumeProducing()
-    assert transport.is_paused is is_throttled
-    run_timers(connection)
-    assert (server.received, transport.is_paused) == (data, False)
-
-
-@pytest.mark.parametrize("is_authenticated", [False, True])
-def test_small_record_flood_closes_unauthenticated_connection(certs: Path, is_authenticated: bool) -> None:
-    _, server, connection = connect_tls(certs / "ca.crt", certs / "node-1.crt")
-    connection.protocols[1].is_authenticated = is_authenticated
-    for _ in range(300):
-        connection.protocols[0].write(b".")
-    connection.pump()
-    run_timers(connection)
-    connection.pump()
-    assert server.close_reason == ("" if is_authenticated else "the peer sent too many empty or tiny TLS records")
-
-
-def test_fast_path_counts_small_records(certs: Path) -> None:
-    _, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
-    (client_tls, server_tls), server.received = connection.protocols, b""
-    server_tls.is_authenticated = True
-    for _ in range(2 * SMALL_RECORDS_MAX):
-        client_tls.write(b".")
-        connection.pump()
-    assert 0 < len(server.received) <= SMALL_RECORDS_MAX
-    run_timers(connection)
-    server_tls.write(b"an answer")
-    server_tls.dataReceived(b"\x17\3\3\0\x20" + bytes(32))
-    assert (len(server.received), connection.transports[1].is_closing) == (2 * SMALL_RECORDS_MAX, True)
 
 
 def test_memory_bios_stay_small(certs: Path) -> None:
     """Check the BIOs, which never shrink and are not covered by the memory budget."""
     _, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
-    client_tls, server_tls = connection.protocols
-    outgoing, incoming = client_tls._outgoing, server_tls._incoming
-    buffer_sizes: list[int] = []
-
-    def record_size(buffer: Any, call: Callable[..., Any], *data: bytes) -> Any:
-        buffer_sizes.append(buffer.pending + sum(map(len, data)))
-        return call(*data)
-
-    client_tls._outgoing = SimpleNamespace(read=partial(record_size, outgoing, outgoing.read))
-    server_tls._incoming = SimpleNamespace(write=partial(record_size, incoming, incoming.write))
-    client_tls.write(bytes(1 << 20))
-    connection.pump()
+    connection.protocols[0].write(bytes(1 << 20))
+    with patch.object(SSL.Connection, "bio_write", autospec=True, side_effect=SSL.Connection.bio_write) as bio_write:
+        connection.pump()
     assert server.received == SECRET + bytes(1 << 20)
-    assert max(buffer_sizes) < 2 * RECORD_BYTES_MAX
+    assert max(len(call.args[1]) for call in bio_write.call_args_list) < 32_768
+
+
+def test_corrupt_record_closes_the_connection(certs: Path) -> None:
+    _, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
+    connection.transports[0].write(b"\x17\3\3\0\x20" + bytes(32))
+    connection.pump()
+    assert server.received == SECRET
+    assert server.close_reason.startswith("the TLS connection failed")
 
 
 # Certificate files
@@ -558,9 +579,16 @@ def test_only_missing_or_expiring_certificates_are_issued(tmp_path: Path, monkey
         issue_certificates(tmp_path, "demo", {1: []})
 
 
-def test_close_breaks_reference_cycle(certs: Path) -> None:
+@pytest.mark.parametrize("last_input", [b"", b"\x17\3\3\0\x20" + bytes(32)], ids=["end of file", "corrupt record"])
+def test_close_breaks_reference_cycle(certs: Path, last_input: bytes) -> None:
     client, _, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
-    connection.protocols[0].connectionLost(Failure(ConnectionDone()))
-    assert client.close_reason == "closed"
-    assert isinstance(connection.protocols[0], TlsProtocol)
-    assert not hasattr(connection.protocols[0], "inner")
+    protocol = connection.protocols.pop(0)
+    openssl_connection = weakref.ref(protocol._tls.getHandle())
+    gc.disable()
+    try:
+        protocol.dataReceived(last_input)
+        protocol.connectionLost(Failure(ConnectionDone()))
+        assert (openssl_connection(), protocol.wrappedProtocol) == (None, None)
+    finally:
+        gc.enable()
+    assert (client.close_reason == "closed") is (not last_input)

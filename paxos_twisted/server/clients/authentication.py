@@ -1,4 +1,4 @@
-"""Client authentication by certificate or token, against the replicated user table and the local clock.
+"""Client authentication by certificate or token, against the replicated user table and the cluster time.
 
 A token is a user name, a colon and 256 random bits. Clients also derive tokens from passwords
 (`paxos_twisted.security.password`), so nodes never see a password, spend no CPU on key derivation, and add no cost to a
@@ -12,7 +12,7 @@ from typing import Final
 from paxos_twisted.common.limits import FAILED_LOGINS_MAX, USERS_MAX
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.security.identity import ANONYMOUS, format_date
+from paxos_twisted.security.identity import ANONYMOUS, Identity, format_date
 from paxos_twisted.statemachine.users import UserTable, hash_token
 from paxos_twisted.transport.interfaces import Clock
 
@@ -20,9 +20,16 @@ LOCKOUT_WINDOW_S: Final = 60.0
 
 
 class Authenticator:
-    """Verifier of client credentials for one node."""
+    """Verifier of client credentials for one node.
 
-    def __init__(self, users: UserTable, clock: Clock) -> None:
+    Args:
+        users: The replicated user table.
+        clock: The clock for lockouts.
+        identity: The node's TLS identity, which provides the cluster time, or None to use the local time.
+    """
+
+    def __init__(self, users: UserTable, clock: Clock, identity: Identity | None = None) -> None:
+        self._identity = identity
         self._users = users
         self._clock = clock
         self._failed_attempts: Counter[int] = Counter()  # Keyed by a hash bucket of the user name, to bound memory.
@@ -50,8 +57,9 @@ class Authenticator:
             AuthenticationError: The credentials are missing, invalid or expired, or the user is locked out.
         """
         users = users or self._users
+        now_ms = int((self._identity.now_s() if self._identity else time.time()) * 1000)
         if principal is not ANONYMOUS:
-            return users.resolve_user_id(principal, int(time.time() * 1000))
+            return users.resolve_user_id(principal, now_ms)
         if not token:
             raise AuthenticationError("authentication requires a certificate for this cluster or a token")
         name = token.partition(":")[0][:64]
@@ -71,7 +79,7 @@ class Authenticator:
         if credential is None:
             self._failed_attempts[bucket] += not is_recheck
             raise AuthenticationError(f"invalid or revoked password or token for {escape_control_chars(name)}")
-        if not credential.is_password and credential.expires_ms <= time.time() * 1000:
+        if not credential.is_password and credential.expires_ms <= now_ms:
             raise AuthenticationError(
                 f"token for {escape_control_chars(name)} expired on {format_date(credential.expires_ms / 1000)}"
             )

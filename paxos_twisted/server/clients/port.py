@@ -93,7 +93,7 @@ class ClientPort:
         self.streams: dict[ClientProtocol, None] = {}
         """All client connections, as an ordered set."""
         self.codec = RequestCodec(application, supports_read_index=supports_read_index)
-        self.authenticator = Authenticator(self.users, connections.clock)
+        self.authenticator = Authenticator(self.users, connections.clock, local_node.identity)
         self.availability = Availability(local_node.node, addresses)
         self.admission = AdmissionController(request_sink, pending, self.availability, turn, connections.clock, limits)
         self.admit_pending = self.admission.admit_pending

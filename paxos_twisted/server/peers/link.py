@@ -272,7 +272,7 @@ class PeerLink:
         self._attempts += 1
         factory: ClientFactory[Protocol] = _PeerClientFactory(self)
         if self._local_node.identity is not None:
-            factory = TlsClientFactory(factory, self._local_node.identity, self.peer)
+            factory = TlsClientFactory(factory, self._local_node.identity, self._connections.clock, self.peer)
         self._connector = self._sockets.connect(self.address, factory)
 
     def _schedule_redial(self) -> None:
