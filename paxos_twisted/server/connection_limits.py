@@ -16,9 +16,11 @@ budget, which bounds how much the buffers can grow between checks.
 """
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, MutableMapping
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
+
+from twisted.logger import Logger
 
 from paxos_twisted.common.limits import (
     CLIENT_CONNECTIONS_MAX,
@@ -29,8 +31,7 @@ from paxos_twisted.common.limits import (
 )
 from paxos_twisted.statemachine.users import select_evictions
 
-if TYPE_CHECKING:
-    from paxos_twisted.server.framing import FrameConnection
+_log = Logger()
 
 MEMORY_CHECK_INTERVAL_BYTES: Final = CLIENT_MEMORY_BYTES_MAX // 16
 """Bytes of traffic between two checks of the memory budget."""
@@ -42,7 +43,39 @@ Unauthenticated connections count twice because an evicted socket is closed only
 """
 
 
-class ConnectionLru(OrderedDict["FrameConnection", None]):
+class Connection(Protocol):
+    """A connection that can be counted, measured and closed."""
+
+    address: str
+    pool: "ConnectionLru | None"
+    user_id: int
+
+    @property
+    def buffered_bytes(self) -> int: ...
+
+    def finish(self) -> None: ...
+
+    def abort(self) -> None: ...
+
+
+class RejectionLog:
+    """Counter and logger of rejected connections.
+
+    Args:
+        counts: The counters to increment, keyed by (side, reason).
+    """
+
+    def __init__(self, counts: MutableMapping[tuple[str, str], int]) -> None:
+        self._counts = counts
+
+    def record(self, side: str, reason: str, detail: str = "") -> None:
+        """Count a rejection, and log `detail` unless it is empty. The log observer rate-limits these messages."""
+        self._counts[side, reason] = self._counts.get((side, reason), 0) + 1
+        if detail:
+            _log.warn("closing connection: {text}", text=detail)
+
+
+class ConnectionLru(OrderedDict[Connection, None]):
     """A pool of connections, ordered from least to most recently active."""
 
     def __init__(self, name: str, capacity: int) -> None:
@@ -56,11 +89,11 @@ class ConnectionLimiter:
     """Enforcer of the connection and memory limits.
 
     Args:
-        evict: Called with (connection, reason, detail) to record an eviction and abort the connection.
+        rejections: The log in which evictions are recorded.
         fd_limit: The process's limit on open file descriptors.
     """
 
-    def __init__(self, evict: Callable[["FrameConnection", str, str], None], fd_limit: int) -> None:
+    def __init__(self, rejections: RejectionLog, fd_limit: int) -> None:
         available_fds = max(fd_limit - DESCRIPTORS_RESERVED - OPERATOR_CONNECTIONS_MAX, 8)
         max_unauthenticated = min(HANDSHAKES_MAX, available_fds // 4)
         self.unauthenticated = ConnectionLru("unauthenticated", max_unauthenticated)
@@ -68,24 +101,23 @@ class ConnectionLimiter:
         self.operators = ConnectionLru("operators", OPERATOR_CONNECTIONS_MAX)
         self.bytes_since_check = 0
         """Bytes received or sent since the last memory check."""
-        self.external_memory_usage: Callable[[], Iterable[tuple[FrameConnection, int]]] = lambda: ()
+        self.external_memory_usage: Callable[[], Iterable[tuple[Connection, int]]] = lambda: ()
         """Callback that yields (connection, bytes) for queued requests, sessions and subscriptions."""
-        self._evict = evict
+        self._rejections = rejections
 
-    def admit(self, connection: "FrameConnection", pool: ConnectionLru, user_id: int = 0) -> None:
+    def admit(self, connection: Connection, pool: ConnectionLru, user_id: int = 0) -> None:
         """Move a connection into `pool`, evicting another connection if the pool is full."""
         self.release(connection)
         if len(pool) >= pool.capacity:
             ((heaviest_user, _),) = pool.counts_by_user.most_common(1)
             victim = next(candidate for candidate in pool if candidate.user_id == heaviest_user)
-            self.release(victim)
             detail = f"evicted idle connection {victim.address}: {pool.name} pool is full (limit {pool.capacity})"
             self._evict(victim, "full", detail)
         pool[connection] = None
         pool.counts_by_user[user_id] += 1
         connection.pool, connection.user_id = pool, user_id
 
-    def release(self, connection: "FrameConnection") -> None:
+    def release(self, connection: Connection) -> None:
         """Remove a connection from its pool, if it is in one."""
         if connection.pool is not None:
             del connection.pool[connection]
@@ -104,7 +136,11 @@ class ConnectionLimiter:
             if connection in usage:
                 usage[connection] += size
         for victim in select_evictions(usage, attrgetter("user_id"), CLIENT_MEMORY_BYTES_MAX):
-            self.release(victim)
             self._evict(
                 victim, "memory", f"evicted {victim.address} ({usage[victim]} bytes): client memory limit reached"
             )
+
+    def _evict(self, connection: Connection, reason: str, detail: str) -> None:
+        self.release(connection)
+        self._rejections.record("client", reason, detail)
+        connection.abort()

@@ -1,19 +1,12 @@
 """Tracking, shutdown and rejection counting for a node's framed TCP connections."""
 
 from collections.abc import MutableMapping
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 
-from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT, ConnectionLimiter
+from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT, Connection, ConnectionLimiter, RejectionLog
 from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.transport.interfaces import Clock
-
-if TYPE_CHECKING:
-    from paxos_twisted.server.framing import FrameConnection
-
-_log = Logger()
 
 
 class ConnectionRegistry:
@@ -39,16 +32,17 @@ class ConnectionRegistry:
         self.clock = clock
         self.turn = turn
         self.rejection_counts = rejection_counts
-        self.active: dict[FrameConnection, None] = {}
+        self.active: dict[Connection, None] = {}
         """The open connections, as an ordered set."""
-        self.limiter = ConnectionLimiter(self._evict, fd_limit)
+        self.rejections = RejectionLog(rejection_counts)
+        self.limiter = ConnectionLimiter(self.rejections, fd_limit)
         self._close_waiters: list[Deferred[None]] = []
 
-    def add(self, connection: "FrameConnection") -> None:
+    def add(self, connection: Connection) -> None:
         """Register a new connection."""
         self.active[connection] = None
 
-    def remove(self, connection: "FrameConnection") -> None:
+    def remove(self, connection: Connection) -> None:
         """Unregister a closed connection, and notify `finish_all` callers if it was the last one."""
         self.active.pop(connection, None)
         self.limiter.release(connection)
@@ -77,16 +71,6 @@ class ConnectionRegistry:
         for connection in list(self.active):
             connection.abort()
 
-    def _evict(self, connection: "FrameConnection", reason: str, detail: str) -> None:
-        self.record_rejection("client", reason, detail)
-        connection.abort()
-
     def record_rejection(self, side: str, reason: str, detail: str = "") -> None:
-        """Count a rejected connection, and log `detail` unless it is empty.
-
-        The log observer rate-limits these messages.
-        """
-        key = (side, reason)
-        self.rejection_counts[key] = self.rejection_counts.get(key, 0) + 1
-        if detail:
-            _log.warn("closing connection: {text}", text=detail)
+        """Count and log a rejected connection (see `RejectionLog.record`)."""
+        self.rejections.record(side, reason, detail)

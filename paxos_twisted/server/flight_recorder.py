@@ -102,7 +102,7 @@ class FlightRecorder:
             message_type: _make_extractor(message_type, self._rare_message_times.append)
             for message_type in links.message_types
         }
-        record, engine, receive, now_ns = self._messages.append, self._engine, links.receive, time.monotonic_ns
+        record, engine, now_ns = self._messages.append, self._engine, time.monotonic_ns
 
         def on_send(receivers: tuple[NodeId, ...], message: Any) -> None:
             extract = extractors[type(message)]
@@ -117,10 +117,9 @@ class FlightRecorder:
                 record((now_ns(), sender, message, None))
             elif extract is not _ignore:
                 record((now_ns(), sender, extract(message), None))
-            receive(sender, message)
 
         links.send_hooks.append(on_send)
-        links.receive = on_receive
+        links.inbox.hooks.append(on_receive)
 
     def on_client_connected(self, client: ClientId) -> None:
         """Record a client connection, which may indicate a failover from another node."""

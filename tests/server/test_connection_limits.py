@@ -2,7 +2,6 @@
 
 import gc
 import weakref
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -19,7 +18,12 @@ from paxos_twisted.common.limits import (
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
-from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT, MEMORY_CHECK_INTERVAL_BYTES, ConnectionLimiter
+from paxos_twisted.server.connection_limits import (
+    DESIRED_FD_LIMIT,
+    MEMORY_CHECK_INTERVAL_BYTES,
+    ConnectionLimiter,
+    RejectionLog,
+)
 from tests.server.helpers import (
     NODE_1,
     NODE_2,
@@ -227,10 +231,7 @@ def test_fragmented_frame_has_bounded_overhead(sizes: list[int]) -> None:
 
 @pytest.mark.parametrize("fd_limit", [64, 512, 1024, 4096, DESIRED_FD_LIMIT, 1 << 20])
 def test_pools_leave_reserved_descriptors(fd_limit: int) -> None:
-    def evict(*_: Any) -> None:
-        raise AssertionError
-
-    limiter = ConnectionLimiter(evict, fd_limit)
+    limiter = ConnectionLimiter(RejectionLog({}), fd_limit)
     assert min(limiter.unauthenticated.capacity, limiter.clients.capacity) >= 2
     if fd_limit >= 512:
         used_fds = 2 * limiter.unauthenticated.capacity + limiter.clients.capacity + limiter.operators.capacity

@@ -64,8 +64,10 @@ class LinkPhase(Enum):
     UP = "up"
 
 
-class PeerLink:
-    """An automatically reconnecting outbound connection to one peer."""
+class PeerLink(ClientFactory[Protocol]):
+    """An automatically reconnecting outbound connection to one peer, and that connection's `FrameHandler`."""
+
+    noisy = False
 
     def __init__(
         self,
@@ -119,11 +121,6 @@ class PeerLink:
         return self._stream is not None
 
     @property
-    def is_closing(self) -> bool:
-        """Whether the connection is closed or closing, so that further input can be ignored."""
-        return self._connection is None or not self._connection.is_open
-
-    @property
     def bytes_sent(self) -> int:
         """Total bytes written to this peer, including handshakes."""
         return self._closed_stream_bytes + (self._connection.bytes_out if self._connection else 0)
@@ -173,9 +170,9 @@ class PeerLink:
 
     # Connection events
 
-    def build_connection(self) -> FrameConnection:
+    def buildProtocol(self, addr: object) -> FrameConnection:
         """Create the protocol for a newly connected socket."""
-        self._connection = FrameConnection(self._connections, _OutboundHandler(self), HANDSHAKE_BYTES_MAX)
+        self._connection = FrameConnection(self._connections, self, HANDSHAKE_BYTES_MAX)
         return self._connection
 
     def on_connection_made(self) -> None:
@@ -191,7 +188,7 @@ class PeerLink:
         self._cancel_timer()
         self._timer = self._connections.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_handshake_timeout)
 
-    def on_connection_failed(self, reason: Failure) -> None:
+    def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
         """Record a failed dial and schedule the next attempt."""
         self._connector, self.rejection_code = None, ""
         if self.phase is LinkPhase.STOPPED:
@@ -202,7 +199,17 @@ class PeerLink:
             self._report_state(LinkState.REFUSED)
         self._schedule_redial()
 
-    def on_handshake_reply(self, payload: bytes) -> None:
+    def on_frames(self, frames: Iterator[bytes]) -> None:
+        """Process input until the connection closes."""
+        for payload in frames:
+            self._on_handshake_reply(payload)
+            if self._connection is None or not self._connection.is_open:
+                return
+
+    def on_blocked(self, is_blocked: bool) -> None:
+        """Ignore backpressure, because `send` bounds the output buffer."""
+
+    def _on_handshake_reply(self, payload: bytes) -> None:
         """Process the peer's handshake reply. Any later frame is a protocol error."""
         assert self._connection is not None
         if self.phase is not LinkPhase.HANDSHAKING:
@@ -270,7 +277,7 @@ class PeerLink:
         self.phase = LinkPhase.DIALING
         self._retry_immediately = False
         self._attempts += 1
-        factory: ClientFactory[Protocol] = _PeerClientFactory(self)
+        factory: ClientFactory[Protocol] = self
         if self._local_node.identity is not None:
             factory = TlsClientFactory(factory, self._local_node.identity, self._connections.clock, self.peer)
         self._connector = self._sockets.connect(self.address, factory)
@@ -326,43 +333,3 @@ class PeerLink:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._timer = None
-
-
-class _OutboundHandler:
-    """Frame handler that forwards an outbound connection's events to its `PeerLink`."""
-
-    def __init__(self, link: PeerLink) -> None:
-        self._link = link
-
-    def on_connection_made(self) -> None:
-        self._link.on_connection_made()
-
-    def on_frames(self, frames: Iterator[bytes]) -> None:
-        for payload in frames:
-            self._link.on_handshake_reply(payload)
-            if self._link.is_closing:
-                return
-
-    def on_framing_error(self, detail: str) -> None:
-        self._link.on_framing_error(detail)
-
-    def on_blocked(self, is_blocked: bool) -> None:
-        """Ignore backpressure, because `PeerLink.send` bounds the output buffer."""
-
-    def on_connection_lost(self) -> None:
-        self._link.on_connection_lost()
-
-
-class _PeerClientFactory(ClientFactory[Protocol]):
-    """Factory for a single connection attempt."""
-
-    noisy = False
-
-    def __init__(self, link: PeerLink) -> None:
-        self._link = link
-
-    def buildProtocol(self, addr: object) -> Protocol:
-        return self._link.build_connection()
-
-    def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
-        self._link.on_connection_failed(reason)

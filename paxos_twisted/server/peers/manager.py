@@ -7,9 +7,9 @@ message never crosses an epoch boundary.
 """
 
 import random
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final, get_args
+from typing import Any, Final
 
 import msgspec
 from twisted.logger import Logger
@@ -25,6 +25,7 @@ from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.server.peers.delay_queue import DelayQueue
 from paxos_twisted.server.peers.faults import FaultLayer
+from paxos_twisted.server.peers.inbound import PeerInbox, PeerStream
 from paxos_twisted.server.peers.link import PeerLink
 from paxos_twisted.transport.transport import SocketFactory
 
@@ -66,7 +67,8 @@ class PeerManager:
         self._unknown_peer = NO_NODE, 0.0  # (node, expiry) for a non-member that dialed from a later epoch.
         self._bootstrap_after_s = connections.clock.seconds() + BOOTSTRAP_WAIT_S
         self._is_stopped = False
-        self.message_types: tuple[type[Any], ...] = get_args(message_type) or (message_type,)
+        self.inbox = PeerInbox(local_node.node, sorted(addresses), message_type, receive)
+        self.message_types = self.inbox.message_types
         new_link = partial(
             PeerLink,
             local_node=local_node,
@@ -78,17 +80,12 @@ class PeerManager:
         )
         self.links = {peer: new_link(peer=peer, address=address) for peer, address in sorted(addresses.items())}
         self.streams: dict[NodeId, PeerStream] = {}
-        """The inbound connections, by peer."""
-        self.received: dict[NodeId, dict[type[Any], int]] = {
-            peer: dict.fromkeys(self.message_types, 0) for peer in self.links
-        }
+        """The latest inbound connection from each peer, which may have closed."""
+        self.received = self.inbox.received
         self.faults: FaultLayer | None = None
         """The active fault layer, if any. Use `set_faults` to change it."""
         self.send_hooks: list[Callable[[tuple[NodeId, ...], Any], None]] = []
         """Callbacks that receive (receivers, message) for each outgoing message. They must not raise."""
-        self.receive = receive
-        self.decode = msgspec.msgpack.Decoder(message_type).decode
-        self.types_with_sender = frozenset(cls for cls in self.message_types if "sender" in cls.__struct_fields__)
         self.connections = connections
         self._closed_stream_bytes = dict.fromkeys(self.links, 0)
         self._inbound_rejections: dict[NodeId, str] = {}
@@ -108,11 +105,11 @@ class PeerManager:
     def stop(self) -> None:
         """Stop dialing and delivering messages, and close all connections after flushing pending writes."""
         self._is_stopped = True
-        self.receive = lambda sender, message: None  # The receiver may be about to switch epochs.
+        self.inbox.close()  # The receiver may be about to switch epochs.
         self._delay_queue.clear()
         for link in self.links.values():
             link.stop()
-        for stream in list(self.streams.values()):
+        for stream in self.streams.values():
             stream.connection.finish()
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
@@ -137,7 +134,7 @@ class PeerManager:
         """Install or remove the fault layer, and immediately send the messages that the previous one delayed."""
         if self.faults is not None:
             self._past_injected_drops += self.faults.dropped
-        self.faults = faults
+        self.faults = self.inbox.faults = faults
         self._delay_queue.release_all()
 
     def drop_counts(self) -> dict[str, int]:
@@ -168,7 +165,7 @@ class PeerManager:
 
     # Receiving
 
-    def accept_peer(self, connection: FrameConnection, hello: PeerHello) -> "PeerStream | None":
+    def accept_peer(self, connection: FrameConnection, hello: PeerHello) -> PeerStream | None:
         """Complete a peer's handshake and return its stream, or reject the connection and return None."""
         node = hello.sender
         rejection = self.local_node.check_peer(hello, connection.principal)
@@ -192,12 +189,13 @@ class PeerManager:
         if old_stream is not None:
             # The peer has abandoned its old connection, even if it still looks open here. Data left on it would arrive
             # after newer messages.
-            old_stream.connection.abort()
-            old_stream.on_connection_lost()
+            if old_stream.connection.is_open:
+                old_stream.connection.abort()
+            self._closed_stream_bytes[node] += old_stream.connection.bytes_in
         connection.reader.bytes_max = LIMITS.frame_bytes
         set_dead_peer_timeout(connection, PEER_TCP_USER_TIMEOUT_S)
         connection.send(self._encode(PeerWelcome(self.local_node.format_version, self.local_node.node)))
-        stream = PeerStream(self, connection, node)
+        stream = PeerStream(connection, node, self.inbox, self.connections.rejections)
         self.streams[node] = stream
         # Replies travel on the outbound link, which may be backing off for up to a second after the peer's crash.
         # Redial now so that replies, such as those to pre-votes, are not dropped.
@@ -208,12 +206,6 @@ class PeerManager:
         if epoch > self._highest_epoch_seen:
             self._highest_epoch_seen = epoch
             self.on_newer_epoch()
-
-    def remove_stream(self, stream: "PeerStream") -> None:
-        """Unregister a closed inbound connection."""
-        if self.streams.get(stream.node) is stream:
-            del self.streams[stream.node]
-            self._closed_stream_bytes[stream.node] += stream.connection.bytes_in
 
     def bytes_received(self, node: NodeId) -> int:
         """Return the total bytes received from a peer on inbound connections."""
@@ -273,57 +265,9 @@ class PeerManager:
         if node not in self.links:  # Track only members, to bound memory.
             self.connections.record_rejection("peer", rejection.reason, f"{connection.address}: {rejection.text}")
             return
-        key = ("peer", rejection.reason)
-        self.connections.rejection_counts[key] = self.connections.rejection_counts.get(key, 0) + 1
+        self.connections.record_rejection("peer", rejection.reason)
         if self._inbound_rejections.get(node) != rejection.text:
             self._inbound_rejections[node] = rejection.text
             # Members enter an epoch at different times. The dialing node logs an error if the mismatch persists.
             emit = _log.info if rejection.reason == "epoch" else _log.error
             emit("rejected node {node} at {at}: {text}", node=node, at=connection.address, text=rejection.text)
-
-
-class PeerStream:
-    """Frame handler for an inbound peer connection."""
-
-    def __init__(self, manager: PeerManager, connection: FrameConnection, node: NodeId) -> None:
-        self.connection = connection
-        self.node = node
-        self._manager = manager
-
-    def on_connection_made(self) -> None:
-        """Do nothing, because this handler is installed on an established connection."""
-
-    def on_frames(self, frames: Iterator[bytes]) -> None:
-        """Decode, validate and deliver messages."""
-        manager, node = self._manager, self.node
-        decode, receive, types_with_sender = manager.decode, manager.receive, manager.types_with_sender
-        received = manager.received[node]
-        for payload in frames:
-            try:
-                message = decode(payload)
-            except Exception as error:  # Any decoding error is a protocol error.
-                self._fail(f"node {node} sent an invalid message: {error}")
-                return
-            message_type = type(message)
-            if message_type in types_with_sender and message.sender != node:
-                self._fail(f"node {node} sent a {message_type.__name__} that claims to be from node {message.sender}")
-                return
-            received[message_type] += 1
-            if manager.faults is not None and manager.faults.drops_inbound(node, manager.local_node.node, message):
-                continue
-            receive(node, message)
-
-    def on_framing_error(self, detail: str) -> None:
-        """Close the connection after malformed input."""
-        self._fail(f"framing error from node {self.node}: {detail}")
-
-    def on_blocked(self, is_blocked: bool) -> None:
-        """Ignore backpressure, because only the handshake reply is sent on this connection."""
-
-    def on_connection_lost(self) -> None:
-        """Unregister the stream. Peer failures are reported by the outbound link."""
-        self._manager.remove_stream(self)
-
-    def _fail(self, detail: str) -> None:
-        self._manager.connections.record_rejection("peer", "frame", detail)
-        self.connection.abort()

@@ -159,7 +159,7 @@ def test_new_inbound_connection_replaces_old_one() -> None:
     assert server.links.streams[NODE_2].connection is new.protocol
     assert server.links.bytes_received(NODE_2) == old.protocol.bytes_in + new.protocol.bytes_in
     new.disconnect()
-    assert not server.links.streams
+    assert not server.links.streams[NODE_2].connection.is_open
 
 
 def test_inbound_handshake_triggers_immediate_redial() -> None:
