@@ -1,4 +1,4 @@
-"""Encoding, pricing and splitting of native client requests."""
+"""Encoding, cost calculation and splitting of native client requests."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
