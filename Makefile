@@ -10,6 +10,7 @@ SEEDS ?= 10000
 ENGINE ?= multipaxos
 APPLICATION ?= bank
 NODES ?= 0
+MEMBERSHIP_CHANGES ?=
 ROUNDS ?= 1000
 INPUTS ?= 10000000
 BENCH ?=
@@ -126,8 +127,8 @@ lint: $(DEV) ## style, format, import layers and types
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/mypy
 
-sim: $(READY) ## simulate clusters under random faults (make sim SEEDS=10000 ENGINE=epaxos NODES=5)
-	@$(BIN)/paxossim swarm --seeds $(SEEDS) --engine $(ENGINE) --application $(APPLICATION) --nodes $(NODES)
+sim: $(READY) ## simulate clusters under random faults (make sim SEEDS=10000 ENGINE=epaxos NODES=5 MEMBERSHIP_CHANGES=1)
+	@$(BIN)/paxossim swarm --seeds $(SEEDS) --engine $(ENGINE) --application $(APPLICATION) --nodes $(NODES) $(if $(filter-out 0,$(MEMBERSHIP_CHANGES)),--membership-changes)
 
 mutants: $(READY) ## disable each safety rule in turn and check that the simulator catches it
 	@$(BIN)/paxossim mutants --all

@@ -43,6 +43,11 @@ class LogEndMarker(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """The sequence number of the oldest retained record, or `seq + 1` if there is none."""
         return self.seq - self.count + 1
 
+    @property
+    def stored_seqs(self) -> range:
+        """The rows to keep after recovery. The last row is kept even if truncated, because it holds this marker."""
+        return range(min(self.first_seq, self.seq), self.seq + 1)
+
 
 class StoreHeader(NamedTuple):
     """The identity of a data directory. Its checksum is unseeded, so it can be read first."""

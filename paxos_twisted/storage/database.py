@@ -269,8 +269,8 @@ def _coerce_blob(value: object) -> bytes | None:
 
 def delete_obsolete_rows(connection: sqlite3.Connection, end_marker: LogEndMarker) -> None:
     """Delete the log rows outside the retained range and the chunks of incomplete or superseded snapshots."""
-    # The last row is kept because it holds the end marker.
-    rows_clause = f"FROM log WHERE seq < {min(end_marker.first_seq, end_marker.seq)} OR seq > {end_marker.seq}"
+    kept = end_marker.stored_seqs
+    rows_clause = f"FROM log WHERE seq < {kept.start} OR seq >= {kept.stop}"
     chunks_clause = f"FROM chunks WHERE slot <> {end_marker.snapshot}"
     for clause in (rows_clause, chunks_clause):
         # Avoid a write in the usual case that there is nothing to delete.

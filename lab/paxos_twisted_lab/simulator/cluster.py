@@ -109,13 +109,13 @@ class SimCluster:
                     return last_checked_ms - start
             if not step(end):
                 raise InvariantError(
-                    f"liveness: timed out after {timeout_ms} ms waiting until {description}. {describe(self)}"
+                    "liveness", f"timed out after {timeout_ms} ms waiting until {description}. {describe(self)}"
                 )
             self._check_event_limit()
 
     def _check_event_limit(self) -> None:
         if self.scheduler.events >= EVENTS_MAX:
-            raise InvariantError(f"liveness: more than {EVENTS_MAX} events. {describe(self)}")
+            raise InvariantError("liveness", f"more than {EVENTS_MAX} events. {describe(self)}")
 
     # Inspection
 
@@ -391,7 +391,8 @@ class SimCluster:
             for expected, actual in zip(_list_tables(first), _list_tables(state), strict=True):
                 if _encode_table(expected) != _encode_table(actual):
                     raise InvariantError(
-                        f"state-equality: two replicas differ in the table {expected.name} after slot {state.applied}",
+                        "state-equality",
+                        f"two replicas differ in the table {expected.name} after slot {state.applied}",
                         slots=[state.applied],
                     )
         self.model.check_state(first.application)

@@ -202,12 +202,12 @@ class SimDisk:
         )
         recovered = recover(stored, codec, self._limits)
         end_marker = recovered.end_marker
-        for seq in [seq for seq in image.rows if seq > end_marker.seq or seq < end_marker.first_seq]:
+        for seq in image.rows.keys() - end_marker.stored_seqs:
             del image.rows[seq]
         for key in [key for key in image.chunks if key[0] != end_marker.snapshot]:
             del image.chunks[key]
         self._planner = TransactionPlanner(codec, recovered, sorted(image.chunks))
-        self._first_seq = end_marker.first_seq
+        self._first_seq = end_marker.stored_seqs.start
         self._observer = observer
         self._reported_full = False
         self.has_failed = False

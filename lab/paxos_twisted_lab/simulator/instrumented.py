@@ -38,7 +38,7 @@ class InstrumentedState(ReplicatedState):
         total = self.commands_applied + self.duplicates + self.noops + self.slots_from_snapshot
         if total != self.applied + 1:
             raise InvariantError(
-                f"apply-order: node {self._node} has counted {total} commands in {self.applied + 1} slots"
+                "apply-order", f"node {self._node} has counted {total} commands in {self.applied + 1} slots"
             )
         self._invariants.on_applied(self._node, slot, commands[: len(results)], results)
         return results
@@ -78,7 +78,7 @@ class InstrumentedProposerTime(ProposerTimeSource):
     def stamp(self, command: Command[Any]) -> Proposal:
         error_ms = self.cluster_clock() - self._true_ms()
         if abs(error_ms) > TIMESTAMP_ERROR_MS_MAX:
-            raise InvariantError(f"timestamp-accuracy: the timestamp of {command!r} is off by {error_ms} ms")
+            raise InvariantError("timestamp-accuracy", f"the timestamp of {command!r} is off by {error_ms} ms")
         return super().stamp(command)
 
     def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:

@@ -64,18 +64,24 @@ class InvariantError(AssertionError):
     """An invariant was violated.
 
     Args:
-        message: Text of the form "invariant: summary [debugging details]". The details are optional.
+        invariant: The name of the invariant, such as "agreement".
+        description: Text of the form "summary [debugging details]". The details are optional.
         slots: The slots, or (replica, slot) instances, that a counterexample should show.
         rounds: The rounds involved. For a conflict, the round of the chosen value comes first.
         request: The request involved. See `Violation.request`.
     """
 
     def __init__(
-        self, message: str, slots: Iterable[int | tuple[int, int]] = (), rounds: Iterable[int] = (), request: str = ""
+        self,
+        invariant: str,
+        description: str,
+        slots: Iterable[int | tuple[int, int]] = (),
+        rounds: Iterable[int] = (),
+        request: str = "",
     ) -> None:
-        super().__init__(message)
-        invariant, _, description = message.partition(": ")
-        summary = (description or message).partition(" [")[0].strip(" .")
+        super().__init__(f"{invariant}: {description}")
+        self.invariant = invariant
+        summary = description.partition(" [")[0].strip(" .")
         labels = []
         for slot in slots:
             labels.append(f"{slot[0]}.{slot[1]}" if isinstance(slot, tuple) else str(slot))
@@ -113,7 +119,7 @@ class StopChecker:
 
     def _check(self, node: NodeId, description: str) -> None:
         if node not in self.allowed:
-            raise InvariantError(f"unexpected-stop: node {node} {description}")
+            raise InvariantError("unexpected-stop", f"node {node} {description}")
 
 
 class NodeView:
@@ -147,11 +153,11 @@ class Invariants:
         """Whether to tolerate breaches of protocol rules, so that the run continues to their visible consequences."""
 
     def report_rule_breach(
-        self, message: str, slots: Iterable[int | tuple[int, int]] = (), rounds: Iterable[int] = ()
+        self, invariant: str, description: str, slots: Iterable[int | tuple[int, int]] = (), rounds: Iterable[int] = ()
     ) -> None:
         """Raise for a breach of a protocol rule that has had no visible effect yet, unless the checker is lenient."""
         if not self.is_lenient:
-            raise InvariantError(message, slots, rounds)
+            raise InvariantError(invariant, description, slots, rounds)
 
     def inherit_from(self, previous: "Invariants") -> None:
         """Carry the observed client requests over from the checker of the previous epoch."""
@@ -216,7 +222,7 @@ class Invariants:
         if raw in self.requests or raw.startswith(RECONFIGURATION_PREFIX):
             return
         if self.strip_timestamp is None or self.strip_timestamp(raw) not in self.requests:
-            raise InvariantError(f"validity: {location}: no client has sent {raw!r}")
+            raise InvariantError("validity", f"{location}: no client has sent {raw!r}")
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
         """Check that a reply carries the result of its request, and that `node` has applied that request."""
@@ -226,17 +232,18 @@ class Invariants:
         effect = self.model.find_effect(reply.client, reply.seq, actual)
         if effect is None:
             raise InvariantError(
-                f"reply-integrity: node {node} replies to a request that is not applied [{reply.client}/{reply.seq}]"
+                "reply-integrity", f"node {node} replies to a request that is not applied [{reply.client}/{reply.seq}]"
             )
         slot, result = effect
         if result != actual:
             raise InvariantError(
-                f"reply-integrity: node {node} replies to {reply.client}/{reply.seq} with {actual!r}, "
-                f"expected {result!r}"
+                "reply-integrity",
+                f"node {node} replies to {reply.client}/{reply.seq} with {actual!r}, expected {result!r}",
             )
         if not self.has_executed(node, reply.client, reply.seq):
             raise InvariantError(
-                f"reply-integrity: node {node} replies to {reply.client}/{reply.seq} from slot {slot}, but has "
+                "reply-integrity",
+                f"node {node} replies to {reply.client}/{reply.seq} from slot {slot}, but has "
                 f"applied only up to {self.view(node).applied}",
                 slots=[slot],
             )
@@ -246,7 +253,7 @@ class Invariants:
         try:
             self.model.check_read(slot, op, client, result)
         except ModelError as error:
-            raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
+            raise InvariantError(error.invariant, f"{error.description} (node {node})", slots=error.slots) from error
 
     # Durability
 
@@ -286,7 +293,7 @@ class Invariants:
             effect = self.model.find_effect(client, seq, result)
             if effect is None or effect[1] != result:
                 raise InvariantError(
-                    f"durability: request {client}/{seq} returned {result!r}, but its final effect is {effect!r}"
+                    "durability", f"request {client}/{seq} returned {result!r}, but its final effect is {effect!r}"
                 )
 
 
@@ -332,7 +339,8 @@ class LogInvariants(Invariants):
         """Check that all snapshots at a slot have the same state hash."""
         if self.digests.setdefault(slot, digest) != digest:
             raise InvariantError(
-                f"state-equality: the state hash of node {node} at slot {slot} differs from that of other nodes",
+                "state-equality",
+                f"the state hash of node {node} at slot {slot} differs from that of other nodes",
                 slots=[slot],
             )
 
@@ -341,16 +349,20 @@ class LogInvariants(Invariants):
         view = self.view(node)
         if slot < view.applied:
             raise InvariantError(
-                f"apply-order: node {node} rolls back from slot {view.applied} to a snapshot of slot {slot}",
+                "apply-order",
+                f"node {node} rolls back from slot {view.applied} to a snapshot of slot {slot}",
                 slots=[view.applied, slot],
             )
         if slot >= len(self.commands):
             raise InvariantError(
-                f"apply-order: node {node} installs a snapshot of slot {slot}, which no node has applied", slots=[slot]
+                "apply-order",
+                f"node {node} installs a snapshot of slot {slot}, which no node has applied",
+                slots=[slot],
             )
         if self.digests.setdefault(slot, digest) != digest:
             raise InvariantError(
-                f"state-equality: node {node} installs a snapshot of slot {slot} with a mismatched state hash",
+                "state-equality",
+                f"node {node} installs a snapshot of slot {slot} with a mismatched state hash",
                 slots=[slot],
             )
         view.applied = slot
@@ -361,13 +373,14 @@ class LogInvariants(Invariants):
         """Check agreement, apply order, exactly-once execution and state equality."""
         view = self.view(node)
         if slot != view.applied + 1:
-            raise InvariantError(f"apply-order: node {node} applies slot {slot} after {view.applied}", slots=[slot])
+            raise InvariantError("apply-order", f"node {node} applies slot {slot} after {view.applied}", slots=[slot])
         log = self.commands
         for command, result in zip(commands, results, strict=True):
             if slot < len(log):
                 if log[slot] != command:
                     raise InvariantError(
-                        f"agreement: node {node} applies a different command than its peers in slot {slot} "
+                        "agreement",
+                        f"node {node} applies a different command than its peers in slot {slot} "
                         f"[{command!r}, {log[slot]!r}]",
                         slots=[slot],
                     )
@@ -377,7 +390,9 @@ class LogInvariants(Invariants):
             try:
                 self.model.check(slot, command, result)
             except ModelError as error:
-                raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
+                raise InvariantError(
+                    error.invariant, f"{error.description} (node {node})", slots=error.slots
+                ) from error
             slot += 1
         view.applied = slot - 1
 

@@ -44,7 +44,8 @@ def check_order(history: History[Any, Any], model: ReferenceModel, slowest_rate:
             effect = model.first_executions.get(key)
             if effect is not None and effect[0] <= acked_slot:
                 raise InvariantError(
-                    f"linearizability: {request} took effect in slot {effect[0]}, below slot {acked_slot}, "
+                    "linearizability",
+                    f"{request} took effect in slot {effect[0]}, below slot {acked_slot}, "
                     "which was already acknowledged",
                     slots=[effect[0], acked_slot],
                     request=f"{operation.client}/{operation.seq}",
@@ -53,18 +54,21 @@ def check_order(history: History[Any, Any], model: ReferenceModel, slowest_rate:
         effect = model.find_effect(operation.client, operation.seq, operation.result)
         if effect is None:
             raise InvariantError(
-                f"linearizability: {request} was acknowledged but has no effect",
+                "linearizability",
+                f"{request} was acknowledged but has no effect",
                 request=f"{operation.client}/{operation.seq}",
             )
         if effect[1] != operation.result:
             raise InvariantError(
-                f"linearizability: {request} returned {operation.result!r}, but its slot produced {effect[1]!r}",
+                "linearizability",
+                f"{request} returned {operation.result!r}, but its slot produced {effect[1]!r}",
                 request=f"{operation.client}/{operation.seq}",
             )
         for slot, _ in model.reads.get(key, ()):
             if slot < acked_at_invocation[key]:
                 raise InvariantError(
-                    f"linearizability: a client reads the state at slot {slot}, although slot "
+                    "linearizability",
+                    f"a client reads the state at slot {slot}, although slot "
                     f"{acked_at_invocation[key]} was "
                     f"already acknowledged [{request}]",
                     slots=[slot, acked_at_invocation[key]],
@@ -78,8 +82,8 @@ def check_order(history: History[Any, Any], model: ReferenceModel, slowest_rate:
     for operation in history.operations:
         if operation.outcome == "fail" and (key := (operation.client, operation.seq)) in model.first_executions:
             raise InvariantError(
-                "linearizability: a request was rejected but took effect in slot "
-                f"{model.first_executions[key][0]} [{key}]",
+                "linearizability",
+                f"a request was rejected but took effect in slot {model.first_executions[key][0]} [{key}]",
                 slots=[model.first_executions[key][0]],
             )
 
@@ -91,7 +95,8 @@ def _check_stale_reads(ack_times: list[tuple[int, Slot]], model: ReferenceModel,
         index = bisect_left(ack_times, (since_ns, NO_SLOT))
         if index and ack_times[index - 1][1] > slot:
             raise InvariantError(
-                f"linearizability: a read at {time_ms} ms with a maximum staleness of {max_staleness_ms} "
+                "linearizability",
+                f"a read at {time_ms} ms with a maximum staleness of {max_staleness_ms} "
                 f"ms saw slot {slot}, "
                 f"although slot {ack_times[index - 1][1]} was acknowledged before that bound",
                 slots=[slot, ack_times[index - 1][1]],
@@ -137,4 +142,4 @@ def search_order(history: History[Any, Any], model: CheckModel[Any, Any], max_st
     """
     verdict = check_linearizable(model, history, max_steps)
     if verdict.outcome is Outcome.VIOLATION:
-        raise InvariantError(f"linearizability: no order of the requests explains the replies: {verdict.violation!r}")
+        raise InvariantError("linearizability", f"no order of the requests explains the replies: {verdict.violation!r}")

@@ -54,8 +54,9 @@ CORE_RULES = (
 
 
 def _add_config_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options that select the engine, application and cluster size."""
+    """Add the options that select the fields of `SimConfig`."""
     for option in (
+        click.option("--membership-changes", is_flag=True, help="Add membership changes to every run."),
         click.option(
             "--nodes",
             default="0",
@@ -143,9 +144,18 @@ def _test_custom_roles(roles_file: Path, mutant: Mutant) -> NoReturn:
     "--max-failures", default=5, show_default=True, type=click.IntRange(1), help="Stop after this many failed runs."
 )
 @_add_config_options
-def swarm(seeds: int, first_seed: int, jobs: int, max_failures: int, engine: str, application: str, nodes: str) -> None:
+def swarm(
+    seeds: int,
+    first_seed: int,
+    jobs: int,
+    max_failures: int,
+    engine: str,
+    application: str,
+    nodes: str,
+    membership_changes: bool,
+) -> None:
     """Run randomized simulations with fault injection."""
-    config = SimConfig(engine, application, int(nodes))
+    config = SimConfig(engine, application, int(nodes), membership_changes)
     last_report_s = 0.0
 
     def on_run(run: RunResult, summary: SwarmSummary) -> None:
@@ -184,10 +194,11 @@ def replay(
     engine: str,
     application: str,
     nodes: str,
+    membership_changes: bool,
     **filters: str,
 ) -> None:
     """Replay the swarm run with the given seed."""
-    config = SimConfig(engine, application, int(nodes))
+    config = SimConfig(engine, application, int(nodes), membership_changes)
     screen = TracePrinter(range(1, generate_plan(seed, config).nodes + 1), parse_filter(**filters))
     on_line = _make_line_printer(screen) if show_trace or any(filters.values()) else None
     trace = Trace(tail, click.echo if is_raw else None, on_line)

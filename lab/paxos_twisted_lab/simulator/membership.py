@@ -71,8 +71,9 @@ class MembershipTracker:
                 for command in (reconfiguration, self.reconfigurations[reconfiguration.epoch])
             )
             raise InvariantError(
-                f"agreement: epoch {reconfiguration.epoch} ends with two different reconfigurations, to "
-                f"nodes {actual} and {expected}"
+                "agreement",
+                f"epoch {reconfiguration.epoch} ends with two different reconfigurations, to "
+                f"nodes {actual} and {expected}",
             )
 
     def on_epoch_entered(self, node: NodeId, storage_id: str, metadata: NodeMetadata, slot: Slot) -> None:
@@ -84,10 +85,16 @@ class MembershipTracker:
             members = self.reconfigurations[metadata.epoch - 1].members if metadata.epoch else ()
             if (node, storage_id) not in [(member.node, member.storage_id) for member in members]:
                 raise InvariantError(
-                    f"agreement: node {node} participates in epoch {metadata.epoch}, but no reconfiguration admitted it"
+                    "agreement",
+                    f"node {node} participates in epoch {metadata.epoch}, but no reconfiguration admitted it",
                 )
             self.epochs[metadata.epoch].view(node).snapshot = slot
             self.banned.discard(node)
+
+    @property
+    def completed(self) -> list[Reconfiguration]:
+        """The reconfigurations whose epoch a quorum of the new members has entered."""
+        return self.reconfigurations[:-1] if self.is_changing() else self.reconfigurations
 
     def is_changing(self) -> bool:
         """Return whether a membership change is decided but not yet complete by the criterion of `paxosctl member`."""

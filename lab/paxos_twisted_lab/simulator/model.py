@@ -21,8 +21,10 @@ from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, e
 class ModelError(AssertionError):
     """A replica's result or state differs from the reference model."""
 
-    def __init__(self, message: str, slots: Iterable[Slot] = ()) -> None:
-        super().__init__(message)
+    def __init__(self, invariant: str, description: str, slots: Iterable[Slot] = ()) -> None:
+        super().__init__(f"{invariant}: {description}")
+        self.invariant = invariant
+        self.description = description
         self.slots = tuple(slots)
 
 
@@ -61,7 +63,8 @@ class ReferenceModel:
         if slot < len(results):
             if results[slot] != result:
                 raise ModelError(
-                    f"state-equality: slot {slot} has different results on two nodes [{results[slot]!r}, {result!r}]",
+                    "state-equality",
+                    f"slot {slot} has different results on two nodes [{results[slot]!r}, {result!r}]",
                     slots=[slot],
                 )
             return
@@ -69,7 +72,7 @@ class ReferenceModel:
         results.append(result)
         if not isinstance(command, Command | OpBatch):
             if result is not None:
-                raise ModelError(f"a no-op in slot {slot} had the result {result!r}", slots=[slot])
+                raise ModelError("state-equality", f"a no-op in slot {slot} had the result {result!r}", slots=[slot])
             if isinstance(command, UserChange):
                 self._change_users(command)
             return
@@ -82,8 +85,8 @@ class ReferenceModel:
             if result.reason == "forbidden" and not (is_cached and key in self._forbidden):
                 if self._is_authorized(command.client, ops) or (is_cached and previous is not None):
                     raise ModelError(
-                        f"exactly-once: slot {slot} denies an operation to a user who has permission for "
-                        f"it [{command!r}]",
+                        "exactly-once",
+                        f"slot {slot} denies an operation to a user who has permission for it [{command!r}]",
                         slots=[slot],
                     )
                 self._forbidden.add(key)
@@ -92,15 +95,16 @@ class ReferenceModel:
         if previous is not None and not is_reread:
             if result != previous[1]:
                 raise ModelError(
-                    f"exactly-once: a request takes effect in slot {previous[0]}, and again in slot {slot} "
+                    "exactly-once",
+                    f"a request takes effect in slot {previous[0]}, and again in slot {slot} "
                     f"[{key}: {previous[1]!r}, {result!r}]",
                     slots=[previous[0], slot],
                 )
             return
         if (is_cached and key in self._forbidden) or not self._is_authorized(command.client, ops):
             raise ModelError(
-                f"exactly-once: slot {slot} executes an operation without the required permission "
-                f"[{command!r}: {result!r}]",
+                "exactly-once",
+                f"slot {slot} executes an operation without the required permission [{command!r}: {result!r}]",
                 slots=[slot],
             )
         execute = self._execute
@@ -112,7 +116,7 @@ class ReferenceModel:
             expected = execute(command.op, command.client)
         if result != expected:
             raise ModelError(
-                f"exactly-once: slot {slot} ({command!r}) returned {result!r}, expected {expected!r}", slots=[slot]
+                "exactly-once", f"slot {slot} ({command!r}) returned {result!r}, expected {expected!r}", slots=[slot]
             )
         if is_reread:
             self.rereads.setdefault(key, []).append((slot, result))
@@ -163,8 +167,8 @@ class ReferenceModel:
             expected = self._execute(op, client)
             if result != expected or not self._is_authorized(client, (op,)):
                 raise ModelError(
-                    f"exactly-once: a read at slot {slot} is inconsistent with the log [{op!r}: "
-                    f"{result!r}, {expected!r}]",
+                    "exactly-once",
+                    f"a read at slot {slot} is inconsistent with the log [{op!r}: {result!r}, {expected!r}]",
                     slots=[slot],
                 )
 
@@ -178,8 +182,8 @@ class ReferenceModel:
             expected, actual = dict(model_table.items()), dict(table.items())
             if actual != expected:
                 raise ModelError(
-                    f"state-equality: {model_table.name}: {sorted(actual.items())} instead of "
-                    f"{sorted(expected.items())}"
+                    "state-equality",
+                    f"{model_table.name}: {sorted(actual.items())} instead of {sorted(expected.items())}",
                 )
 
     def find_effect(self, client: int, seq: int, result: Any) -> tuple[Slot, Any] | None:

@@ -55,21 +55,11 @@ LEADER_CHURN_MIX = FaultMix(**dict.fromkeys(FaultMix.__struct_fields__, 0.0) | {
 MUTANTS: dict[str, Mutant] = {}
 
 
-def mutant(
-    name: str,
-    rule: str,
-    seeds_max: int = 40,
-    stress: str = "",
-    scenario: str = "",
-    engine: str = "multipaxos",
-    nodes: int = 0,
-    application: str = "bank",
-    consequence: str = "",
-) -> Callable[[Patch], Patch]:
-    """Return a decorator that registers a patch as a mutant."""
+def mutant(name: str, rule: str, seeds_max: int = 40, stress: str = "", **fields: Any) -> Callable[[Patch], Patch]:
+    """Return a decorator that registers a patch as a mutant. The arguments are the fields of `Mutant`."""
 
     def register(patch: Patch) -> Patch:
-        MUTANTS[name] = Mutant(name, rule, patch, seeds_max, stress, scenario, engine, nodes, application, consequence)
+        MUTANTS[name] = Mutant(name, rule, patch, seeds_max, stress, **fields)
         return patch
 
     return register

@@ -430,16 +430,34 @@ class Nemesis:
             self._scheduler.after(100 + self._choose_duration(), self._inject_old_disk)
         self._scheduler.after(20 + int(self._rng.random() * 80), lambda: cluster.restart(node))
 
-    def _inject_members(self) -> None:
-        """Request a membership that readmits nodes with lost disks and may drop two nodes of a larger cluster."""
+    def _inject_members(self) -> bool:
+        """Request a membership that readmits nodes with lost disks and may drop two nodes of a larger cluster.
+
+        Returns:
+            False if too few of the chosen members are running to request it.
+        """
         cluster = self.cluster
         members = list(cluster.ids)
         if len(members) > 3 and self._rng.random() < 0.5:
             members = sorted(self._rng.sample(members, len(members) - 2))
         healthy = [node for node in members if node in cluster.get_live_nodes()]
-        if len(healthy) > len(members) // 2:
-            cluster.operator.prepare_reconfiguration()
-            self._scheduler.after(int(self._rng.random() * 500), lambda: cluster.operator.set_members(members))
+        if len(healthy) <= len(members) // 2:
+            return False
+        cluster.operator.prepare_reconfiguration()
+        self._scheduler.after(int(self._rng.random() * 500), lambda: cluster.operator.set_members(members))
+        return True
+
+    def schedule_membership_change(self, delay_ms: int) -> None:
+        """Request a membership change in `delay_ms`, or as soon afterward as enough nodes are running."""
+
+        def request() -> None:
+            if self._scheduler.now_ms < self.until_ms and not self._inject_members():
+                self._scheduler.after(50, request)
+
+        # Lose a disk first, so that the change replaces a member. A three-node cluster cannot change in any other way.
+        if len(self.cluster.ids) == 3 or self._rng.random() < 0.5:
+            self._scheduler.after(delay_ms, self._inject_lost_disk)
+        self._scheduler.after(delay_ms, request)
 
     def _inject_versions(self) -> None:
         cluster = self.cluster
@@ -475,7 +493,8 @@ class Nemesis:
             restored_state.install(backup.header.slot, list(backup), backup.digest)
             if make_initial_state(restored_state).snapshot.digest != expected_digest:
                 raise InvariantError(
-                    f"state-equality: a backup of node {host.node} differs from the state at slot {backup.header.slot}",
+                    "state-equality",
+                    f"a backup of node {host.node} differs from the state at slot {backup.header.slot}",
                     slots=[backup.header.slot],
                 )
             self.backups_verified += 1
@@ -490,7 +509,7 @@ class Nemesis:
         cluster.disk(first).swap(cluster.disk(second))
         for node in (first, second):
             if cluster.nodes[node].start():
-                raise InvariantError(f"unexpected-stop: node {node} starts with another node's disk")
+                raise InvariantError("unexpected-stop", f"node {node} starts with another node's disk")
             cluster.nodes[node].is_powered = False
         cluster.disk(first).swap(cluster.disk(second))
         for node in (first, second):

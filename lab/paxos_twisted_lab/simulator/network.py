@@ -143,8 +143,8 @@ class SimNetwork:
         payload = self._encode(message)
         if len(payload) > self._frame_bytes:
             raise InvariantError(
-                f"bounded-memory: a {len(payload)}-byte {type(message).__name__} from node {src} exceeds "
-                "the frame limit"
+                "bounded-memory",
+                f"a {len(payload)}-byte {type(message).__name__} from node {src} exceeds the frame limit",
             )
         for dst in receivers:
             if self.tamper is None:

@@ -521,7 +521,9 @@ class SimNode:
         driver caught while it was calling the application.
         """
         if isinstance(event, ApplicationFailed) and event.error_type != InjectedError.__name__:
-            raise InvariantError(f"an exception in the application ({event.phase}): {event.text}")
+            raise InvariantError(
+                "application-error", f"the application raises an exception ({event.phase}): {event.text}"
+            )
         # Omit the traceback, whose paths and line numbers would make the trace digest unstable.
         summary = event.phase if isinstance(event, ApplicationFailed) else event
         self._env.tracer.log(lambda: f"node {self.node}: {summary!r}")

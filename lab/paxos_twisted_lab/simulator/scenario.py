@@ -150,7 +150,7 @@ class Harness:
         """
         if not condition:
             cluster_state = describe(self.cluster) if self.cluster is not None else ""
-            raise InvariantError(f"scenario: expected that {text}. {cluster_state}")
+            raise InvariantError("scenario", f"expected that {text}. {cluster_state}")
 
     def add_note(self, text: str) -> None:
         """Add a note to the output of `paxossim scenario`."""

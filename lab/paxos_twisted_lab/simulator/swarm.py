@@ -1,11 +1,13 @@
 """Swarm testing: many short runs, each with a cluster, workload and fault mix derived from its seed."""
 
+import gc
 import multiprocessing
 import signal
 import time
 import traceback
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import pairwise
 from multiprocessing.pool import Pool
 from typing import Any
 
@@ -44,6 +46,8 @@ class SimConfig(msgspec.Struct, frozen=True):
     application: str = "bank"
     nodes: int = 0
     """The cluster size, or 0 to derive it from the seed."""
+    membership_changes: bool = False
+    """Whether every run must complete a reconfiguration, whatever its fault mix."""
 
     def format_options(self) -> str:
         """Format the non-default values as command-line options, each with a leading space."""
@@ -54,6 +58,8 @@ class SimConfig(msgspec.Struct, frozen=True):
             options.append(f" --application {APPLICATIONS[self.application].relative_spec}")
         if self.nodes:
             options.append(f" --nodes {self.nodes}")
+        if self.membership_changes:
+            options.append(" --membership-changes")
         return "".join(options)
 
 
@@ -74,6 +80,9 @@ class RunResult(msgspec.Struct):
     events: int = 0
     faults: int = 0
     leader_changes: int = 0
+    reconfigurations: int = 0
+    membership_changes: int = 0
+    """The completed reconfigurations that added, removed or replaced a member."""
     virtual_ms: int = 0
     settled_ms: int = 0
     """The virtual time from healing all faults until the cluster was quiescent."""
@@ -128,6 +137,8 @@ class RunPlan(msgspec.Struct, frozen=True):
     """Whether a second nemesis performs membership changes, upgrades and backups."""
     has_mixed_tuning: bool = False
     """Whether timeouts and other tuning values differ between nodes, and change when a node restarts."""
+    membership_changes: int = 0
+    """The number of membership changes to request in addition to those of the fault mix."""
     settings_changes: int = 0
     """The number of attempts to change the state quota and session TTL through the log."""
 
@@ -193,6 +204,7 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
         ),
         reads_use_log=rand() < 0.2,
         has_mixed_tuning=make_rng(cluster_seed, "mixed tuning").random() < 0.25,
+        membership_changes=2 if config.membership_changes else 0,
         settings_changes=make_rng(cluster_seed, "settings changes").choice((0, 0, 0, 8)),
         has_maintenance=make_rng(cluster_seed, "has life").random() < 0.2,
     )
@@ -236,6 +248,7 @@ def run_seed(
         ),
         trace,
     )
+    initial_members = {cluster.disk(node).storage_id for node in cluster.ids}
     try:
         cluster.start()
         if cluster.make_rng("beginning").random() < 0.8:  # Otherwise clients and faults overlap with the bootstrap.
@@ -248,7 +261,13 @@ def run_seed(
         if plan.has_maintenance:
             Nemesis(cluster, MAINTENANCE_MIX, cluster.make_rng("life"), 100, until_ms)
         _schedule_settings_changes(cluster, plan)
+        for delay_ms in cluster.make_rng("membership").sample(
+            range(plan.duration_ms * 2 // 3), plan.membership_changes
+        ):
+            nemesis.schedule_membership_change(delay_ms)
         cluster.run(plan.duration_ms)
+        if plan.membership_changes and not cluster.membership.completed:
+            _complete_reconfiguration(cluster)
         run.faults = nemesis.faults
         run.settled_ms = cluster.finish()
         # The checker's model does not cover the hypothetical next format.
@@ -265,10 +284,22 @@ def run_seed(
     run.slots = len(cluster.model.results)
     run.events = cluster.scheduler.events
     run.leader_changes = cluster.leader_changes()
+    memberships = [{member.storage_id for member in change.members} for change in cluster.membership.completed]
+    run.reconfigurations = len(memberships)
+    run.membership_changes = sum(old != new for old, new in pairwise([initial_members, *memberships]))
     run.virtual_ms = cluster.scheduler.now_ms
     if trace is not None:
         run.tail = tuple(trace.tail)
     return run
+
+
+def _complete_reconfiguration(cluster: SimCluster) -> None:
+    """Check that a reconfiguration completes once the faults that prevented it are healed."""
+    cluster.heal_all()
+    if not cluster.membership.epoch:
+        cluster.operator.set_members(cluster.ids)
+    timeout_ms = 2 * cluster.liveness_timeout_ms()  # One recovery in each epoch.
+    cluster.run_until(lambda: bool(cluster.membership.completed), timeout_ms, "a reconfiguration completes")
 
 
 def _schedule_settings_changes(cluster: SimCluster, plan: RunPlan) -> None:
@@ -287,6 +318,9 @@ class SwarmSummary(msgspec.Struct):
     events: int = 0
     faults: int = 0
     leader_changes: int = 0
+    reconfigurations: int = 0
+    membership_changes: int = 0
+    """The completed reconfigurations that added, removed or replaced a member."""
     virtual_ms: int = 0
     settled_max_ms: int = 0
     settled_max_seed: int = 0
@@ -300,6 +334,8 @@ class SwarmSummary(msgspec.Struct):
         self.events += run.events
         self.faults += run.faults
         self.leader_changes += run.leader_changes
+        self.reconfigurations += run.reconfigurations
+        self.membership_changes += run.membership_changes
         self.virtual_ms += run.virtual_ms
         if run.settled_ms > self.settled_max_ms:
             self.settled_max_ms, self.settled_max_seed = run.settled_ms, run.seed
@@ -311,7 +347,8 @@ class SwarmSummary(msgspec.Struct):
         rate = self.runs / self.seconds if self.seconds else 0.0
         return (
             f"{self.runs} seeds, {len(self.failures)} failed, {rate:.1f} seeds/s, {self.slots} slots, "
-            f"{self.faults} faults, {self.leader_changes} leader changes, {self.events} events, "
+            f"{self.faults} faults, {self.leader_changes} leader changes, {self.reconfigurations} reconfigurations "
+            f"({self.membership_changes} changed the members), {self.events} events, "
             f"{self.virtual_ms / 1000:.0f} s of virtual time, slowest recovery {self.settled_max_ms} ms "
             f"(seed {self.settled_max_seed})"
         )
@@ -346,10 +383,16 @@ def _run_seeds(seeds: range, jobs: int, config: SimConfig) -> Iterator[RunResult
         yield from pool.imap(run, seeds, chunksize=8)
 
 
+def _tune_garbage_collector() -> None:
+    """Collect less often. Most objects that a run allocates stay reachable until it ends."""
+    gc.freeze()
+    gc.set_threshold(200_000, 2, 2)
+
+
 def make_worker_pool(count: int) -> Pool:
     """Create a pool of forked workers, which inherit any active patches and do not receive SIGINT."""
     old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     try:
-        return multiprocessing.get_context("fork").Pool(count)
+        return multiprocessing.get_context("fork").Pool(count, _tune_garbage_collector)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import OpBatch
@@ -15,10 +16,11 @@ from paxos_twisted_lab.simulator.gallery import build_entries
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
 from paxos_twisted_lab.simulator.invariants import LogInvariants
 from paxos_twisted_lab.simulator.main import cli
+from paxos_twisted_lab.simulator.nemesis import FaultMix
 from paxos_twisted_lab.simulator.scenario import Scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.spec import ClusterSpec
-from paxos_twisted_lab.simulator.swarm import SimConfig, generate_plan, run_seed, run_swarm
+from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, generate_plan, run_seed, run_swarm
 from paxos_twisted_lab.simulator.trace import Trace
 from paxos_twisted_lab.simulator.trace_filter import narrow_description
 from tests.golden import simulated
@@ -262,3 +264,18 @@ def test_batches_are_generated_only_for_applications_that_support_them() -> None
     shares = {generate_plan(seed).profile.batch_share for seed in range(20)}
     assert {0.0, 0.8} < shares
     assert {generate_plan(seed, SimConfig(application="kv")).profile.batch_share for seed in range(20)} == {0.0}
+
+
+def test_membership_changes_option_reconfigures_a_run_that_otherwise_has_none() -> None:
+    def run(config: SimConfig, duration_ms: int) -> RunResult:
+        no_faults = FaultMix(**dict.fromkeys(FaultMix.__struct_fields__, 0.0))
+        plan = replace(generate_plan(1, config), mix=no_faults, has_maintenance=False, duration_ms=duration_ms)
+        result = run_seed(1, plan=plan)
+        assert not result.error
+        return result
+
+    config = SimConfig(nodes=3, membership_changes=True)
+    assert config.format_options() == " --nodes 3 --membership-changes"
+    assert run(SimConfig(nodes=3), 1000).reconfigurations == 0
+    assert run(config, 1000).membership_changes >= 1
+    assert run(config, 3).reconfigurations >= 1  # Too short, so the change completes after the faults are healed.

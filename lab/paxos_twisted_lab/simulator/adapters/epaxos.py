@@ -169,8 +169,8 @@ class EPaxosInvariants(PartialOrderInvariants):
                 durable_vote = self.pre_accepts.get((message.replica, message.slot), {}).get(node)
                 if durable_vote != (message.deps, message.seq):
                     self.report_rule_breach(
-                        f"promise-integrity: node {node} replies with {message!r}, but its durable vote is "
-                        f"{durable_vote!r}"
+                        "promise-integrity",
+                        f"node {node} replies with {message!r}, but its durable vote is {durable_vote!r}",
                     )
             case Accept():
                 self._on_accept(node, message)
@@ -178,15 +178,15 @@ class EPaxosInvariants(PartialOrderInvariants):
                 votes = self.accepts.get((message.replica, message.slot), {}).get(node, {})
                 if message.ballot not in votes:
                     self.report_rule_breach(
-                        f"promise-integrity: node {node} reports a vote that is not durable: {message!r}"
+                        "promise-integrity", f"node {node} reports a vote that is not durable: {message!r}"
                     )
             case Commit():
                 instance_id = (message.replica, message.slot)
                 value = InstanceValue(message.deps, message.seq, message.body == NOOP)
                 if not value.is_noop and message.body not in (None, self._get_initial_proposal(instance_id).body):
                     raise InvariantError(
-                        f"instance-agreement: node {node} commits commands that the command leader did not "
-                        f"propose [{message!r}]"
+                        "instance-agreement",
+                        f"node {node} commits commands that the command leader did not propose [{message!r}]",
                     )
                 self.decide(node, instance_id, value)
             case Prepare():
@@ -198,15 +198,16 @@ class EPaxosInvariants(PartialOrderInvariants):
                 initial = self._get_initial_proposal((message.replica, message.slot))
                 if (message.deps, message.seq, message.body) != initial[:3]:
                     raise InvariantError(
-                        f"instance-agreement: node {node} validates a value other than the initial "
-                        f"proposal [{message!r}]"
+                        "instance-agreement",
+                        f"node {node} validates a value other than the initial proposal [{message!r}]",
                     )
 
     def _get_initial_proposal(self, instance_id: InstanceId) -> InitialProposal:
         initial = self.initial_proposals.get(instance_id)
         if initial is None:
             raise InvariantError(
-                f"validity: instance {instance_id} has commands, but its command leader never proposed any",
+                "validity",
+                f"instance {instance_id} has commands, but its command leader never proposed any",
                 slots=[instance_id],
             )
         return initial
@@ -215,14 +216,15 @@ class EPaxosInvariants(PartialOrderInvariants):
         owner = self.command_leader(replica) if ballot == 0 else ballot % ROUND_STRIDE
         if owner != node:
             raise InvariantError(
-                f"uniqueness: node {node} uses ballot {ballot} of instance {(replica, slot)}, which "
-                "belongs to another node",
+                "uniqueness",
+                f"node {node} uses ballot {ballot} of instance {(replica, slot)}, which belongs to another node",
                 slots=[(replica, slot)],
             )
         incarnation = self.views[node].incarnation
         if self.ballot_incarnations.setdefault((replica, slot, ballot), incarnation) != incarnation:
             self.report_rule_breach(
-                f"uniqueness: node {node} reuses ballot {ballot} of instance {(replica, slot)} after a restart",
+                "uniqueness",
+                f"node {node} reuses ballot {ballot} of instance {(replica, slot)} after a restart",
                 slots=[(replica, slot)],
             )
 
@@ -243,7 +245,8 @@ class EPaxosInvariants(PartialOrderInvariants):
             self.initial_proposals[instance_id] = initial
         elif existing != initial:
             raise InvariantError(
-                f"uniqueness: node {node} uses instance {instance_id} twice: {existing!r} and {initial!r}",
+                "uniqueness",
+                f"node {node} uses instance {instance_id} twice: {existing!r} and {initial!r}",
                 slots=[instance_id],
             )
 
@@ -253,7 +256,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         self._propose(node, instance_id, message.ballot, InstanceValue(message.deps, message.seq, message.body == NOOP))
         if message.body not in (None, NOOP) and message.body != self._get_initial_proposal(instance_id).body:
             raise InvariantError(
-                f"instance-agreement: node {node} proposes commands other than the command leader's [{message!r}]"
+                "instance-agreement", f"node {node} proposes commands other than the command leader's [{message!r}]"
             )
 
     def _is_sole_voter(self, instance_id: InstanceId, node: NodeId) -> bool:
@@ -265,12 +268,13 @@ class EPaxosInvariants(PartialOrderInvariants):
         proposed = self.proposed.setdefault(instance_id, {})
         if proposed.setdefault(ballot, value) != value:
             raise InvariantError(
-                f"uniqueness: node {node} proposes {value!r} in {instance_id}, ballot {ballot}, after {proposed!r}"
+                "uniqueness", f"node {node} proposes {value!r} in {instance_id}, ballot {ballot}, after {proposed!r}"
             )
         decided = self.decided.get(instance_id)
         if decided is not None and decided != value and self.deciding_ballots[instance_id] < ballot:
             raise InvariantError(
-                f"instance-agreement: instance {instance_id} is decided, but ballot {ballot} proposes a "
+                "instance-agreement",
+                f"instance {instance_id} is decided, but ballot {ballot} proposes a "
                 "different value "
                 f"[{decided!r}, {value!r}]",
                 slots=[instance_id],
@@ -279,7 +283,7 @@ class EPaxosInvariants(PartialOrderInvariants):
     def _on_prepare_reply(self, node: NodeId, reply: PrepareReply) -> None:
         instance_id = (reply.replica, reply.slot)
         if self.ballots.get((node, instance_id), 0) < reply.ballot:
-            self.report_rule_breach(f"promise-integrity: node {node} has not durably joined the ballot of {reply!r}")
+            self.report_rule_breach("promise-integrity", f"node {node} has not durably joined the ballot of {reply!r}")
         votes = self.accepts.get(instance_id, {}).get(node, {})
         earlier = [ballot for ballot in votes if ballot < reply.ballot]
         pre_accepted = self.pre_accepts.get(instance_id, {}).get(node)
@@ -287,18 +291,18 @@ class EPaxosInvariants(PartialOrderInvariants):
             vote = InstanceValue(reply.deps, reply.seq, reply.body == NOOP)
             if votes.get(reply.vbal) != vote or (earlier and max(earlier) > reply.vbal):
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} replies with {reply!r}, but its durable votes are {votes!r}"
+                    "promise-integrity", f"node {node} replies with {reply!r}, but its durable votes are {votes!r}"
                 )
         elif earlier:
-            self.report_rule_breach(f"promise-integrity: node {node} omits its votes {votes!r} from {reply!r}")
+            self.report_rule_breach("promise-integrity", f"node {node} omits its votes {votes!r} from {reply!r}")
         elif reply.status == PREACCEPTED:
             if pre_accepted != (reply.deps, reply.seq):
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} replies with {reply!r}, but it pre-accepted {pre_accepted!r}"
+                    "promise-integrity", f"node {node} replies with {reply!r}, but it pre-accepted {pre_accepted!r}"
                 )
         elif pre_accepted is not None and not (node in self.corrupted_nodes and self._is_sole_voter(instance_id, node)):
             self.report_rule_breach(
-                f"promise-integrity: node {node} omits its pre-accept {pre_accepted!r} from {reply!r}"
+                "promise-integrity", f"node {node} omits its pre-accept {pre_accepted!r} from {reply!r}"
             )
 
     # Log records
@@ -319,7 +323,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         ballot = self.ballots.get((node, instance_id), 0)
         if record.bal < ballot and record.status < COMMITTED:  # The ballot is irrelevant after the commit.
             self.report_rule_breach(
-                f"promise-integrity: the durable ballot of node {node} in instance {instance_id} drops to {record.bal}",
+                "promise-integrity",
+                f"the durable ballot of node {node} in instance {instance_id} drops to {record.bal}",
                 slots=[instance_id],
             )
         self.ballots[node, instance_id] = max(record.bal, ballot)
@@ -332,24 +337,24 @@ class EPaxosInvariants(PartialOrderInvariants):
             pre_accepts = self.pre_accepts.setdefault(instance_id, {})
             if pre_accepts.setdefault(node, value[:2]) != value[:2]:
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} pre-accepts {instance_id} again with different "
-                    f"attributes: {record!r}"
+                    "promise-integrity",
+                    f"node {node} pre-accepts {instance_id} again with different attributes: {record!r}",
                 )
             if self.accepts.get(instance_id, {}).get(node):
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} reverts {instance_id} from accepted to pre-accepted"
+                    "promise-integrity", f"node {node} reverts {instance_id} from accepted to pre-accepted"
                 )
         elif record.status == ACCEPTED:
             votes = self.accepts.setdefault(instance_id, {}).setdefault(node, {})
             if votes and max(votes) > record.vbal:
                 self.report_rule_breach(
-                    f"promise-integrity: the vote of node {node} in {instance_id} drops to ballot {record.vbal}"
+                    "promise-integrity", f"the vote of node {node} in {instance_id} drops to ballot {record.vbal}"
                 )
             if record.vbal % ROUND_STRIDE == node or (record.vbal == 0 and self.command_leader(record.replica) == node):
                 self._propose(node, instance_id, record.vbal, value)  # A local vote can precede the Accept.
             elif self.proposed.get(instance_id, {}).get(record.vbal) != value:
                 raise InvariantError(
-                    f"validity: node {node} accepts a value in {instance_id} that was never proposed: {record!r}"
+                    "validity", f"node {node} accepts a value in {instance_id} that was never proposed: {record!r}"
                 )
             votes[record.vbal] = value
         elif record.status > ACCEPTED:
@@ -363,15 +368,16 @@ class EPaxosInvariants(PartialOrderInvariants):
         if existing is not None:
             if existing != value:
                 raise InvariantError(
-                    f"instance-agreement: instance {instance_id} has two decided values [{existing!r}; "
-                    f"node {node}: {value!r}]",
+                    "instance-agreement",
+                    f"instance {instance_id} has two decided values [{existing!r}; node {node}: {value!r}]",
                     slots=[instance_id],
                 )
             return
         ballot = self._deciding_ballot(instance_id, value)
         if ballot is None:
             raise InvariantError(
-                f"instance-agreement: node {node} commits instance {instance_id} without a quorum [{value!r}; durable "
+                "instance-agreement",
+                f"node {node} commits instance {instance_id} without a quorum [{value!r}; durable "
                 f"pre-accepts: {self.pre_accepts.get(instance_id)!r}, accepts: {self.accepts.get(instance_id)!r}, "
                 f"proposal: {self.initial_proposals.get(instance_id)!r}]",
                 slots=[instance_id],
@@ -382,7 +388,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         for other_ballot, proposed in self.proposed.get(instance_id, {}).items():
             if other_ballot > ballot and proposed != value:
                 raise InvariantError(
-                    f"instance-agreement: instance {instance_id} is decided, but ballot {other_ballot} "
+                    "instance-agreement",
+                    f"instance {instance_id} is decided, but ballot {other_ballot} "
                     "proposes a different value "
                     f"[{value!r}, {proposed!r}]",
                     slots=[instance_id],
@@ -396,7 +403,8 @@ class EPaxosInvariants(PartialOrderInvariants):
                 other_deps = self.decided[other].deps
                 if other[1] > value.deps[other[0]] and instance_id[1] > other_deps[instance_id[0]]:
                     raise InvariantError(
-                        f"dependency-visibility: instance {instance_id} and instance {other} interfere, "
+                        "dependency-visibility",
+                        f"instance {instance_id} and instance {other} interfere, "
                         "and neither depends on the other "
                         f"[{value!r}, {self.decided[other]!r}]",
                         slots=[instance_id, other],
@@ -463,8 +471,9 @@ class EPaxosInvariants(PartialOrderInvariants):
         decided = self.commit_counts.get(request_id, 0)
         if execution_count > decided:
             raise InvariantError(
-                f"execution-order: node {node} executes a command more often than it is decided "
-                f"[{command!r}: {execution_count}, {decided}]"
+                "execution-order",
+                f"node {node} executes a command more often than it is decided "
+                f"[{command!r}: {execution_count}, {decided}]",
             )
 
     def _find_decisions(self, node: NodeId) -> None:

@@ -116,17 +116,18 @@ class MultiPaxosInvariants(LogInvariants):
     def _check_round_owner(self, node: NodeId, rnd: Round) -> None:
         if rnd % ROUND_STRIDE != node:
             raise InvariantError(
-                f"uniqueness: node {node} uses round {rnd}, which belongs to another node", rounds=[rnd]
+                "uniqueness", f"node {node} uses round {rnd}, which belongs to another node", rounds=[rnd]
             )
         incarnation = self.views[node].incarnation
         if self.round_incarnations.setdefault(rnd, incarnation) != incarnation:
-            self.report_rule_breach(f"uniqueness: node {node} reuses round {rnd} after a restart", rounds=[rnd])
+            self.report_rule_breach("uniqueness", f"node {node} reuses round {rnd} after a restart", rounds=[rnd])
 
     def _on_prepare(self, node: NodeId, prepare: Prepare) -> None:
         self._check_round_owner(node, prepare.crnd)
         if self.acceptor_views[node].durable_rnd < prepare.crnd:
             self.report_rule_breach(
-                f"promise-integrity: node {node} prepares round {prepare.crnd} before persisting it",
+                "promise-integrity",
+                f"node {node} prepares round {prepare.crnd} before persisting it",
                 rounds=[prepare.crnd],
             )
         previous_slot = self.prepare_slots.get(prepare.crnd)
@@ -146,14 +147,14 @@ class MultiPaxosInvariants(LogInvariants):
         for value in split_run(values, count):
             if self.proposed.setdefault((slot, rnd), value) != value:
                 raise InvariantError(
-                    f"uniqueness: two values proposed in slot {slot}, round {rnd}", slots=[slot], rounds=[rnd]
+                    "uniqueness", f"two values proposed in slot {slot}, round {rnd}", slots=[slot], rounds=[rnd]
                 )
             self.check_validity(value, f"slot {slot}, round {rnd}")
             chosen = self.chosen.get(slot)
             if chosen is not None and chosen[0] < rnd and chosen[1] != value:
                 raise InvariantError(
-                    f"agreement: slot {slot} was chosen in round {chosen[0]}, but round {rnd} proposes a "
-                    "different value",
+                    "agreement",
+                    f"slot {slot} was chosen in round {chosen[0]}, but round {rnd} proposes a different value",
                     slots=[slot],
                     rounds=[chosen[0], rnd],
                 )
@@ -166,7 +167,8 @@ class MultiPaxosInvariants(LogInvariants):
         while self._verified_adu < adu:
             if self._verified_adu + 1 not in self.chosen:
                 raise InvariantError(
-                    f"agreement: node {node} reports undecided slot {self._verified_adu + 1} as decided",
+                    "agreement",
+                    f"node {node} reports undecided slot {self._verified_adu + 1} as decided",
                     slots=[self._verified_adu + 1],
                 )
             self._verified_adu += 1
@@ -176,7 +178,8 @@ class MultiPaxosInvariants(LogInvariants):
         for slot in range(learn.slot, learn.slot + learn.count):
             if not voters.get((slot, rnd), 0) & bit:
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} reports a vote in slot {slot}, round {rnd}, that is not durable",
+                    "promise-integrity",
+                    f"node {node} reports a vote in slot {slot}, round {rnd}, that is not durable",
                     slots=[slot],
                     rounds=[rnd],
                 )
@@ -187,7 +190,8 @@ class MultiPaxosInvariants(LogInvariants):
                 chosen = self.chosen.get(slot)
                 if chosen is None or chosen[1] != value:
                     raise InvariantError(
-                        f"agreement: node {node} sends a catch-up value for slot {slot} that was not chosen",
+                        "agreement",
+                        f"node {node} sends a catch-up value for slot {slot} that was not chosen",
                         slots=[slot],
                     )
 
@@ -196,31 +200,35 @@ class MultiPaxosInvariants(LogInvariants):
         rnd = promise.rnd
         if view.durable_rnd < rnd:
             self.report_rule_breach(
-                f"promise-integrity: node {node} promises round {rnd}, but has only persisted {view.durable_rnd}",
+                "promise-integrity",
+                f"node {node} promises round {rnd}, but has only persisted {view.durable_rnd}",
                 rounds=[rnd],
             )
         if promise.first > max(view.snapshot, view.applied) + 1:
             self.report_rule_breach(
-                f"promise-integrity: node {node} has truncated below {promise.first} but applied only {view.applied}"
+                "promise-integrity", f"node {node} has truncated below {promise.first} but applied only {view.applied}"
             )
         reported: dict[Slot, Round] = {}
         for vote in promise.votes:
             for slot, value in enumerate(split_run(vote.vval, vote.count), vote.slot):
                 if slot in reported:
                     self.report_rule_breach(
-                        f"promise-integrity: the promise of node {node} in round {rnd} lists slot {slot} twice",
+                        "promise-integrity",
+                        f"the promise of node {node} in round {rnd} lists slot {slot} twice",
                         slots=[slot],
                         rounds=[rnd],
                     )
                 reported[slot] = vote.vrnd
                 if not self.voters.get((slot, vote.vrnd), 0) >> node & 1:
                     self.report_rule_breach(
-                        f"promise-integrity: node {node} reports a vote for slot {slot} that is not durable",
+                        "promise-integrity",
+                        f"node {node} reports a vote for slot {slot} that is not durable",
                         slots=[slot],
                     )
                 if self.proposed.get((slot, vote.vrnd)) != value:
                     self.report_rule_breach(
-                        f"promise-integrity: node {node} reports a wrong value in slot {slot}, round {vote.vrnd}",
+                        "promise-integrity",
+                        f"node {node} reports a wrong value in slot {slot}, round {vote.vrnd}",
                         slots=[slot],
                         rounds=[vote.vrnd],
                     )
@@ -228,8 +236,8 @@ class MultiPaxosInvariants(LogInvariants):
         for slot, vrnd in view.latest_vote_rounds.items():
             if start <= slot and vrnd < rnd and reported.get(slot, NO_ROUND) < vrnd:
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} promises round {rnd} but omits its vote for slot "
-                    f"{slot}, round {vrnd}",
+                    "promise-integrity",
+                    f"node {node} promises round {rnd} but omits its vote for slot {slot}, round {vrnd}",
                     slots=[slot],
                     rounds=[rnd, vrnd],
                 )
@@ -253,7 +261,8 @@ class MultiPaxosInvariants(LogInvariants):
     def _raise_round(self, node: NodeId, view: AcceptorView, rnd: Round) -> None:
         if rnd < view.durable_rnd:
             self.report_rule_breach(
-                f"promise-integrity: the durable round of node {node} drops from {view.durable_rnd} to {rnd}",
+                "promise-integrity",
+                f"the durable round of node {node} drops from {view.durable_rnd} to {rnd}",
                 rounds=[view.durable_rnd, rnd],
             )
         view.durable_rnd = rnd
@@ -266,7 +275,8 @@ class MultiPaxosInvariants(LogInvariants):
             key = (slot, rnd)
             if self.proposed.get(key) != value:
                 raise InvariantError(
-                    f"validity: node {node} votes in slot {slot}, round {rnd} for an unproposed value",
+                    "validity",
+                    f"node {node} votes in slot {slot}, round {rnd} for an unproposed value",
                     slots=[slot],
                     rounds=[rnd],
                 )
@@ -284,7 +294,8 @@ class MultiPaxosInvariants(LogInvariants):
         chosen = self.chosen.get(slot)
         if chosen is not None and chosen[1] != value:
             raise InvariantError(
-                f"agreement: slot {slot} has one value chosen in round {chosen[0]} and another in round {rnd}",
+                "agreement",
+                f"slot {slot} has one value chosen in round {chosen[0]} and another in round {rnd}",
                 slots=[slot],
                 rounds=[chosen[0], rnd],
             )
@@ -293,8 +304,8 @@ class MultiPaxosInvariants(LogInvariants):
             for other_rnd in self._rounds_by_slot[slot]:
                 if other_rnd > rnd and self.proposed[slot, other_rnd] != value:
                     raise InvariantError(
-                        f"agreement: slot {slot} is chosen in round {rnd}, but round {other_rnd} proposed "
-                        "a different value",
+                        "agreement",
+                        f"slot {slot} is chosen in round {rnd}, but round {other_rnd} proposed a different value",
                         slots=[slot],
                         rounds=[rnd, other_rnd],
                     )
@@ -306,12 +317,13 @@ class MultiPaxosInvariants(LogInvariants):
         chosen = self.chosen.get(slot)
         if chosen is None:
             raise InvariantError(
-                f"agreement: node {node} applies slot {slot}, for which no quorum has a durable vote in one round",
+                "agreement",
+                f"node {node} applies slot {slot}, for which no quorum has a durable vote in one round",
                 slots=[slot],
             )
         if chosen[1] != encode_command(command):
             raise InvariantError(
-                f"agreement: node {node} applies a command in slot {slot} that was not chosen", slots=[slot]
+                "agreement", f"node {node} applies a command in slot {slot} that was not chosen", slots=[slot]
             )
 
 

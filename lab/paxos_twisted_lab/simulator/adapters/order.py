@@ -124,7 +124,7 @@ class PartialOrderInvariants(Invariants):
         """Check that applied commands have consecutive positions, a consistent order and correct results."""
         view = self.views[node]
         if slot != view.applied + 1:
-            raise InvariantError(f"apply-order: node {node} applies position {slot} after {view.applied}")
+            raise InvariantError("apply-order", f"node {node} applies position {slot} after {view.applied}")
         for command, result in zip(commands, results, strict=True):
             if command is not None:
                 self._on_command(node, view, command, result)
@@ -149,16 +149,17 @@ class PartialOrderInvariants(Invariants):
         if execution_id in self.outcomes:
             if self.outcomes[execution_id] != result:
                 raise InvariantError(
-                    f"state-equality: {command!r} returned {result!r} on node {node} but "
+                    "state-equality",
+                    f"{command!r} returned {result!r} on node {node} but "
                     f"{self.outcomes[execution_id]!r} on "
-                    "another node"
+                    "another node",
                 )
             return
         self.outcomes[execution_id] = result
         try:
             self.model.check(len(self.model.results), command, result)
         except ModelError as error:
-            raise InvariantError(f"{error} (node {node})", slots=error.slots) from error
+            raise InvariantError(error.invariant, f"{error.description} (node {node})", slots=error.slots) from error
 
     def on_command(self, node: NodeId, command: Command[Any] | OpBatch[Any], execution_count: int) -> None:
         """Check that `node` may execute `command` this many times. Subclasses override this hook."""
@@ -190,22 +191,24 @@ class PartialOrderInvariants(Invariants):
                 writers.append(execution_id)
             elif writers[position] != execution_id:
                 raise InvariantError(
-                    f"execution-order: node {node} executes interfering commands in a different order than its peers "
-                    f"[{execution_id} is write {position} to {key!r}; on another replica, that is {writers[position]}]"
+                    "execution-order",
+                    f"node {node} executes interfering commands in a different order than its peers "
+                    f"[{execution_id} is write {position} to {key!r}; on another replica, that is {writers[position]}]",
                 )
             view.write_counts[key] = position + 1
         if self._write_positions.setdefault(execution_id, positions) != positions:
             raise InvariantError(
-                f"execution-order: node {node} executes interfering commands in a different order than its peers "
+                "execution-order",
+                f"node {node} executes interfering commands in a different order than its peers "
                 f"[{execution_id} follows write counts {positions}; "
-                f"on another replica, {self._write_positions[execution_id]}]"
+                f"on another replica, {self._write_positions[execution_id]}]",
             )
         if accesses_all:
             predecessor_hash = view.executed_hash if writes else view.writes_hash
             if self._predecessor_hashes.setdefault(execution_id, predecessor_hash) != predecessor_hash:
                 raise InvariantError(
-                    f"execution-order: node {node} executes a global command after a different set of "
-                    f"commands [{execution_id}]"
+                    "execution-order",
+                    f"node {node} executes a global command after a different set of commands [{execution_id}]",
                 )
         id_hash = int.from_bytes(blake2b(repr(execution_id).encode(), digest_size=12).digest(), "big")
         view.executed_hash += id_hash
@@ -221,8 +224,8 @@ class PartialOrderInvariants(Invariants):
         state_hash = blake2b(msgspec.msgpack.encode([[*table.items()] for table in tables])).hexdigest()
         if self._state_hashes.setdefault(view.executed_hash, state_hash) != state_hash:
             raise InvariantError(
-                f"state-equality: the state of node {node} differs from that of a peer after the same "
-                f"{view.count} commands"
+                "state-equality",
+                f"the state of node {node} differs from that of a peer after the same {view.count} commands",
             )
         snapshot = ReplicaView()
         snapshot.copy_from(view)
@@ -246,7 +249,7 @@ class PartialOrderInvariants(Invariants):
         snapshot = self._snapshots.get((slot, digest))
         if snapshot is None:
             raise InvariantError(
-                f"apply-order: node {node} installs a snapshot of position {slot} that was never taken"
+                "apply-order", f"node {node} installs a snapshot of position {slot} that was never taken"
             )
         missing = [
             key
@@ -255,7 +258,7 @@ class PartialOrderInvariants(Invariants):
         ]
         if missing:
             raise InvariantError(
-                f"apply-order: node {node} installs a snapshot without {missing[:3]}, which it has executed"
+                "apply-order", f"node {node} installs a snapshot without {missing[:3]}, which it has executed"
             )
         view.copy_from(snapshot)
         if is_from_peer:

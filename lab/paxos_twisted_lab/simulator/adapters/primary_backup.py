@@ -60,9 +60,8 @@ class ViewLogInvariants(MultiPaxosInvariants):
         view = self.acceptor_views[node]
         if snapshot.rnd < view.durable_rnd:
             self.report_rule_breach(
-                f"promise-integrity: the view snapshot of node {node} lowers its promised round from "
-                f"{view.durable_rnd} "
-                f"to {snapshot.rnd}",
+                "promise-integrity",
+                f"the view snapshot of node {node} lowers its promised round from {view.durable_rnd} to {snapshot.rnd}",
                 rounds=[view.durable_rnd, snapshot.rnd],
             )
 
@@ -171,49 +170,52 @@ class PrimaryBackupInvariants(LogInvariants):
                 self.commit_views[slot] = later_views[0]
             elif self.is_safe:
                 raise InvariantError(
-                    f"agreement: the primary of view {view_number} starts without committed slot {slot}", slots=[slot]
+                    "agreement", f"the primary of view {view_number} starts without committed slot {slot}", slots=[slot]
                 )
 
     def _record_view(self, view: View) -> None:
         existing = self.known_views.setdefault(view.number, view)
         if existing != view:
-            raise InvariantError(f"uniqueness: two different views have number {view.number} [{existing!r}, {view!r}]")
+            raise InvariantError(
+                "uniqueness", f"two different views have number {view.number} [{existing!r}, {view!r}]"
+            )
 
     def _check_primary(self, node: NodeId, view_number: ViewNumber) -> None:
         view = self.known_views.get(view_number)
         if view is not None and view.primary != node:
             raise InvariantError(
-                f"uniqueness: node {node} acts as the primary of view {view_number}, but that view is {view!r}"
+                "uniqueness", f"node {node} acts as the primary of view {view_number}, but that view is {view!r}"
             )
         incarnation = self.views[node].incarnation
         if self.primary_incarnations.setdefault(view_number, incarnation) != incarnation:
-            raise InvariantError(f"uniqueness: node {node} serves in view {view_number} again after a restart")
+            raise InvariantError("uniqueness", f"node {node} serves in view {view_number} again after a restart")
 
     def _record_assignment(self, node: NodeId, slot: Slot, view_number: ViewNumber, body: bytes, count: int) -> None:
         for value in split_run(body, count):
             if self.assigned.setdefault((slot, view_number), value) != value:
                 raise InvariantError(
-                    f"uniqueness: node {node} assigns two commands to slot {slot} in view {view_number}", slots=[slot]
+                    "uniqueness", f"node {node} assigns two commands to slot {slot} in view {view_number}", slots=[slot]
                 )
             self.check_validity(value, f"slot {slot}, view {view_number}")
             is_decided = self.is_safe and slot < len(self.commit_views) and self.commit_views[slot] < view_number
             if is_decided and encode_command(self.commands[slot]) != value:
                 raise InvariantError(
-                    f"agreement: node {node} assigns a different command to committed slot {slot}", slots=[slot]
+                    "agreement", f"node {node} assigns a different command to committed slot {slot}", slots=[slot]
                 )
             slot += 1
 
     def _on_ack(self, node: NodeId, ack: Ack) -> None:
         if self.durable_view_numbers[node] < ack.view_number:
             self.report_rule_breach(
-                f"promise-integrity: node {node} acknowledges in view {ack.view_number}, but has only persisted view "
-                f"{self.durable_view_numbers[node]}"
+                "promise-integrity",
+                f"node {node} acknowledges in view {ack.view_number}, but has only persisted view "
+                f"{self.durable_view_numbers[node]}",
             )
         for slot in range(len(self.commands), ack.slot + 1):
             if (slot, ack.view_number) not in self.stored[node] and not self._is_committed_after_reconfiguration(slot):
                 self.report_rule_breach(
-                    f"promise-integrity: node {node} acknowledges slot {slot} of view {ack.view_number}, "
-                    "which is not durable",
+                    "promise-integrity",
+                    f"node {node} acknowledges slot {slot} of view {ack.view_number}, which is not durable",
                     slots=[slot],
                 )
 
@@ -235,8 +237,9 @@ class PrimaryBackupInvariants(LogInvariants):
             case AppendRecord():
                 if record.view_number != self.durable_view_numbers[node]:
                     self.report_rule_breach(
-                        f"promise-integrity: node {node} stores an entry of view {record.view_number} while in view "
-                        f"{self.durable_view_numbers[node]}"
+                        "promise-integrity",
+                        f"node {node} stores an entry of view {record.view_number} while in view "
+                        f"{self.durable_view_numbers[node]}",
                     )
                 view = self.known_views[record.view_number]
                 if view.primary == node:  # The local write can precede the Update.
@@ -244,14 +247,16 @@ class PrimaryBackupInvariants(LogInvariants):
                 for slot, value in enumerate(split_run(record.values, record.count), record.slot):
                     if self.assigned.get((slot, record.view_number)) != value:
                         raise InvariantError(
-                            f"validity: node {node} stores a command in slot {slot} that no primary assigned",
+                            "validity",
+                            f"node {node} stores a command in slot {slot} that no primary assigned",
                             slots=[slot],
                         )
                     self.stored[node].add((slot, record.view_number))
             case ViewEnteredRecord():
                 if record.view_number < self.durable_view_numbers[node]:
                     self.report_rule_breach(
-                        f"promise-integrity: the durable view of node {node} drops from "
+                        "promise-integrity",
+                        f"the durable view of node {node} drops from "
                         f"{self.durable_view_numbers[node]} to "
                         f"{record.view_number}",
                         rounds=[self.durable_view_numbers[node], record.view_number],
@@ -293,7 +298,7 @@ class PrimaryBackupInvariants(LogInvariants):
         """Check that all members of some view durably store the command."""
         value = encode_command(command)
         lowest = self.commit_views[-1] if self.commit_views else 0
-        error_message = f"agreement: node {node} applies slot {slot}, which is not durable on all members of any view"
+        error_message = f"node {node} applies slot {slot}, which is not durable on all members of any view"
         committed: list[ViewNumber] = []
         for view_number, view in sorted(self.known_views.items()):
             if (
@@ -309,13 +314,12 @@ class PrimaryBackupInvariants(LogInvariants):
             ]
             if later_views:
                 error_message = (
-                    f"agreement: slot {slot} is committed in view {view_number}, "
-                    f"but view {later_views[0]} started without it"
+                    f"slot {slot} is committed in view {view_number}, but view {later_views[0]} started without it"
                 )
             else:
                 committed.append(view_number)
         if self.is_safe and not committed:
-            raise InvariantError(error_message, slots=[slot])
+            raise InvariantError("agreement", error_message, slots=[slot])
         self.commit_views.append(committed[0] if committed else 0)
         self._alternative_commit_views.append(committed[1:])
 
