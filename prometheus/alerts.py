@@ -29,6 +29,7 @@ from prometheus.thresholds import (
     LATENCY_S,
     LEADER_CHANGES_MARGIN,
     REACTOR_LAG_S,
+    STATE_QUOTA_SHARE,
     VERIFICATION_AGE_S,
 )
 
@@ -152,6 +153,14 @@ ALERTS: Final = (
         summary=f"{NODE} has {{{{ $value | humanize1024 }}}}B left for its log",
         description="A node stops voting when its disk is full. If a majority of the disks fill up, "
         "writes are rejected.",
+    ),
+    AlertRule(
+        name="PaxosStateNearlyFull",
+        severity="warning",
+        expr=f"max by (cluster) (paxos_state_size_bytes / paxos_state_quota_bytes) > {STATE_QUOTA_SHARE}",
+        for_duration="30s",
+        summary=f"{CLUSTER} uses {{{{ $value | humanizePercentage }}}} of its state quota",
+        description="Once the state exceeds its quota, writes that would grow it are rejected.",
     ),
     AlertRule(
         name="PaxosCertificateExpiring",

@@ -44,6 +44,9 @@ LEADER_CHANGES_MARGIN: Final = 1
 DISK_FREE_BYTES: Final = 16 * DISK_RESERVE_BYTES
 """The free space threshold (1 GiB). Near `DISK_RESERVE_BYTES`, nodes accept only reads and deletes."""
 
+STATE_QUOTA_SHARE: Final = 0.8
+"""The share of the state quota above which the store is nearly full."""
+
 CERTIFICATE_WARNING_S: Final = EXPIRY_WARNING_S
 """Alert a month before expiry, when the programs also start to warn."""
 BACKUP_AGE_S: Final = 2 * 86_400

@@ -20,15 +20,14 @@ PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
 PORT, HTTP_PORT = 7101, 7201
 """Copies of the cluster role's defaults, which Ansible does not expose through hostvars."""
-SHARED_KEYS = (
-    *("cluster", "engine", "application", "profile", "alpha", "failure_detector", "timeouts"),
-    *("multipaxos", "epaxos", "primary_backup", "snapshot_interval_slots", "session_ttl_slots", "state_quota_mib"),
-    *("security", "leader_election", "read_mode", "nodes"),
-)
-"""Keys of cluster.yml that must be equal on all nodes at all times (docs/configuration.md)."""
+INITIAL_KEYS = ("session_ttl_slots", "state_quota_mib")
+"""Keys of cluster.yml that hold the initial value of a replicated setting."""
 
-IMMUTABLE_KEYS = ("cluster", "engine", "application", "primary_backup", "session_ttl_slots", "state_quota_mib")
+IMMUTABLE_KEYS = ("cluster", "engine", "application", "primary_backup")
 """Keys that cannot change once nodes have data, because a node rejects data written with other values."""
+
+SHARED_KEYS = (*IMMUTABLE_KEYS, *INITIAL_KEYS, "profile", "security", "leader_election", "nodes")
+"""Keys that must be equal on all nodes at all times. A rolling restart applies the others (docs/configuration.md)."""
 
 ADDRESS_KEYS = ("address", "http")
 """Keys of a node's addresses in cluster.yml."""
@@ -192,6 +191,11 @@ def change_problems(
                 f"undo the change "
                 f"in the inventory, or remove the cluster with destroy.yml"
             ]
+    if any(change.startswith(INITIAL_KEYS) for change in changes):
+        return [
+            f"the inventory holds only the initial state quota and session TTL ({summary}); undo the change in the "
+            "inventory, and run `paxosctl settings set` to change the current value without downtime"
+        ]
     if stop_all:
         return []
     return [

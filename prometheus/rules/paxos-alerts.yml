@@ -114,6 +114,16 @@ groups:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has {{ $value | humanize1024 }}B left for its log"
           description: "A node stops voting when its disk is full. If a majority of the disks fill up, writes are rejected."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosdisknearlyfull"
+      - alert: PaxosStateNearlyFull
+        expr: |-
+          max by (cluster) (paxos_state_size_bytes / paxos_state_quota_bytes) > 0.8
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of its state quota"
+          description: "Once the state exceeds its quota, writes that would grow it are rejected."
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosstatenearlyfull"
       - alert: PaxosCertificateExpiring
         expr: |-
           max by (cluster, node) (paxos_certificate_expiry_timestamp_seconds > 0) - time() < 2592000

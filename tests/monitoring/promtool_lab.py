@@ -46,6 +46,8 @@ class SyntheticCluster:
         self.set("paxos_applied_slot", lambda second: SLOTS_PER_S * second, node=node)
         self.set("paxos_proposals_pending", 10 if node == 1 else 0, node=node)
         self.set("paxos_state_hash_mismatches_total", 0, node=node)
+        self.set("paxos_state_size_bytes", 7e8, node=node)
+        self.set("paxos_state_quota_bytes", 1e9, node=node)
         self.set("paxos_disk_free_bytes", 80e9, node=node)
         self.set("paxos_certificate_expiry_timestamp_seconds", 3e7, node=node)
         for peer in self.nodes:

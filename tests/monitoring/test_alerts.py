@@ -221,6 +221,12 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         [firing("PaxosStateDiverged", "Node 2 of cluster lab has diverged from a peer", **NODE_2)],
     ),
     (
+        "nine tenths of the state quota used",
+        lambda cluster: cluster.set("paxos_state_size_bytes", 9e8, 60, node=2),
+        95,
+        [firing("PaxosStateNearlyFull", "Cluster lab uses 90% of its state quota")],
+    ),
+    (
         "half a gibibyte left",
         disk(2.0**29),
         95,
@@ -304,6 +310,7 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
     ("lag at the threshold", ("PaxosReplicaLagging",), lag(LAG_SLOTS), range(60, 180, 20)),
     ("a node catches up within half a minute", ("PaxosReplicaLagging",), transient_lag, range(60, 180, 5)),
     ("states were compared and equal", ("PaxosStateDiverged",), healthy, (170,)),
+    ("seven tenths of the state quota used", ("PaxosStateNearlyFull",), healthy, (170,)),
     ("two gibibytes left", ("PaxosDiskNearlyFull",), disk(2.0**31), (95, 170)),
     ("a certificate that expires in five weeks", ("PaxosCertificateExpiring",), certificate(35 * 86400), (40, 170)),
     ("TLS disabled", ("PaxosCertificateExpiring",), certificate(0), (40, 170)),

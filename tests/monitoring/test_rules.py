@@ -21,7 +21,7 @@ ROOT = PROMETHEUS_DIR.parent
 EXPECTED_ALERTS = """
 PaxosNoLeader PaxosQuorumLost PaxosNodeDown PaxosLeaderFlapping PaxosCommitStalled PaxosClientLatencyHigh
 PaxosFsyncSlow PaxosReactorBlocked PaxosReplicaLagging PaxosStateDiverged PaxosDiskNearlyFull PaxosClockSkew
-PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUnverified
+PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUnverified PaxosStateNearlyFull
 """
 
 

@@ -219,6 +219,26 @@ nodes:
 """
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "alpha: 8",
+        "read_mode: log",
+        "failure_detector: {timeout: 2s}",
+        "timeouts: {phase1: 1s}",
+        "epaxos: {thrifty: no}",
+    ],
+)
+def test_tuning_change_needs_no_full_stop(line: str) -> None:
+    assert paxos.change_problems(CLUSTER + line, {"node1": CLUSTER}, False) == []
+
+
+def test_changed_initial_value_points_to_paxosctl() -> None:
+    (problem,) = paxos.change_problems(CLUSTER.replace("10000000", "20000000"), {"node1": CLUSTER}, True)
+    assert "session_ttl_slots: 10000000 becomes 20000000" in problem
+    assert "paxosctl settings set" in problem
+
+
 def test_unchanged_config_is_accepted() -> None:
     assert paxos.change_problems(CLUSTER, {"node1": CLUSTER, "node2": ""}, False) == []
 
@@ -280,7 +300,6 @@ def test_empty_node_in_existing_cluster_requires_reconfiguration() -> None:
     ("old", "new"),
     [
         pytest.param("cluster: lab", "cluster: other", id="another cluster"),
-        pytest.param("session_ttl_slots: 10000000", "session_ttl_slots: 20000000", id="another expiry"),
         pytest.param("engine: multipaxos", "engine: other", id="another engine"),
         pytest.param("application: bank", "application: other", id="another application"),
     ],

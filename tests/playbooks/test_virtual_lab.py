@@ -479,6 +479,17 @@ def background_deposits(run: Run) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("background_deposits")
+def test_tuning_change_is_rolled_out_under_load(run: Run) -> None:
+    tuning = {"cluster_timeouts": {"phase2": "321ms"}, "cluster_alpha": 4096}
+    for args in (("-e", json.dumps(tuning)), ()):  # The second run restores the inventory's values.
+        before = node_pids(run)
+        run(*playbook("deploy", "--tags", "nodes", *args))
+        for name, pid in node_pids(run).items():
+            assert pid not in ("0", before[name])
+            assert ("321ms" in run("./paxoslab", "ssh", name, "sudo cat /etc/paxosnode/cluster.yml")) == bool(args)
+
+
+@pytest.mark.usefixtures("background_deposits")
 def test_lost_disk_is_replaced(run: Run) -> None:
     before = node_pids(run)
     run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
