@@ -40,6 +40,8 @@ def format_type(type_info: msgspec_inspect.Type) -> str:
             return "one of " + ", ".join(map(str, type_info.values))
         case msgspec_inspect.VarTupleType():
             return f"list of {format_type(type_info.item_type)}"
+        case msgspec_inspect.DictType():
+            return f"map from {format_type(type_info.key_type)} to {format_type(type_info.value_type)}"
         case msgspec_inspect.TupleType():
             return f"[{', '.join(map(format_type, type_info.item_types))}]"
         case msgspec_inspect.StructType(tag=int()):

@@ -152,7 +152,7 @@ GOLDEN = [
     pytest.param(
         PeerHello(1, "demo", 1, 2, {"k": "v"}),  # type: ignore[arg-type]
         Hello,
-        "98 66 01 a464656d6f 01 02 a173 00 a0",
+        "98 66 01 a464656d6f 01 02 81a16ba176 00 a0",
         id="PeerHello",
     ),
     pytest.param(PeerWelcome(1, 2), PeerHandshakeReply, "93 67 01 02", id="PeerWelcome"),  # type: ignore[arg-type]
