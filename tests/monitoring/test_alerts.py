@@ -224,7 +224,7 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         "nine tenths of the state quota used",
         lambda cluster: cluster.set("paxos_state_size_bytes", 9e8, 60, node=2),
         95,
-        [firing("PaxosStateNearlyFull", "Cluster lab uses 90% of its state quota")],
+        [firing("PaxosStateNearlyFull", "Cluster lab uses 90% of its state quota", cluster="lab")],
     ),
     (
         "half a gibibyte left",
