@@ -8,7 +8,7 @@ from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient, NodeError, 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.config.config import ClusterSettings, Config
+from paxos_twisted.config.config import ClusterSettings, Config, describe_mismatch
 from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.replica.peer_requests import (
@@ -95,9 +95,9 @@ class PeerFetcher:
         ]
 
     def _describe_mismatch(self, status: NodeStatus) -> str:
-        if not status.settings or status.settings == self._settings.digest_without_members():
+        if not status.settings or status.settings == self._settings.join_settings:
             return ""
-        return f"node {status.node} has different settings from node {self._node}; use the same configuration file"
+        return describe_mismatch(self._node, self._settings.join_settings, status.node, status.settings)
 
     def _fetch_state(self, request: FetchState) -> object:
         client = self._make_client(request.source, SNAPSHOT_FETCH_TIMEOUT_S)
