@@ -9,6 +9,7 @@ import pytest
 
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.storage.directory import create
 from paxos_twisted_client import RejectedError, connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.cluster_tools import check_output, run
@@ -106,3 +107,29 @@ def test_tuning_may_differ_but_election_policy_may_not(tmp_path: Path) -> None:
         cluster.wait_ready()
         cluster.kill(NodeId(3))
         assert_writable(cluster, "with a mixed quorum")
+
+
+def test_new_member_must_match_initial_quota_and_receives_current_one(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path) as cluster:
+        cluster.start()
+        cluster.wait_ready()
+        paxosctl(cluster, "settings", "set", "--state-quota-mib", 8)
+        original = cluster.config_path.read_text()
+
+        def replace_disk(extra_config: str) -> None:
+            cluster.kill(NODE_1)
+            shutil.rmtree(tmp_path / "data/1")
+            create(tmp_path / "data/1", cluster.config.shared.cluster, NODE_1)
+            cluster.config_path.write_text(original + extra_config)
+            cluster.start(NODE_1)
+            cluster.wait_until(lambda: isinstance(cluster.statuses()[NODE_1], NodeStatus), 60, "node 1 is unreachable")
+
+        replace_disk("state_quota_mib: 8\n")
+        message = "state_quota_mib is 8 on node 1 but 512 on node"
+        cluster.wait_until(lambda: message in str(cluster.apis[NODE_1].status().learner), 60, "no mismatch reported")
+
+        replace_disk("")
+        paxosctl(cluster, "member", "apply")
+        cluster.wait_ready()
+        rows = json.loads(paxosctl(cluster, "--output", "json", "settings", "show"))
+        assert [row["state_quota_mib"] for row in rows] == [8, 8, 8]
