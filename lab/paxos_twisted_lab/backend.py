@@ -6,7 +6,7 @@ processes, on remote hosts and in the simulator, provided that the backend suppo
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, runtime_checkable
 
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.checker.failover.model import Event
@@ -107,4 +107,13 @@ class Backend(Protocol):
 
     def run(self, script: Callable[[], Awaitable[Value]]) -> Value:
         """Run the event loop until `script` completes, and return its result."""
+        ...
+
+
+@runtime_checkable
+class RemoteClientRunner(Protocol):
+    """A backend that can also run clients on separate hosts."""
+
+    async def run_remote_clients(self, requests: int, seed: int) -> tuple[Path, int]:
+        """Run one client per host. Return their history file and the number of reads that bypassed the log."""
         ...

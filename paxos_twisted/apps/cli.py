@@ -15,7 +15,7 @@ from click.core import ParameterSource
 
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.model import CheckerModel
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, App
 
 BUILTIN_COMMANDS: Final = {
     "status": "show the connection and round-trip times",
@@ -350,3 +350,10 @@ class AppCli(ABC):
     def completions(self) -> dict[str, str]:
         """All commands available in manual mode, mapped to their help text."""
         return {command.name: command.short_help for command in self.commands} | BUILTIN_COMMANDS
+
+
+def load_app_cli(app: App) -> AppCli:
+    """Create the `AppCli` of a registered application."""
+    app_cli: AppCli = app.require_component("cli", AppCli)()
+    app_cli.application = app.name
+    return app_cli

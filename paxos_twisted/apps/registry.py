@@ -11,15 +11,12 @@ from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from paxos_twisted.apps.default_model import StateMachineModel
 from paxos_twisted.apps.generator import OpGenerator
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.statemachine.application import Application
-
-if TYPE_CHECKING:
-    from paxos_twisted.apps.cli import AppCli
 
 BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
 """The applications that have a dedicated client program. All others use `paxosclient`."""
@@ -39,7 +36,7 @@ class App:
 
     def state_machine(self) -> Application:
         """Create an empty state machine."""
-        machine_class = self._require_component("state_machine", Application)
+        machine_class = self.require_component("state_machine", Application)
         machine_class.name = self.name
         instance: Application = machine_class()
         return instance
@@ -55,16 +52,8 @@ class App:
 
     def make_generator(self) -> OpGenerator:
         """Create the random operation generator."""
-        generator: OpGenerator = self._require_component("generator", OpGenerator)()
+        generator: OpGenerator = self.require_component("generator", OpGenerator)()
         return generator
-
-    def make_cli(self) -> "AppCli":
-        """Create the application's `AppCli`."""
-        from paxos_twisted.apps.cli import AppCli  # noqa: PLC0415 - nodes do not need the CLI
-
-        app_cli: AppCli = self._require_component("cli", AppCli)()
-        app_cli.application = self.name
-        return app_cli
 
     @property
     def program(self) -> str:
@@ -76,7 +65,8 @@ class App:
         """The application's spec, relative to the working directory where possible."""
         return self.spec.removeprefix(f"{Path.cwd()}/")
 
-    def _require_component(self, submodule: str, base: Any) -> type[Any]:
+    def require_component(self, submodule: str, base: Any) -> type[Any]:
+        """Return the application's subclass of `base`, or raise `LookupError` if it defines none."""
         component = _find_component(self._module, submodule, base)
         if component is None:
             raise LookupError(f"application {self.spec} defines no subclass of {base.__name__}")

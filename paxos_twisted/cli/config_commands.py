@@ -15,6 +15,7 @@ from paxos_twisted.cli.command_line import (
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
+from paxos_twisted.config.effective import render_effective
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.security.identity import CERT_DIR_NAME, IdentityError
 
@@ -46,7 +47,7 @@ def check(options: GlobalOptions, file: Path, as_path: Path | None, effective: b
     if options.is_json:
         print_json({"file": str(file), "ok": True, "digest": config.shared.digest(), "warnings": config.warnings})
     else:
-        click.echo(config.render_effective() if effective else _format_summary(file, config), nl=not effective)
+        click.echo(render_effective(config) if effective else _format_summary(file, config), nl=not effective)
 
 
 def _format_summary(file: Path, config: Config) -> str:

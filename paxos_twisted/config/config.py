@@ -16,7 +16,7 @@ from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.limits import CONFIG_BYTES_MAX
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.render import make_config, render_effective
+from paxos_twisted.config.render import make_config
 from paxos_twisted.config.schema import (
     PROFILES,
     ClusterFile,
@@ -153,10 +153,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """The port on which benchmark clients export metrics. Nodes ignore it."""
     warnings: tuple[str, ...] = ()
     """Messages about settings that are valid but probably unintended."""
-
-    def render_effective(self, node_id: int | None = None) -> str:
-        """Render the configuration as YAML, including all defaults."""
-        return render_effective(self, node_id)
 
     @property
     def cert_dir(self) -> Path:

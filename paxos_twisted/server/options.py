@@ -29,6 +29,7 @@ from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
+from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted.observability import logs
 from paxos_twisted.security.identity import IdentityError
@@ -181,7 +182,7 @@ class Options(usage.Options):
         for warning in self.config.warnings:
             print(f"warning: {warning}", file=sys.stderr)
         if self["check"]:
-            sys.stdout.write(self.config.render_effective(self.node_id))
+            sys.stdout.write(render_effective(self.config, self.node_id))
             raise SystemExit(0)
         self._configure_logging()
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.registry import APPLICATIONS, ENTRY_POINT_GROUP, App, find_application
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.verdict import Outcome
@@ -75,8 +76,8 @@ def test_application_can_be_a_package(counter: App, tmp_path: Path, monkeypatch:
     app = find_application("tally/", tmp_path)
     assert app is not None
     try:
-        op = app.make_cli().commands[0].make_op("visits", 2)
-        assert app.make_cli().format_result(op, app.state_machine().apply(op, 1)) == "visits is 2"
+        op = load_app_cli(app).commands[0].make_op("visits", 2)
+        assert load_app_cli(app).format_result(op, app.state_machine().apply(op, 1)) == "visits is 2"
         with pytest.raises(LookupError, match="no subclass of OpGenerator"):
             app.make_generator()
     finally:

@@ -14,6 +14,7 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import ALPHA_MAX, CONFIG_BYTES_MAX, LIMITS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
+from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.reference import iter_keys, update_table
 from paxos_twisted.config.schema import ClusterFile, section_keys
 from paxos_twisted.config.validation import DURATION_MS_MIN
@@ -617,12 +618,12 @@ def test_generator_rejects_invalid_arguments(arguments: dict[str, object]) -> No
 def test_effective_config_round_trips(engine: str) -> None:
     settings = "failure_detector: {timeout: 61s, timeout_increment: 1250ms}\nbench_metrics_port: 9200\n"
     config = parse(make_config(1, engine=engine, directory="it's: #odd", extra_config=settings))
-    reloaded = parse(config.render_effective(1), "/elsewhere/cluster.yml")
+    reloaded = parse(render_effective(config, 1), "/elsewhere/cluster.yml")
     assert (reloaded.shared, reloaded.nodes, reloaded.profile) == (config.shared, config.nodes, config.profile)
     assert reloaded.bench_metrics_port == 9200
-    assert ("leader_election:" in config.render_effective()) == (engine == "multipaxos")
-    assert config.shared.digest() in config.render_effective()
-    rendered = yaml.safe_load(config.render_effective())
+    assert ("leader_election:" in render_effective(config)) == (engine == "multipaxos")
+    assert config.shared.digest() in render_effective(config)
+    rendered = yaml.safe_load(render_effective(config))
     optional = {"alpha", "leader_election", "multipaxos", "epaxos", "primary_backup"}
     assert set(rendered) >= set(section_keys(ClusterFile)) - optional
     assert rendered[engine.replace("-", "_")]
@@ -709,7 +710,7 @@ def test_mutated_config_is_rejected_or_round_trips(data: st.DataObject) -> None:
     section[data.draw(keys)] = data.draw(values)
     config = try_parse(yaml.dump(file))
     if config is not None:
-        assert parse(config.render_effective()).shared == config.shared
+        assert parse(render_effective(config)).shared == config.shared
 
 
 def test_epaxos_accepts_only_its_own_settings() -> None:
@@ -719,7 +720,7 @@ def test_epaxos_accepts_only_its_own_settings() -> None:
         2000,
         "leaderless",
     )
-    assert parse(config.render_effective()).shared == config.shared
+    assert parse(render_effective(config)).shared == config.shared
     for lines, key in (
         ("engine: epaxos\nalpha: 3\n", "alpha"),
         ("engine: epaxos\nleader_election: sticky\n", "leader_election"),

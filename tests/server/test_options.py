@@ -20,6 +20,7 @@ from twisted.python.usage import UsageError
 from paxos_twisted import __version__
 from paxos_twisted.common.address import Address
 from paxos_twisted.config.config import load, make_config
+from paxos_twisted.config.effective import render_effective
 from paxos_twisted.server import options as options_module
 from paxos_twisted.server.options import Options
 from paxos_twisted.storage.directory import DirectoryLock
@@ -186,7 +187,7 @@ def test_check_prints_the_effective_configuration(capsys: pytest.CaptureFixture[
         parse_options("--config", "cluster.yml", "--check", *node)
     assert exc_info.value.code == 0
     out, err = capsys.readouterr()
-    assert out == load("cluster.yml").render_effective(1 if node else None)
+    assert out == render_effective(load("cluster.yml"), 1 if node else None)
     assert err == ""
 
 
@@ -254,7 +255,7 @@ def run(command: list[str], workdir: Path) -> tuple[int, str, str]:
 @pytest.mark.parametrize("command", [NODE_COMMAND, TWISTD_NODE], ids=["paxosnode", "twistd"])
 def test_check_in_subprocess(workdir: Path, command: list[str]) -> None:
     code, out, err = run([*command, "--config", "cluster.yml", "--check"], workdir)
-    assert (code, out, err) == (0, load("cluster.yml").render_effective(), "")
+    assert (code, out, err) == (0, render_effective(load("cluster.yml")), "")
     assert run([*command, "--config", "bad.yml", "--check"], workdir) == (2, "", BAD_CONFIG_ERRORS)
 
 

@@ -3,6 +3,7 @@
 import click
 
 from paxos_twisted import __version__
+from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.cli_option import ApplicationType
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.stdio import standard_streams
@@ -20,7 +21,7 @@ def cli(application: str, args: tuple[str, ...]) -> None:
     `paxosclient APPLICATION --help` to list its commands.
     """
     app = APPLICATIONS[application]
-    build_cli(app.make_cli()).main(args, prog_name=app.program)
+    build_cli(load_app_cli(app)).main(args, prog_name=app.program)
 
 
 @standard_streams()

@@ -17,6 +17,7 @@ from rich.table import Table
 from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab import faults
+from paxos_twisted_lab.commands.reporters import WIDTH, ProgressReporter
 from paxos_twisted_lab.commands.runner import (
     backend_option,
     experiment_options,
@@ -34,7 +35,6 @@ from paxos_twisted_lab.experiments.failover import failover as failover_script
 from paxos_twisted_lab.experiments.soak import CONFIG as SOAK_CONFIG
 from paxos_twisted_lab.experiments.soak import soak as soak_script
 from paxos_twisted_lab.report.console_svg import save_svg
-from paxos_twisted_lab.report.terminal import WIDTH, ProgressReporter
 
 
 @click.command()

@@ -17,14 +17,14 @@ from paxos_twisted.cli.command_line import EXIT_OK, EXIT_UNKNOWN, EXIT_VIOLATION
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.commands.command_line import f_option
+from paxos_twisted_lab.commands.reporters import StepReporter, render_summary
 from paxos_twisted_lab.experiment import Experiment, Reporter, run_script
 from paxos_twisted_lab.live_backend import ExperimentInterruptedError
-from paxos_twisted_lab.local.backend import LocalBackend
 from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local_backend import LocalBackend
 from paxos_twisted_lab.machines.backend import RemoteBackend, prepare_hosts
 from paxos_twisted_lab.report.files import write_report
 from paxos_twisted_lab.report.model import Report
-from paxos_twisted_lab.report.terminal import StepReporter, render_summary
 from paxos_twisted_lab.simulator.backend import SimulatedBackend
 from paxos_twisted_lab.simulator.invariants import InvariantError
 

@@ -3,10 +3,9 @@
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from paxos_twisted_lab.backend import UnsupportedFaultError
+from paxos_twisted_lab.backend import RemoteClientRunner, UnsupportedFaultError
 from paxos_twisted_lab.checkers import check_all_completed, check_breakdowns, check_leader_changes, check_one_slot_each
 from paxos_twisted_lab.experiment import Experiment
-from paxos_twisted_lab.machines.backend import RemoteBackend
 
 FAULT_AFTER_REPLIES: Final = 400
 """Number of replies after which a fault is injected. Using a count makes this independent of host speed."""
@@ -148,7 +147,7 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
 
 async def _run_remote_load(experiment: Experiment) -> None:
     """Run a client on each host and merge the histories. The local client performs only the final reads."""
-    if not isinstance(experiment.backend, RemoteBackend):
+    if not isinstance(experiment.backend, RemoteClientRunner):
         raise UnsupportedFaultError("this backend cannot run clients on separate hosts")
     load = experiment.load
     load.merge_remote_history(

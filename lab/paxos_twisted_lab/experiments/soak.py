@@ -7,8 +7,8 @@ from typing import Final
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.faults import Fault, get_fault_spec
-from paxos_twisted_lab.local.backend import LocalBackend
 from paxos_twisted_lab.local.overlapping_faults import OverlapScheduler
+from paxos_twisted_lab.local_backend import LocalBackend
 
 CONFIG: Final = "snapshot_interval_slots: 1000\n"
 """Configuration with frequent snapshots, so that faults also exercise compaction and state transfer."""

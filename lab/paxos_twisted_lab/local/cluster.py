@@ -19,7 +19,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, Signals
 from types import TracebackType
-from typing import Final, Self
+from typing import Final, Self, Unpack
 
 from paxos_twisted.admin.admin_client import (
     TIMEOUT_S,
@@ -34,6 +34,7 @@ from paxos_twisted.admin.consistency_check import is_available
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import load, make_config
+from paxos_twisted.config.render import ServiceKeys
 from paxos_twisted.security.identity import CERT_DIR_NAME as CERTS
 from paxos_twisted.storage.directory import bootstrap
 from paxos_twisted.storage.directory import create as create_data_directory
@@ -98,14 +99,12 @@ class LocalCluster:
         directory: str | os.PathLike[str],
         f: int = 1,
         *,
-        engine: str = "multipaxos",
-        application: str = "bank",
-        profile: str = "default",
         name: str = "local",
         base_port: int | None = None,
         nodes: int | None = None,
         extra_config: str = "",
         die_with_parent: bool = True,
+        **keys: Unpack[ServiceKeys],
     ) -> Self:
         """Create the configuration, certificates and data directories of a new cluster without starting it.
 
@@ -114,14 +113,12 @@ class LocalCluster:
         Args:
             directory: The cluster directory.
             f: The number of failures to tolerate. The cluster has 2f+1 nodes.
-            engine: The name of the consensus engine.
-            application: The name of the application.
-            profile: The configuration profile.
             name: The cluster name.
             base_port: The start of the preferred port range. If it is None or in use, free ports are allocated.
             nodes: The number of nodes, which overrides `f`.
             extra_config: YAML to append to the configuration.
             die_with_parent: Whether the nodes are killed when this process exits.
+            **keys: The engine, application and profile.
 
         Raises:
             ClusterError: The directory already contains a cluster or is not writable.
@@ -136,14 +133,12 @@ class LocalCluster:
         text = make_config(
             f,
             cluster=name,
-            engine=engine,
-            application=application,
-            profile=profile,
             ports=_choose_ports(2 * f + 1 if nodes is None else nodes, base_port),
             nodes=nodes,
             extra_config=extra_config
             if "http_anonymous_read:" in extra_config
             else ANONYMOUS_READ_CONFIG + extra_config,
+            **keys,
         )
         try:
             with ExitStack() as undo:

@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.internet.threads import deferToThread
 
+from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted_client.cli.metrics import BenchMetrics
 from paxos_twisted_lab.experiment import Reporter
@@ -36,7 +37,7 @@ class MetricsPublisher(Reporter):
         if not self._address:
             return
         app = APPLICATIONS[load.backend.config.shared.application]
-        metrics = BenchMetrics(app.name, load.clients, app.make_cli().is_rejected)
+        metrics = BenchMetrics(app.name, load.clients, load_app_cli(app).is_rejected)
         load.observers.append(metrics.on_done)
         self._loop = LoopingCall(lambda: deferToThread(self._push, metrics.render()))
         self._loop.clock = self._reactor

@@ -2,7 +2,7 @@
 
 - `model` defines the report data.
 - `analysis` derives breakdowns and plot data from observations.
-- `terminal`, `html_report` and `markdown` render the report.
+- `html_report` and `markdown` render the report.
 - `plots` draws the figures, and requires matplotlib (the `report` extra).
 - `files` writes all formats to a directory.
 """

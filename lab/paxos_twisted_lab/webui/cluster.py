@@ -24,8 +24,8 @@ from paxos_twisted.config.discovery import LOCAL_DIRECTORY
 from paxos_twisted.observability.recording import Recording
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.faults import KILL, MESSAGE_FAULT, PAUSE, Fault, InjectedFault
-from paxos_twisted_lab.local.backend import LocalBackend
 from paxos_twisted_lab.local.cluster import EXITED, PAUSED, LocalCluster
+from paxos_twisted_lab.local_backend import LocalBackend
 from paxos_twisted_lab.webui.server import Send, ViewSession
 
 ACTIONS: Final = (KILL, PAUSE, *FAULT_RULES, HEAL)
