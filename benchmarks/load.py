@@ -26,6 +26,7 @@ from benchmarks.load_loop import (
     UNEXPECTED_REPLY,
     Codec,
     ConnectionTable,
+    RequestPlan,
     run_closed_loop,
 )
 from benchmarks.sample import Sample
@@ -277,10 +278,7 @@ def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s
             epoll.fileno(),
             connections,
             row_by_fd,
-            prototype.bodies,
-            outstanding,
-            seconds,
-            int(timeout_s * 1e3),
+            RequestPlan(prototype.bodies, outstanding, seconds, int(timeout_s * 1e3)),
             rtts,
         )
     in_flight = -completed

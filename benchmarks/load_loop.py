@@ -77,6 +77,19 @@ class ConnectionTable(NamedTuple):
     """Number of valid bytes in each row of `control`."""
 
 
+class RequestPlan(NamedTuple):
+    """The content and pacing of the requests in one run."""
+
+    bodies: ByteArray
+    """The request bodies to cycle through."""
+    outstanding: int
+    """The number of requests in flight per connection."""
+    seconds: float
+    """The time during which new requests are sent."""
+    timeout_ms: int
+    """The maximum time to wait for a socket to become ready."""
+
+
 @compiled
 def run_closed_loop(
     write: RequestWriter,
@@ -84,10 +97,7 @@ def run_closed_loop(
     epoll: int,
     connections: ConnectionTable,
     row_by_fd: IntArray,
-    bodies: ByteArray,
-    outstanding: int,
-    seconds: float,
-    timeout_ms: int,
+    plan: RequestPlan,
     rtts: npt.NDArray[np.float64],
 ) -> tuple[int, int, int, float]:
     """Keep a fixed number of requests in flight on each connection, then wait for the remaining replies.
@@ -98,15 +108,13 @@ def run_closed_loop(
         epoll: An epoll descriptor on which all sockets are registered for reading.
         connections: The connection state, updated in place.
         row_by_fd: The row in `connections` for each file descriptor.
-        bodies: The request bodies to cycle through.
-        outstanding: The number of requests in flight per connection.
-        seconds: The time during which new requests are sent.
-        timeout_ms: The maximum time to wait for a socket to become ready.
+        plan: The requests to send.
         rtts: Output array for round-trip times in seconds. Its length limits the number of requests.
 
     Returns:
         The exit status, the row of the failed connection, the number of replies, and the elapsed time in seconds.
     """
+    bodies, outstanding, seconds, timeout_ms = plan
     count = len(connections.sockets)
     timespec = np.zeros(2, np.int64)
     events = np.zeros(count * EVENT_WORDS, np.int32)
@@ -118,9 +126,7 @@ def run_closed_loop(
     completed = issued = 0
     started = now(timespec)
     for row in range(count):
-        if not send_requests(
-            write, connections, row, bodies, outstanding, outstanding, now(timespec), sent_at, out, timeout_ms
-        ):
+        if not send_requests(write, connections, row, plan, outstanding, now(timespec), sent_at, out):
             return TIMED_OUT, row, completed, 0.0
         issued += outstanding
     while completed < issued:
@@ -159,9 +165,7 @@ def run_closed_loop(
             if reply_count and timestamp < started + seconds and issued + reply_count <= len(rtts):
                 if sent_at[row, (connections.sent[row] + reply_count - 1) % sent_at.shape[1]]:
                     return OVERTAKEN, row, completed, 0.0
-                if not send_requests(
-                    write, connections, row, bodies, reply_count, outstanding, timestamp, sent_at, out, timeout_ms
-                ):
+                if not send_requests(write, connections, row, plan, reply_count, timestamp, sent_at, out):
                     return TIMED_OUT, row, completed, 0.0
                 issued += reply_count
     return DONE, 0, completed, now(timespec) - started
@@ -172,15 +176,14 @@ def send_requests(
     write: RequestWriter,
     connections: ConnectionTable,
     row: int,
-    bodies: ByteArray,
+    plan: RequestPlan,
     count: int,
-    outstanding: int,
     timestamp: float,
     sent_at: npt.NDArray[np.float64],
     out: ByteArray,
-    timeout_ms: int,
 ) -> bool:
     """Send the next `count` requests on a connection. Return False if the socket stays unwritable."""
+    bodies, outstanding, _, timeout_ms = plan
     first = connections.sent[row]
     control_len = put_bytes(out, 0, connections.control[row, : connections.control_len[row]])
     end = write(

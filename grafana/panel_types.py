@@ -1,7 +1,7 @@
 """Builders for each Grafana visualization type, and the shared color scheme."""
 
 from collections.abc import Sequence
-from typing import Any, Final, Protocol, Self, TypeVar
+from typing import Any, Final, Literal, Protocol, Self, TypeVar
 
 from grafana.queries import NODE_COLUMNS, Query
 from grafana.sdk import (
@@ -125,8 +125,7 @@ def timeseries_panel(
     unit: str,
     steps: ThresholdSteps = (),
     stacked: bool = False,
-    bars: bool = False,
-    stepped: bool = False,
+    style: Literal["line", "steps", "bars"] = "line",
     log_scale: bool = False,
     no_value: str = "",
 ) -> Panel:
@@ -135,10 +134,11 @@ def timeseries_panel(
     builder.color_scheme(build.FieldColor().mode(model.FieldColorModeId.PALETTE_CLASSIC_BY_NAME))
     mode = common.GraphThresholdsStyleMode.DASHED if steps else common.GraphThresholdsStyleMode.OFF
     builder.thresholds_style(build_common.GraphThresholdsStyleConfig().mode(mode))
+    bars = style == "bars"
     builder.draw_style(common.GraphDrawStyle.BARS if bars else common.GraphDrawStyle.LINE)
     if no_value:
         builder.no_value(no_value)
-    if stepped:
+    if style == "steps":
         builder.line_interpolation(common.LineInterpolation.STEP_AFTER)
     builder.line_width(1).fill_opacity(60 if bars else 25 if stacked else 0)
     builder.show_points(common.VisibilityMode.NEVER).axis_soft_min(0)

@@ -181,7 +181,7 @@ BENCH_RECONNECTS = timeseries_panel(
     "Disconnects and failed connection attempts of benchmark clients, by cause.",
     q.BENCH_RECONNECTS,
     unit="short",
-    bars=True,
+    style="bars",
     no_value="no benchmark running",
 )
 REQUESTS_BY_OP = timeseries_panel(
@@ -204,7 +204,7 @@ REQUESTS_UNSERVED = timeseries_panel(
     "Requests per second that were redirected or failed, by outcome.",
     q.REQUESTS_UNSERVED,
     unit="reqps",
-    bars=True,
+    style="bars",
 )
 CONNECTIONS = timeseries_panel("Connections", "Number of open client connections.", q.CONNECTIONS, unit="short")
 SESSIONS = timeseries_panel(
@@ -304,7 +304,7 @@ CHANGES_BY_CAUSE = timeseries_panel(
     "Leader changes observed by the nodes, by cause.",
     q.CHANGES_BY_CAUSE,
     unit="short",
-    bars=True,
+    style="bars",
 )
 PHASES_OVER_TIME = timeseries_panel(
     "Failover phase history",
@@ -312,7 +312,7 @@ PHASES_OVER_TIME = timeseries_panel(
     *q.PHASES_OVER_TIME,
     unit="s",
     stacked=True,
-    stepped=True,
+    style="steps",
     steps=OUTAGE_STEPS,
 )
 
@@ -509,14 +509,14 @@ VIEW_NUMBER = timeseries_panel(
     "Latest view number known to each node; every view change increases it.",
     q.VIEW_NUMBER,
     unit="none",
-    stepped=True,
+    style="steps",
 )
 VIEW_BACKUPS = timeseries_panel(
     "Backups",
     "Number of in-sync backups, excluding the primary.",
     q.VIEW_BACKUPS,
     unit="short",
-    stepped=True,
+    style="steps",
 )
 REPLICATION_LAG = timeseries_panel(
     "Replication lag",

@@ -18,7 +18,7 @@ from paxos_twisted_client.client import Client, RequestExecutor
 from paxos_twisted_client.cluster_file import ClusterTarget, read_cluster_file
 from paxos_twisted_client.idempotency import IdempotencyFileHeader, IdempotencyStore
 from paxos_twisted_client.kv import KVClient
-from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.pool import Pool, PoolIO
 from paxos_twisted_client.runners import AsyncioRunner, BlockingRunner, TwistedRunner
 from paxos_twisted_client.timeouts import Timeouts
 
@@ -99,8 +99,8 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
             cluster=target.cluster,
             application=target.application,
             timeouts=self._timeouts,
-            rng=Random(secrets.randbits(128)),
             identity=self._identity,
+            io=PoolIO(rng=Random(secrets.randbits(128))),
         )
         self._executor = RequestExecutor(pool, runner.reactor, store)
         return CLIENT_CLASSES.get(target.application, Client)(runner, self._executor)

@@ -85,6 +85,22 @@ class DiscoveryStep(NamedTuple):
     """The reconnect cause of a "left" step."""
 
 
+class PoolIO(NamedTuple):
+    """A pool's sources of time, randomness and connections, which simulations and tests replace."""
+
+    rng: Random | None = None
+    """The source of client IDs and jitter."""
+    now_ns: Callable[[], int] = monotonic_ns
+    """A monotonic clock in nanoseconds."""
+    endpoint: Callable[[Address], Endpoint] | None = None
+    """Creates the endpoint for an address. The default uses TCP."""
+    loss: float = 0.0
+    """The fraction of messages to drop in each direction."""
+
+
+DEFAULT_IO: Final = PoolIO()
+
+
 class Pool:
     """Connections to one cluster, shared by any number of sessions."""
 
@@ -96,12 +112,8 @@ class Pool:
         cluster: str,
         application: str,
         timeouts: Timeouts | None = None,
-        rng: Random | None = None,
         identity: Identity | None = None,
-        now_ns: Callable[[], int] = monotonic_ns,
-        endpoint: Callable[[Address], Endpoint] | None = None,
-        on_reconnect: Callable[[ReconnectEvent], None] | None = None,
-        loss: float = 0.0,
+        io: PoolIO = DEFAULT_IO,
         max_staleness_ms: int | None = None,
     ) -> None:
         """Create a pool. It connects on demand.
@@ -112,18 +124,14 @@ class Pool:
             cluster: The cluster name, which is checked in the handshake.
             application: The name of the cluster's application.
             timeouts: The timeouts and backoff settings, or None for the defaults.
-            rng: The source of client IDs and jitter.
             identity: The TLS credentials, or None for plaintext connections.
-            now_ns: A monotonic clock in nanoseconds.
-            endpoint: Creates the endpoint for an address. The default uses TCP.
-            on_reconnect: Called whenever the pool leaves a node or fails to reach one.
-            loss: For tests, the fraction of messages to drop in each direction.
+            io: The sources of time, randomness and connections.
             max_staleness_ms: If set, any node may serve reads that are at most this stale, or arbitrarily stale for
                 `ANY_STALENESS`. If None, the leader serves reads.
         """
         assert addresses
         self.timeouts = timeouts or Timeouts()
-        self.now_ns = now_ns
+        self.now_ns = io.now_ns
         self.max_staleness_ms = max_staleness_ms
         self.codec = Codec(application)
         self.sessions: dict[int, Session] = {}
@@ -138,11 +146,12 @@ class Pool:
         self._reactor = reactor
         self._cluster = cluster
         self._identity = identity
-        self._rng = rng or Random()
+        self._rng = io.rng or Random()
         self._finder = LeaderFinder(addresses, self.timeouts, self._rng)
-        self._should_drop = None if not loss else lambda: self._rng.random() < loss
-        self._endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
-        self.on_reconnect = on_reconnect
+        self._should_drop = None if not io.loss else lambda: self._rng.random() < io.loss
+        self._endpoint = io.endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
+        self.on_reconnect: Callable[[ReconnectEvent], None] | None = None
+        """An observer that is called whenever the pool leaves a node or fails to reach one."""
         self._connections: dict[Address, NodeConnection] = {}  # At most one per node, dialing or open.
         self._candidate: NodeConnection | None = None  # Becomes `current` when its handshake completes.
         self._standby_limit = STANDBY_CONNECTIONS_MAX if identity is not None else 0

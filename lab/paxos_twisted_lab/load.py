@@ -8,7 +8,7 @@ from array import array
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList
 
@@ -21,7 +21,7 @@ from paxos_twisted.transport.interfaces import DelayedCall
 from paxos_twisted_client.cli.statistics import GapMeter, summarize
 from paxos_twisted_client.connection import RECONNECT_CAUSES
 from paxos_twisted_client.node_selection import FIRST, ROUND_ROBIN, make_address_orders
-from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.pool import Pool, PoolIO
 from paxos_twisted_client.session import FAILED, OK, Request
 from paxos_twisted_client.timeouts import Timeouts
 from paxos_twisted_lab.backend import Backend
@@ -43,6 +43,18 @@ class LoadError(Exception):
     """An audit read failed after all retries."""
 
 
+class ClientLink(NamedTuple):
+    """The message loss between clients and nodes, and the timeout that detects it."""
+
+    loss: float = 0.0
+    """The fraction of messages to drop."""
+    read_timeout_s: float | None = None
+    """The time to wait for an unresponsive node, or None for the client's default."""
+
+
+RELIABLE_LINK: Final = ClientLink()
+
+
 class Load:
     """A group of clients, each with its own connection.
 
@@ -54,8 +66,7 @@ class Load:
         outstanding: The maximum pipeline depth. Client i keeps `1 + i % outstanding` requests in flight.
         requests: The number of requests per client, or None for no limit.
         think_s: The mean delay between a reply and the next request, or 0 for none.
-        loss: The fraction of messages between clients and nodes to drop.
-        read_timeout_s: The time to wait for an unresponsive node, or None for the client's default.
+        link: The behavior of the clients' connections.
     """
 
     def __init__(
@@ -68,8 +79,7 @@ class Load:
         outstanding: int = 1,
         requests: int | None = None,
         think_s: float = 0.0,
-        loss: float = 0.0,
-        read_timeout_s: float | None = None,
+        link: ClientLink = RELIABLE_LINK,
     ) -> None:
         self.backend = backend
         app = APPLICATIONS[backend.config.shared.application]
@@ -94,7 +104,7 @@ class Load:
         self.observers: list[Callable[[_Client, Request], object]] = []
         """Callbacks for each completed request."""
         self.read_types = app.state_machine().read_types
-        timeouts = Timeouts(request_s=REQUEST_TIMEOUT_S, read_s=read_timeout_s or Timeouts().read_s)
+        timeouts = Timeouts(request_s=REQUEST_TIMEOUT_S, read_s=link.read_timeout_s or Timeouts().read_s)
         shared, addresses = backend.config.shared, [node.address for node in backend.config.nodes]
         # With a leaderless engine, spread the clients across the nodes.
         address_lists = make_address_orders(ROUND_ROBIN if shared.engine in LEADERLESS_ENGINES else FIRST, addresses)
@@ -108,11 +118,10 @@ class Load:
                     cluster=shared.cluster,
                     application=app.name,
                     timeouts=timeouts,
-                    loss=loss,
-                    rng=Random(rng.getrandbits(64)),
-                    now_ns=backend.now_ns,
-                    endpoint=backend.dial,
                     identity=backend.identity,
+                    io=PoolIO(
+                        loss=link.loss, rng=Random(rng.getrandbits(64)), now_ns=backend.now_ns, endpoint=backend.dial
+                    ),
                 ),
                 1 + index % outstanding,
             )

@@ -65,7 +65,7 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState, Snapsho
 from paxos_twisted.storage.directory import create, read_format_and_metadata
 from paxos_twisted.storage.member_cache import load_initial_members, save_initial_members
 from paxos_twisted.storage.recovery import RecoveryResult, make_post_transition_result
-from paxos_twisted.storage.sqlite_store import SqliteStore
+from paxos_twisted.storage.sqlite_store import SqliteStore, StoreCallbacks
 from paxos_twisted.transport.interfaces import ListeningPort, Reactor
 from paxos_twisted.transport.tls import OptionalTlsServerFactory, TlsScheduler, TlsServerFactory
 from paxos_twisted.transport.transport import SocketFactory
@@ -254,10 +254,12 @@ class NodeService(MultiService):
             self.config.shared.cluster,
             self.node,
             immutable_settings=self.config.shared.immutable_settings,
-            call_from_thread=self._call_from_thread,
-            on_durable=self._on_durable,
-            on_full=self._on_full,
-            on_failed=self._on_failed,
+            callbacks=StoreCallbacks(
+                call_from_thread=self._call_from_thread,
+                on_durable=self._on_durable,
+                on_full=self._on_full,
+                on_failed=self._on_failed,
+            ),
         )
 
     def _open_store(self) -> None:

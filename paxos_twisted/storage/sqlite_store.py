@@ -71,6 +71,42 @@ def _suppress_disk_full() -> Iterator[None]:
             raise
 
 
+class StoreCallbacks(NamedTuple):
+    """The notifications of a store.
+
+    Attributes:
+        call_from_thread: Schedules `function(*args)` on the caller's thread.
+        on_durable: Called after each commit with the number up to which all writes are durable.
+        on_full: Called with True when the disk fills and with False when it recovers. Meanwhile, writes stay queued in
+            order and are retried.
+        on_failed: Called after a disk failure or an internal error. Nothing more is written, and the node must stop.
+    """
+
+    call_from_thread: Callable[..., object]
+    on_durable: Callable[[int], object]
+    on_full: Callable[[bool], object]
+    on_failed: Callable[[BaseException], object]
+
+
+class SpacePolicy(NamedTuple):
+    """The policy for detecting a full disk and recovering from it.
+
+    Attributes:
+        reserve_bytes: Free space below which the disk counts as full.
+        free_bytes: Returns the free space for a directory.
+        retry_s: Interval between write attempts on a full disk.
+        space_check_s: Interval between free space checks.
+    """
+
+    reserve_bytes: int = DISK_FULL_BYTES
+    free_bytes: Callable[[Path], int] = get_free_bytes
+    retry_s: float = RETRY_INTERVAL_S
+    space_check_s: float = SPACE_CHECK_INTERVAL_S
+
+
+DEFAULT_SPACE_POLICY = SpacePolicy()
+
+
 class SqliteStore:
     """The SQLite implementation of the driver's `Disk` interface [rules 49, 50, 54].
 
@@ -82,16 +118,9 @@ class SqliteStore:
         cluster: The expected cluster name.
         node: The expected node ID.
         immutable_settings: Settings that are stored on first use and must match afterward. None skips the check.
-        call_from_thread: Schedules `function(*args)` on the caller's thread.
-        on_durable: Called after each commit with the number up to which all writes are durable.
-        on_full: Called with True when the disk fills and with False when it recovers. Meanwhile, writes stay queued in
-            order and are retried.
-        on_failed: Called after a disk failure or an internal error. Nothing more is written, and the node must stop.
-        reserve_bytes: Free space below which the disk counts as full.
-        free_bytes: Returns the free space for a directory.
+        callbacks: The receivers of the writer thread's notifications.
+        space: The policy for detecting a full disk.
         connection_factory: The SQLite connection class, for fault injection.
-        retry_s: Interval between write attempts on a full disk.
-        space_check_s: Interval between free space checks.
     """
 
     def __init__(
@@ -101,15 +130,9 @@ class SqliteStore:
         node: NodeId,
         *,
         immutable_settings: Mapping[str, str] | None = None,
-        call_from_thread: Callable[..., object],
-        on_durable: Callable[[int], object],
-        on_full: Callable[[bool], object],
-        on_failed: Callable[[BaseException], object],
-        reserve_bytes: int = DISK_FULL_BYTES,
-        free_bytes: Callable[[Path], int] = get_free_bytes,
+        callbacks: StoreCallbacks,
+        space: SpacePolicy = DEFAULT_SPACE_POLICY,
         connection_factory: type[sqlite3.Connection] = sqlite3.Connection,
-        retry_s: float = RETRY_INTERVAL_S,
-        space_check_s: float = SPACE_CHECK_INTERVAL_S,
     ) -> None:
         self.path = path
         self.metrics = StoreMetrics()
@@ -122,15 +145,15 @@ class SqliteStore:
         self._cluster = cluster
         self._node = node
         self._immutable_settings = immutable_settings
-        self._call_from_thread = call_from_thread
-        self._on_durable = on_durable
-        self._on_full = on_full
-        self._on_failed = on_failed
-        self._reserve_bytes = reserve_bytes
-        self._free_bytes = free_bytes
+        self._call_from_thread = callbacks.call_from_thread
+        self._on_durable = callbacks.on_durable
+        self._on_full = callbacks.on_full
+        self._on_failed = callbacks.on_failed
+        self._reserve_bytes = space.reserve_bytes
+        self._free_bytes = space.free_bytes
         self._connection_factory = connection_factory
-        self._retry_s = retry_s
-        self._space_check_s = space_check_s
+        self._retry_s = space.retry_s
+        self._space_check_s = space.space_check_s
         self._submitted: list[Write] = []
         self._queue: SimpleQueue[Write | _ChunkRead | None] = SimpleQueue()
         self._recovered: Future[RecoveryResult] = Future()

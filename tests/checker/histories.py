@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from paxos_twisted.apps.bank.state_machine import (
     BALANCE,
@@ -90,23 +91,30 @@ def _is_legal_sequence(
     return True
 
 
+class OpMix(NamedTuple):
+    """The ranges from which operations are drawn."""
+
+    accounts: int
+    amount_max: int
+    kinds: Sequence[int] = KINDS
+
+
 def generate_history(
     rng: random.Random,
     *,
     operations: int,
     processes: int,
-    accounts: int,
-    amount_max: int,
+    mix: OpMix,
     unknown: float = 0.0,
     fail: float = 0.0,
     outstanding: int = 1,
-    kinds: Sequence[int] = KINDS,
 ) -> BankHistory:
     """Generate a linearizable history by applying each operation to a real bank while it is in flight.
 
     `unknown` and `fail` are the fractions of operations with those outcomes. An unknown operation takes effect
     immediately, later or never.
     """
+    accounts, amount_max, kinds = mix
     bank = Bank()
     history = BankHistory()
     time = 0

@@ -8,7 +8,7 @@ import pytest
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, BankOp, BankResult
 from paxos_twisted.checker.history import HistoryError, read_history, write_history
-from tests.checker.histories import BankHistory, generate_history
+from tests.checker.histories import BankHistory, OpMix, generate_history
 
 MODEL = BankModel()
 
@@ -113,7 +113,7 @@ class TestReading:
 
     def test_history_round_trips_through_file(self, tmp_path: Path) -> None:
         history = generate_history(
-            random.Random(3), operations=200, processes=5, accounts=5, amount_max=9, unknown=0.1, fail=0.1
+            random.Random(3), operations=200, processes=5, unknown=0.1, fail=0.1, mix=OpMix(accounts=5, amount_max=9)
         )
         path = tmp_path / "history.jsonl"
         path.write_bytes(b"".join(write_history(history, MODEL)))

@@ -13,7 +13,7 @@ from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.linearizability import LAZY, WIDER, check_linearizable
 from paxos_twisted.checker.search import COMPLETE, Budget, Search, SearchLimits, Task
 from paxos_twisted.checker.verdict import Outcome, Verdict
-from tests.checker.histories import BankHistory, Row, brute_force, build_history, generate_history, mutate
+from tests.checker.histories import BankHistory, OpMix, Row, brute_force, build_history, generate_history, mutate
 
 SEEDS = st.integers(0, 2**32 - 1)
 """Seeds for generated histories, which involve too many choices for Hypothesis to draw individually."""
@@ -271,7 +271,7 @@ class TestExplanation:
 
 class TestBudget:
     def test_exhausted_budget_is_inconclusive(self) -> None:
-        history = generate_history(random.Random(1), operations=50, processes=4, accounts=2, amount_max=9)
+        history = generate_history(random.Random(1), operations=50, processes=4, mix=OpMix(accounts=2, amount_max=9))
         verdict = check(history, 20)
         assert verdict.outcome is UNKNOWN
         assert verdict.steps <= 20
@@ -287,7 +287,9 @@ class TestBudget:
         assert "not all combinations were tried" in text
 
     def test_step_count_is_deterministic(self) -> None:
-        history = generate_history(random.Random(5), operations=300, processes=8, accounts=3, amount_max=9, unknown=0.1)
+        history = generate_history(
+            random.Random(5), operations=300, processes=8, unknown=0.1, mix=OpMix(accounts=3, amount_max=9)
+        )
         assert check(history) == check(history)
 
 
@@ -328,7 +330,7 @@ class TestUnknownInitialState:
     @settings(max_examples=50)
     def test_suffix_of_valid_history_is_valid(self, seed: int) -> None:
         history = generate_history(
-            random.Random(seed), operations=60, processes=4, accounts=3, amount_max=5, unknown=0.1
+            random.Random(seed), operations=60, processes=4, unknown=0.1, mix=OpMix(accounts=3, amount_max=5)
         )
         cutoff = history.operations[len(history.operations) // 2].call
         tail = BankHistory()
@@ -347,12 +349,15 @@ SMALL_SHAPES = st.fixed_dictionaries(
     {
         "operations": st.integers(2, 7),
         "processes": st.integers(1, 4),
-        "accounts": st.integers(1, 3),
-        "amount_max": st.integers(1, 3),
         "unknown": st.sampled_from([0.0, 0.3, 0.6]),
         "fail": st.sampled_from([0.0, 0.2]),
         "outstanding": st.integers(1, 2),
-        "kinds": st.sampled_from([(0, 1, 2, 3), (1, 3), (0, 1, 3, 3)]),
+        "mix": st.builds(
+            OpMix,
+            accounts=st.integers(1, 3),
+            amount_max=st.integers(1, 3),
+            kinds=st.sampled_from([(0, 1, 2, 3), (1, 3), (0, 1, 3, 3)]),
+        ),
     }
 )
 
@@ -442,10 +447,9 @@ class TestGeneratedHistories:
             random.Random(seed),
             operations=120,
             processes=processes,
-            accounts=accounts,
-            amount_max=amount_max,
             unknown=0.05,
             fail=0.05,
+            mix=OpMix(accounts=accounts, amount_max=amount_max),
         )
         assert check(history).outcome is OK
 
@@ -453,7 +457,9 @@ class TestGeneratedHistories:
         rng = random.Random(11)
         outcomes = []
         for _ in range(50):
-            history = generate_history(rng, operations=120, processes=5, accounts=6, amount_max=1000, unknown=0.05)
+            history = generate_history(
+                rng, operations=120, processes=5, unknown=0.05, mix=OpMix(accounts=6, amount_max=1000)
+            )
             assert mutate(rng, history)
             outcomes.append(check(history).outcome)
         assert outcomes.count(VIOLATION) >= 45
@@ -461,7 +467,9 @@ class TestGeneratedHistories:
 
     def test_duplicate_deposit_is_detected_among_unknown_operations(self) -> None:
         rng = random.Random(12)
-        history = generate_history(rng, operations=400, processes=8, accounts=20, amount_max=1000, unknown=0.1)
+        history = generate_history(
+            rng, operations=400, processes=8, unknown=0.1, mix=OpMix(accounts=20, amount_max=1000)
+        )
         time = history.operations[-1].call + 10**6
         history.invoke(90, 90, 1, BankOp(BALANCE, 3), time)
         history.ok(90, 90, 1, BankResult(3, 0), time + 1)
@@ -472,14 +480,14 @@ class TestGeneratedHistories:
     def test_high_contention_history_passes(self) -> None:
         rng = random.Random(13)
         history = generate_history(
-            rng, operations=1500, processes=64, accounts=2, amount_max=50, kinds=(DEPOSIT, TRANSFER)
+            rng, operations=1500, processes=64, mix=OpMix(accounts=2, amount_max=50, kinds=(DEPOSIT, TRANSFER))
         )
         assert any(operation.op.kind == TRANSFER for operation in history.operations)
         assert check(history).outcome is OK
 
     def test_ten_thousand_operations_take_about_one_step_each(self) -> None:
         history = generate_history(
-            random.Random(7), operations=10_000, processes=16, accounts=1001, amount_max=10_000, unknown=0.01
+            random.Random(7), operations=10_000, processes=16, unknown=0.01, mix=OpMix(accounts=1001, amount_max=10_000)
         )
         start = time.perf_counter()
         verdict = check(history)

@@ -19,7 +19,7 @@ from paxos_twisted.protocol.client import NoLeader, OpReply, Redirect, RequestBa
 from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
-from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.pool import Pool, PoolIO
 from paxos_twisted_client.session import Request
 from paxos_twisted_client.timeouts import Timeouts
 
@@ -188,10 +188,8 @@ class ClientHarness:
             cluster="demo",
             application="bank",
             timeouts=Timeouts(**timeouts),
-            rng=Random(1),
-            now_ns=lambda: round(self.clock.seconds() * 1e9),
-            endpoint=self._get_endpoint,
             identity=cast(Any, SimpleNamespace(token="")) if is_encrypted else None,
+            io=PoolIO(rng=Random(1), now_ns=lambda: round(self.clock.seconds() * 1e9), endpoint=self._get_endpoint),
         )
 
     def _get_endpoint(self, address: Address) -> Any:

@@ -11,7 +11,7 @@ from paxos_twisted.common.address import Address
 from paxos_twisted_client.cli.bench import Bench, BenchPlan
 from paxos_twisted_client.cli.report import build_json_report
 from paxos_twisted_client.node_selection import PROBE_COUNT, make_address_orders, sort_by_latency
-from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.pool import Pool, PoolIO
 from paxos_twisted_client.timeouts import Timeouts
 from tests.client.harness import ClientHarness
 
@@ -42,8 +42,7 @@ class LeaderlessBench:
                 order,
                 cluster="demo",
                 application="bank",
-                now_ns=now_ns,
-                endpoint=self.harness._get_endpoint,
+                io=PoolIO(now_ns=now_ns, endpoint=self.harness._get_endpoint),
             )
             for _ in range(plan.clients)
             for order in make_address_orders(plan.target, [node.address for node in self.harness.nodes])
@@ -86,8 +85,7 @@ def test_session_fails_over_to_next_node() -> None:
         order,
         cluster="demo",
         application="bank",
-        now_ns=harness.pool.now_ns,
-        endpoint=harness._get_endpoint,
+        io=PoolIO(now_ns=harness.pool.now_ns, endpoint=harness._get_endpoint),
     )
     request = harness.submit(pool.open_session(), BankOp(BALANCE, 1))
     second, third = harness.nodes[1], harness.nodes[2]

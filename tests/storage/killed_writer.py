@@ -11,7 +11,7 @@ from pathlib import Path
 from threading import Semaphore
 
 from paxos_twisted.consensus.records import LogRecord, PromiseRecord, Record, TruncationRecord
-from paxos_twisted.storage.sqlite_store import SqliteStore
+from paxos_twisted.storage.sqlite_store import SpacePolicy, SqliteStore, StoreCallbacks
 from tests.storage.stores import CLUSTER, NODE, make_snapshot, make_vote
 
 SNAPSHOT_INTERVAL = 300
@@ -39,11 +39,13 @@ def write_forever(path: Path) -> None:
         path,
         CLUSTER,
         NODE,
-        call_from_thread=lambda function, *arguments: function(*arguments),
-        on_durable=on_durable,
-        on_full=print,
-        on_failed=print,
-        reserve_bytes=0,
+        callbacks=StoreCallbacks(
+            call_from_thread=lambda function, *arguments: function(*arguments),
+            on_durable=on_durable,
+            on_full=print,
+            on_failed=print,
+        ),
+        space=SpacePolicy(reserve_bytes=0),
     )
     first_seq = store.open().last_seq + 1
     write_numbers = count(1)

@@ -26,7 +26,7 @@ from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest
 from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted.storage.directory import create
 from paxos_twisted.storage.recovery import RecoveryResult
-from paxos_twisted.storage.sqlite_store import SqliteStore
+from paxos_twisted.storage.sqlite_store import SpacePolicy, SqliteStore, StoreCallbacks
 
 CLUSTER, NODE = "demo", NodeId(1)
 TIMEOUT_S = 20.0
@@ -83,15 +83,19 @@ class StoreHarness:
         self.failed: SimpleQueue[BaseException] = SimpleQueue()
         self.calls: list[str] = []
         self.write_no = 0
+        space = {name: options.pop(name) for name in SpacePolicy._fields if name in options}
         self.store = SqliteStore(
             path,
             CLUSTER,
             node,
-            call_from_thread=self._call,
-            on_durable=self.durable.put,
-            on_full=self.full.put,
-            on_failed=self.failed.put,
-            **{"reserve_bytes": 0, "retry_s": 0.01, **options},
+            callbacks=StoreCallbacks(
+                call_from_thread=self._call,
+                on_durable=self.durable.put,
+                on_full=self.full.put,
+                on_failed=self.failed.put,
+            ),
+            space=SpacePolicy(reserve_bytes=0, retry_s=0.01)._replace(**space),
+            **options,
         )
 
     def _call(self, function: Callable[..., object], *arguments: Any) -> None:

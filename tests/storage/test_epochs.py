@@ -20,7 +20,7 @@ from paxos_twisted.protocol.command import Command, MemberInfo, Reconfiguration
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
 from paxos_twisted.storage import database, directory
 from paxos_twisted.storage.directory import create, enter_epoch, get_file_id, read_metadata
-from paxos_twisted.storage.sqlite_store import SqliteStore
+from paxos_twisted.storage.sqlite_store import SqliteStore, StoreCallbacks
 from tests.storage.stores import CHUNKS as SAMPLE_CHUNKS
 from tests.storage.stores import (
     NODE,
@@ -48,10 +48,12 @@ def make_store(path: Path) -> SqliteStore:
         path,
         "demo",
         TWO,
-        call_from_thread=lambda function, *arguments: function(*arguments),
-        on_durable=lambda number: None,
-        on_full=lambda is_full: None,
-        on_failed=lambda error: None,
+        callbacks=StoreCallbacks(
+            call_from_thread=lambda function, *arguments: function(*arguments),
+            on_durable=lambda number: None,
+            on_full=lambda is_full: None,
+            on_failed=lambda error: None,
+        ),
     )
 
 

@@ -42,7 +42,7 @@ from paxos_twisted.storage.errors import (
     StoreOverflowError,
 )
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S, StoreMetrics
-from paxos_twisted.storage.sqlite_store import SqliteStore
+from paxos_twisted.storage.sqlite_store import SqliteStore, StoreCallbacks
 from tests.storage.stores import (
     CHUNKS,
     CLUSTER,
@@ -672,10 +672,12 @@ def test_callbacks_are_dispatched_through_call_from_thread(tmp_path: Path) -> No
         tmp_path,
         CLUSTER,
         NODE,
-        call_from_thread=call_from_thread,
-        on_durable=fail_if_called,
-        on_full=fail_if_called,
-        on_failed=fail_if_called,
+        callbacks=StoreCallbacks(
+            call_from_thread=call_from_thread,
+            on_durable=fail_if_called,
+            on_full=fail_if_called,
+            on_failed=fail_if_called,
+        ),
     )
     store.start().result(TIMEOUT_S)
     store.submit(1, [make_vote(0)])

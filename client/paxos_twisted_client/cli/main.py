@@ -45,7 +45,7 @@ from paxos_twisted_client.node_selection import (
     make_address_orders,
     sort_by_latency,
 )
-from paxos_twisted_client.pool import Pool, ReconnectEvent
+from paxos_twisted_client.pool import Pool, PoolIO, ReconnectEvent
 from paxos_twisted_client.session import Request
 
 if TYPE_CHECKING:
@@ -657,10 +657,9 @@ def make_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Callable[...
             cluster=target.cluster,
             application=target.application,
             timeouts=timeouts,
-            rng=Random(secrets.randbits(128)),
             identity=identity,
-            loss=loss,
             max_staleness_ms=max_staleness_ms,
+            io=PoolIO(rng=Random(secrets.randbits(128)), loss=loss),
         )
 
     return make_pool

@@ -11,6 +11,7 @@ from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.common.types import Slot
 from paxos_twisted.observability.applied_log import read_applied
 from paxos_twisted_lab.experiment import STATUS_POLL_INTERVAL_S, Experiment
+from paxos_twisted_lab.load import ClientLink
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 STALL_TIME_S: Final = 1.0
@@ -50,7 +51,7 @@ async def chat(
     """Run sequential chat clients, kill the leader `kills` times during the run, and compare the logs."""
     initial_leader = max(experiment.backend.config.members)  # `prepare` configures this node to skip slots.
     load = await experiment.start(
-        clients, keys=1, initial_leader=initial_leader, requests=messages, loss=loss, read_timeout_s=read_timeout_s
+        clients, keys=1, initial_leader=initial_leader, requests=messages, link=ClientLink(loss, read_timeout_s)
     )
     for number in range(1, kills + 1):
         if skip_slots:

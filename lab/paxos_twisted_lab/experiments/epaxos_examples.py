@@ -20,7 +20,7 @@ from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.apps.kv.json import format_bytes
 from paxos_twisted.apps.kv.state_machine import Get, Put, Value
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.pool import Pool, PoolIO
 from paxos_twisted_client.session import OK, Request
 from paxos_twisted_client.timeouts import Timeouts
 from paxos_twisted_lab.experiment import Experiment
@@ -105,9 +105,7 @@ class _ExampleRunner:
             cluster=backend.config.shared.cluster,
             application="kv",
             timeouts=CLIENT_TIMEOUTS,
-            rng=Random(self._experiment.rng.getrandbits(64)),
-            now_ns=backend.now_ns,
-            endpoint=backend.dial,
+            io=PoolIO(rng=Random(self._experiment.rng.getrandbits(64)), now_ns=backend.now_ns, endpoint=backend.dial),
         )
         before = await self._fetch_commit_counts(node.id)
         request = await pool.open_session().call(op)

@@ -15,7 +15,7 @@ from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.protocol.frames import FrameReader
 from paxos_twisted_client.connection import REDIRECT
-from paxos_twisted_client.pool import Pool, ReconnectEvent
+from paxos_twisted_client.pool import Pool, PoolIO, ReconnectEvent
 from paxos_twisted_client.session import FAILED, OK, Request
 from paxos_twisted_client.timeouts import Timeouts
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
@@ -84,12 +84,10 @@ class SimClient:
             cluster=env.spec.name,
             application=env.spec.workload.name,
             timeouts=Timeouts(read_s=read_s, request_s=request_s),
-            rng=self._rng,
-            now_ns=env.clock.now_ns,
-            endpoint=dial(env, self.index, self.name),
-            on_reconnect=self._on_move,
             max_staleness_ms=self._max_staleness_ms,
+            io=PoolIO(rng=self._rng, now_ns=env.clock.now_ns, endpoint=dial(env, self.index, self.name)),
         )
+        self._pool.on_reconnect = self._on_move
         self._session = self._pool.open_session()
 
     def _choose_staleness(self) -> int | None:

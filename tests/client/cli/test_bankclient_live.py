@@ -23,7 +23,7 @@ from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.cli.bench import Bench, BenchPlan
 from paxos_twisted_client.cli.cli_options import parse_addresses
 from paxos_twisted_client.limits import OUTSTANDING_MAX
-from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.pool import Pool, PoolIO
 from paxos_twisted_client.timeouts import Timeouts
 from tests.relaxed_timeouts import program_argv
 
@@ -296,7 +296,11 @@ def test_write_timeout_triggers_failover(server: ServerProcess) -> None:
         cluster="local",
         application="bank",
         timeouts=Timeouts(dial_s=20, write_s=0.5, read_s=20, request_s=TIMEOUT_S),
-        endpoint=lambda address: (SmallBufferEndpoint if address == stalled_address else TcpEndpoint)(reactor, address),
+        io=PoolIO(
+            endpoint=lambda address: (SmallBufferEndpoint if address == stalled_address else TcpEndpoint)(
+                reactor, address
+            )
+        ),
     )
     plan = BenchPlan(requests=OUTSTANDING_MAX, outstanding=OUTSTANDING_MAX, clients=16)
     bench = Bench(reactor, [pool], plan, app_cli=BANK_CLI)

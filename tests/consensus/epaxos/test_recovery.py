@@ -52,12 +52,10 @@ def make_reply(
     vbal: int = 0,
     deps: tuple = NO_DEPS,
     seq: int = 1,
-    init_deps: tuple = NO_DEPS,
-    init_seq: int = 1,
     value: bytes | None = None,
 ) -> PrepareReply:
     value = (b"" if status == NONE else make_body()) if value is None else value
-    return PrepareReply(sender, 0, 0, ballot, status, vbal, deps, seq, value, int(bool(value)), init_deps, init_seq)
+    return PrepareReply(sender, 0, 0, ballot, status, vbal, deps, seq, value, int(bool(value)), NO_DEPS, 1)
 
 
 def make_recovery(ballot: int = 1002) -> Recovery:
