@@ -1,8 +1,9 @@
 // Fault injection controls: the full set for a local cluster, and message faults for `paxosctl ui`.
 import "./actions.css";
 import { signal } from "@preact/signals";
-import { LiveRecorder, POLL_TIMEOUT_MS, type Poll, type RecordingUpdate } from "./live";
-import type { View } from "./views";
+import { LiveRecorder, POLL_TIMEOUT_MS, type Poll } from "./live";
+import type { RecordingUpdate } from "./recording";
+import type { View } from "./view";
 import { connect } from "./server";
 import { recording, live, t, showLive } from "./state";
 

@@ -2,7 +2,7 @@
 import "./bank.css";
 import { signal } from "@preact/signals";
 import { openCluster, ClusterActions, LoadingNotice } from "./actions";
-import type { View } from "./views";
+import type { View } from "./view";
 import { connect } from "./server";
 
 type Outcome = "waiting" | "ok" | "rejected" | "unknown";

@@ -8,34 +8,10 @@ import {
   type Call,
   type Event,
   type RecordingData,
-  type MessageKind,
+  type RecordingSegment,
+  type RecordingUpdate,
   type Message,
 } from "./recording";
-
-/** See `paxos_twisted.observability.recording_segment.RecordingSegment`. */
-interface RecordingSegment {
-  node: number;
-  start: number;
-  end: number;
-  kinds: MessageKind[];
-  messages: [t: number, to: number[] | number, kind: number, ...fields: (number | string)[]][];
-  roles: [t: number, role: string, leader: number, rnd: number][];
-  decided: [t: number, adu: number][];
-  events: Event[];
-  calls: [t: number, client: string, seq: number, slot: number | null][];
-  waiting: string[];
-  replies: number;
-  clients: number;
-  gaps?: [from: number, to: number][];
-}
-
-export interface RecordingUpdate {
-  now: number;
-  complete_until: number;
-  fault: string;
-  event_history: Event[];
-  segments: RecordingSegment[];
-}
 
 /** Fetch a node's new data. Resolves to null on an error response; rejects if unreachable or on timeout. */
 export type Poll = (url: string, after: number) => Promise<RecordingUpdate | null>;

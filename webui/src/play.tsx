@@ -1,7 +1,7 @@
 // The lesson and game views. The simulation runs on the server (see game.py).
 import { signal } from "@preact/signals";
 import { Recording, curlQuotes, type RecordingData } from "./recording";
-import type { View } from "./views";
+import type { View } from "./view";
 import { connect, link, route } from "./server";
 import { describeRole } from "./topology";
 import { reducedMotion, selected, recording, seek, playing, speed, t } from "./state";

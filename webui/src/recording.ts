@@ -1,7 +1,30 @@
 // The recording data model and point-in-time queries on it, independent of the engine and of rendering.
 // Times are in milliseconds. A saved recording is immutable; a live one grows (see live.ts).
 
-import type { RecordingUpdate } from "./live";
+/** See `paxos_twisted.observability.recording_segment.RecordingSegment`. */
+export interface RecordingSegment {
+  node: number;
+  start: number;
+  end: number;
+  kinds: MessageKind[];
+  messages: [t: number, to: number[] | number, kind: number, ...fields: (number | string)[]][];
+  roles: [t: number, role: string, leader: number, rnd: number][];
+  decided: [t: number, adu: number][];
+  events: Event[];
+  calls: [t: number, client: string, seq: number, slot: number | null][];
+  waiting: string[];
+  replies: number;
+  clients: number;
+  gaps?: [from: number, to: number][];
+}
+
+export interface RecordingUpdate {
+  now: number;
+  complete_until: number;
+  fault: string;
+  event_history: Event[];
+  segments: RecordingSegment[];
+}
 
 export type MessageKind = [
   name: string,
