@@ -3,7 +3,7 @@
 Once per reactor turn, it starts the disk write, sends the messages that do not depend on it, releases messages whose
 writes have become durable, applies decided commands and replies to clients.
 
-The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twisted.server.service`) and the simulator
+The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twisted.server`) and the simulator
 (`paxos_twisted_lab.simulator.node`), so the simulator runs production code.
 """
 

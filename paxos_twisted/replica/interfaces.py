@@ -1,6 +1,6 @@
 """The I/O interfaces that the driver depends on.
 
-They are implemented by the Twisted node (`paxos_twisted.server.service`) and by the simulator
+They are implemented by the Twisted node (`paxos_twisted.server`) and by the simulator
 (`paxos_twisted_lab.simulator.node`).
 """
 

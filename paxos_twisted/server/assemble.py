@@ -3,7 +3,8 @@
 import os
 import random
 import time
-from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -18,6 +19,7 @@ from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.observability.applied_log import AppliedLog
 from paxos_twisted.observability.events import DurationRecorder, EventReporter
 from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
@@ -45,6 +47,8 @@ from paxos_twisted.transport.transport import SocketFactory
 class NodeComponents(NamedTuple):
     """The components that a node builds after log recovery, and again for each new epoch."""
 
+    config: Config
+    """The configuration with this epoch's membership applied."""
     driver: Driver
     links: PeerManager
     clients: ClientPort
@@ -57,137 +61,167 @@ def peer_message_type(config: Config) -> Any:
     return ENGINES[config.shared.engine].message_type | TransferMessage | ReadIndexMessage
 
 
-def assemble(
-    *,
-    config: Config,
-    node: NodeId,
-    identity: Identity | None,
-    application: Application,
-    recovered: RecoveryResult,
-    store: SqliteStore,
-    inputs: FailStopDriver,
-    shell: DriverHost,
-    sockets: SocketFactory,
-    connections: ConnectionRegistry,
-    metrics: Metrics,
-    events: EventReporter,
-    on_link: Callable[[NodeId, LinkState], None],
-    runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS,
-    previous: NodeComponents | None = None,
-    learner_state: ReplicatedState | None = None,
-) -> NodeComponents:
-    """Build and connect a node's components without starting any network activity.
+class NodeNetwork(NamedTuple):
+    """The network resources that all epochs of a node share."""
 
-    On an epoch transition, `previous` contains the components of the old epoch, whose replicated state and client port
-    are reused. A promoted learner also passes `learner_state`, which must belong to `application`, and gets a new
-    client port.
+    identity: Identity | None
+    """The TLS identity, or None if TLS is disabled."""
+    sockets: SocketFactory
+    connections: ConnectionRegistry
 
-    Raises:
-        SnapshotError: The snapshot has a valid digest but cannot be decoded by this version.
-    """
-    shared = config.shared
-    engine_spec = ENGINES[shared.engine]
-    if previous is None:
-        state = ReplicatedState(
-            application,
-            shared.session_ttl_slots,
-            is_ordered=engine_spec.is_totally_ordered,
-            state_quota_mib=shared.state_quota_mib,
+
+@dataclass(frozen=True)
+class ComponentFactory:
+    """Factory that builds the components of each epoch from the resources that outlive it."""
+
+    file_config: Config
+    """The configuration as loaded from the file, whose nodes may differ from the members."""
+    node: NodeId
+    application: Application
+    """The empty application into which the first log is recovered."""
+    inputs: FailStopDriver
+    network: NodeNetwork
+    metrics: Metrics
+    events: EventReporter
+    runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
+
+    def build(
+        self,
+        members: tuple[MemberInfo, ...],
+        recovered: RecoveryResult,
+        store: SqliteStore,
+        host: DriverHost,
+        previous: NodeComponents | None = None,
+        learner_state: ReplicatedState | None = None,
+    ) -> NodeComponents:
+        """Build and connect an epoch's components without starting any network activity.
+
+        On an epoch transition, `previous` contains the components of the old epoch, whose replicated state and client
+        port are reused. A promoted learner also passes `learner_state`, and gets a new client port.
+
+        Raises:
+            SnapshotError: The snapshot has a valid digest but cannot be decoded by this version.
+        """
+        config = self.file_config.with_members(self.node, members)
+        shared = config.shared
+        engine_spec = ENGINES[shared.engine]
+        if previous is None:
+            state = ReplicatedState(
+                self.application,
+                shared.session_ttl_slots,
+                is_ordered=engine_spec.is_totally_ordered,
+                state_quota_mib=shared.state_quota_mib,
+            )
+        else:
+            state = learner_state or previous.driver.state
+        application = state.application
+        recovered.restore_state(state)
+        stored = StoredState(
+            recovered.records,
+            recovered.lost_headers,
+            recovered.floor,
+            state.applied,
+            engine_state=state.engine_state,
+            member_order=[member.node for member in recovered.metadata.members],
         )
-    else:
-        state = learner_state or previous.driver.state
-    recovered.restore_state(state)
-    stored = StoredState(
-        recovered.records,
-        recovered.lost_headers,
-        recovered.floor,
-        state.applied,
-        engine_state=state.engine_state,
-        member_order=[member.node for member in recovered.metadata.members],
-    )
-    engine: Engine = engine_spec.factory(
-        node, config.members, shared.settings, random.Random(os.urandom(16)), stored, application
-    )
-    local_node = LocalNode(
-        node=node,
-        members=config.members,
-        cluster=shared.cluster,
-        application=shared.application,
-        settings=shared.peer_settings,
-        epoch=state.epoch,
-        forced_recovery_id=recovered.metadata.forced_recovery_id,
-        format_version=application.format,
-        identity=identity,
-    )
-    metadata = recovered.metadata
-    if runtime_options.trust_copy:
-        metadata = msgspec.structs.replace(metadata, file_id=store.file_id)
-    links = PeerManager(
-        local_node=local_node,
-        addresses={peer.id: peer.address for peer in config.nodes if peer.id != node},
-        message_type=peer_message_type(config),
-        sockets=sockets,
-        connections=connections,
-        receive=inputs.on_message,
-        on_link=on_link,
-        rng=random.Random(os.urandom(16)),
-    )
-    clients = (
-        previous.clients
-        if previous and learner_state is None
-        else ClientPort(
+        engine: Engine = engine_spec.factory(
+            self.node, config.members, shared.settings, random.Random(os.urandom(16)), stored, application
+        )
+        local_node = LocalNode(
+            node=self.node,
+            members=config.members,
+            cluster=shared.cluster,
+            application=shared.application,
+            settings=shared.peer_settings,
+            epoch=state.epoch,
+            forced_recovery_id=recovered.metadata.forced_recovery_id,
+            format_version=application.format,
+            identity=self.network.identity,
+        )
+        metadata = recovered.metadata
+        if self.runtime_options.trust_copy:
+            metadata = msgspec.structs.replace(metadata, file_id=store.file_id)
+        clients = (
+            previous.clients
+            if previous and learner_state is None
+            else ClientPort(
+                local_node=local_node,
+                state=state,
+                addresses=config.addresses,
+                connections=self.network.connections,
+                request_sink=self.inputs,
+                pending=PendingRequests(
+                    application,
+                    self.metrics,
+                    self.network.connections.turn,
+                    _make_reply_delay(self.runtime_options, application, self.network.connections),
+                ),
+                supports_read_index=not shared.reads_use_log,
+            )
+        )
+        clients.availability.addresses, clients.availability.is_draining = config.addresses, False
+        clients.announce_members(metadata.members)
+        state.is_awaited = clients.pending.is_connected
+        links = PeerManager(
             local_node=local_node,
-            state=state,
-            addresses=config.addresses,
-            connections=connections,
-            request_sink=inputs,
-            pending=PendingRequests(
-                application, metrics, connections.turn, _make_reply_delay(runtime_options, application, connections)
-            ),
-            supports_read_index=not shared.reads_use_log,
+            addresses={peer.id: peer.address for peer in config.nodes if peer.id != self.node},
+            message_type=peer_message_type(config),
+            sockets=self.network.sockets,
+            connections=self.network.connections,
+            receive=self.inputs.on_message,
+            on_link=partial(self._on_link, clients),
+            rng=random.Random(os.urandom(16)),
         )
-    )
-    clients.availability.addresses, clients.availability.is_draining = config.addresses, False
-    clients.announce_members(metadata.members)
-    state.is_awaited = clients.pending.is_connected
-    _apply_test_settings(runtime_options, engine, links, recovered)
-    cluster_clock = ClusterClock(
-        lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000, len(config.members)
-    )
-    inputs.driver = driver = build_replica(
-        ReplicaConfig(node=node, addresses=config.addresses, snapshot_interval_slots=shared.snapshot_interval_slots),
-        RecoveredState(
-            engine=engine,
-            snapshot=recovered.current_snapshot,
-            floor=recovered.floor,
-            last_record=recovered.last_seq,
-            storage_id=recovered.storage_id,
-            file_id=store.file_id,
-            metadata=metadata,
-            is_epoch_transition=previous is not None,
-        ),
-        state,
-        ReplicaIO(
-            disk=store,
-            network=links,
-            clients=clients.pending,
-            host=shell,
-            clock=time.perf_counter,
-            time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
-            bootstrap_blocker=links.bootstrap_blocker,
-        ),
-        ReplicaObservers(
-            metrics=DurationRecorder(metrics, events),
-            subscriptions=clients.subscriptions,
-            on_applied=None
-            if runtime_options.applied_log is None
-            else AppliedLog(runtime_options.applied_log).on_applied,
-        ),
-    )
-    clients.availability.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
-    return NodeComponents(
-        driver, links, clients, StateHasher(connections.clock, state, driver.executed_set_hash), cluster_clock
-    )
+        _apply_test_settings(self.runtime_options, engine, links, recovered)
+        cluster_clock = ClusterClock(
+            lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000, len(config.members)
+        )
+        self.inputs.driver = driver = build_replica(
+            ReplicaConfig(
+                node=self.node, addresses=config.addresses, snapshot_interval_slots=shared.snapshot_interval_slots
+            ),
+            RecoveredState(
+                engine=engine,
+                snapshot=recovered.current_snapshot,
+                floor=recovered.floor,
+                last_record=recovered.last_seq,
+                storage_id=recovered.storage_id,
+                file_id=store.file_id,
+                metadata=metadata,
+                is_epoch_transition=previous is not None,
+            ),
+            state,
+            ReplicaIO(
+                disk=store,
+                network=links,
+                clients=clients.pending,
+                host=host,
+                clock=time.perf_counter,
+                time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
+                bootstrap_blocker=links.bootstrap_blocker,
+            ),
+            ReplicaObservers(
+                metrics=DurationRecorder(self.metrics, self.events),
+                subscriptions=clients.subscriptions,
+                on_applied=None
+                if self.runtime_options.applied_log is None
+                else AppliedLog(self.runtime_options.applied_log).on_applied,
+            ),
+        )
+        clients.availability.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
+        return NodeComponents(
+            config,
+            driver,
+            links,
+            clients,
+            StateHasher(self.network.connections.clock, state, driver.executed_set_hash),
+            cluster_clock,
+        )
+
+    def _on_link(self, clients: ClientPort, peer: NodeId, state: LinkState) -> None:
+        self.events.on_link(peer, state)
+        clients.admission.on_link(peer, state)
+        self.inputs.on_link(peer, state)
 
 
 def _make_reply_delay(

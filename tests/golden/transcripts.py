@@ -90,8 +90,8 @@ def running_node(config: Config) -> Iterator[NodeService]:
         reactor.callWhenRunning(node.startService)
         thread.start()
         try:
-            wait_until(lambda: node.port or node.failure)
-            assert not node.failure
+            wait_until(lambda: node.listener.port or node.lifecycle.failure)
+            assert not node.lifecycle.failure
             yield node
         finally:
             blockingCallFromThread(reactor, node.stopService)  # type: ignore[no-untyped-call]
@@ -103,8 +103,8 @@ def running_node(config: Config) -> Iterator[NodeService]:
 
 def read_balance(node: NodeService) -> int:
     """Read the balance of `ACCOUNT` from the node's state machine."""
-    assert node.components is not None
-    bank = node.components.driver.state.application
+    assert node.replica.components is not None
+    bank = node.replica.components.driver.state.application
     return int(blockingCallFromThread(node.reactor, bank.apply, BankOp(BALANCE, ACCOUNT), 0).balance)  # type: ignore[no-untyped-call]
 
 
@@ -114,7 +114,7 @@ def single_member_node(config: Config) -> Iterator[NodeService]:
     result = CliRunner().invoke(main.cli, ["--config", str(config.path), "force-new-cluster", "1", "--yes"])
     assert result.exit_code == 0, result.output
     with running_node(config) as node:
-        wait_until(lambda: node.not_ready_reason() is None)
+        wait_until(lambda: node.status.not_ready_reason() is None)
         yield node
 
 

@@ -257,17 +257,17 @@ def http_target() -> FuzzTarget:
     bootstrap({NODE_1: (data_dir, create(data_dir, config.shared.cluster, NODE_1))}, config.shared.cluster)
     node: Any = make_node(config, 1, reactor, tune_gc=False, environ={}, on_failure=print)
     node.startService()
-    while node.not_ready_reason() is not None:
-        assert not node.failure
+    while node.status.not_ready_reason() is not None:
+        assert not node.lifecycle.failure
         reactor.iterate(0.005)
-    node.components.driver.propose_reconfiguration = lambda members, *_: (
+    node.replica.components.driver.propose_reconfiguration = lambda members, *_: (
         encode(members),
         config.with_members(1, members).nodes[0],
     )
-    add_test_user(node.components.clients.users, "all")
+    add_test_user(node.replica.components.clients.users, "all")
 
     def feed(data: bytes) -> None:
-        protocol = node.http._site.wrappedFactory.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
+        protocol = node.getServiceNamed("web")._site.wrappedFactory.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
         transport: Any = StringTransport()
         transport.abortConnection, transport.principal = (
             transport.loseConnection,
@@ -280,7 +280,7 @@ def http_target() -> FuzzTarget:
             transport.producer.stopProducing()
         protocol.connectionLost(Failure(ConnectionDone()))
         assert not transport.value().startswith(b"HTTP/1.1 500"), transport.value()
-        assert not node.failure
+        assert not node.lifecycle.failure
 
     def stop() -> None:
         stopped = node.stopService()
@@ -288,7 +288,7 @@ def http_target() -> FuzzTarget:
             reactor.iterate(0.005)
         close_reactor(reactor)
         directory.cleanup()
-        assert not node.failure
+        assert not node.lifecycle.failure
 
     admin_requests: list[tuple[str, dict[str, Any]]] = [
         *(
@@ -302,7 +302,7 @@ def http_target() -> FuzzTarget:
         *(("users", {"kind": kind, "name": "ben", "quota_bytes": 5}) for kind in ("quota", "revoke", "delete")),
         ("fault", {"seed": 1, "rules": ["*->* kinds=Learn loss=0.2 delay=20ms", "1<->* partition"]}),
         ("backup", {"stale": True, "include_engine_state": True}),
-        ("archive", {"log": node.components.driver.tail.log_id, "slot": 0}),
+        ("archive", {"log": node.replica.components.driver.tail.log_id, "slot": 0}),
     ]
     head = " HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: ?\r\n\r\n"
     seed_inputs = [f"POST /admin/{action}{head}{json.dumps(params)}" for action, params in admin_requests]

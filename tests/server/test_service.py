@@ -38,8 +38,8 @@ from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, Runtim
 from paxos_twisted.server.service import NodeService, make_node
 from paxos_twisted.server.web import trace_stream
 from paxos_twisted.server.web.admin_api import AdminApi
+from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.http import AdminRequestError
-from paxos_twisted.server.web.status import get_status, refresh_metrics
 from paxos_twisted.storage.errors import StoreNotEmptyError
 from paxos_twisted.transport import dial
 from paxos_twisted_lab.local.ports import allocate_ports
@@ -108,11 +108,11 @@ class InProcessCluster:
         self.pump(
             lambda: (
                 self.leader
-                and all(node.not_ready_reason() is None for node in self.nodes.values())
+                and all(node.status.not_ready_reason() is None for node in self.nodes.values())
                 and all(
                     link.is_up
                     for node in self.nodes.values()
-                    for peer, link in (node.components.links.links if node.components else {}).items()
+                    for peer, link in (node.replica.components.links.links if node.replica.components else {}).items()
                     if peer in self.nodes
                 )
             )
@@ -121,7 +121,10 @@ class InProcessCluster:
     @property
     def leader(self) -> int:
         """The leader that all nodes agree on, or 0."""
-        leaders = {node.components.driver.leader if node.components else NO_NODE for node in self.nodes.values()}
+        leaders = {
+            node.replica.components.driver.leader if node.replica.components else NO_NODE
+            for node in self.nodes.values()
+        }
         return leaders.pop() if len(leaders) == 1 and NO_NODE not in leaders else 0
 
 
@@ -222,8 +225,8 @@ def test_state_survives_leader_restart(cluster: InProcessCluster) -> None:
     def hashes_match() -> bool:
         hashes.clear()
         for node in cluster.nodes.values():
-            assert node.components is not None
-            node.components.hasher.get().addCallback(hashes.append)
+            assert node.replica.components is not None
+            node.replica.components.hasher.get().addCallback(hashes.append)
         cluster.pump(lambda: len(hashes) == 3)
         return len(set(hashes)) == 1 and hashes[0].slot >= 100
 
@@ -234,7 +237,7 @@ def test_state_survives_leader_restart(cluster: InProcessCluster) -> None:
 def test_flight_recorder_drops_abandoned_calls(cluster: InProcessCluster) -> None:
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
-    client, recorder = RawClient(cluster, cluster.leader), cluster.nodes[cluster.leader].live_ui.recorder
+    client, recorder = RawClient(cluster, cluster.leader), cluster.nodes[cluster.leader].monitor.live_ui.recorder
     assert isinstance(client.read_reply(), ClientWelcome)
     client.deposit(1)
     client.read_result()
@@ -252,8 +255,8 @@ def test_samples_retain_election_for_one_minute_under_load(cluster: InProcessClu
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
     node = cluster.nodes[cluster.leader]
-    assert node.components is not None
-    live_ui, record_sent = node.live_ui, node.components.links.send_hooks[0]
+    assert node.replica.components is not None
+    live_ui, record_sent = node.monitor.live_ui, node.replica.components.links.send_hooks[0]
 
     def record_load(seconds: int) -> tuple[set[str], int]:
         for _ in range(seconds):
@@ -293,9 +296,9 @@ def test_follower_redirects_on_connect_and_on_request(cluster: InProcessCluster)
 
 def test_bootstrap_reports_missing_nodes(cluster: InProcessCluster) -> None:
     cluster.start(1, init=True)
-    cluster.pump(lambda: cluster.nodes[1].components)
+    cluster.pump(lambda: cluster.nodes[1].replica.components)
     reason = "bootstrap requires all nodes: waiting for 2, 3"
-    assert cluster.nodes[1].not_ready_reason() == reason
+    assert cluster.nodes[1].status.not_ready_reason() == reason
     client = RawClient(cluster, 1)
     assert isinstance(client.read_reply(), ClientWelcome)
     assert isinstance(client.read_reply(), NoLeader)
@@ -310,28 +313,28 @@ def test_isolated_node_reports_missing_quorum(cluster: InProcessCluster) -> None
     cluster.wait_ready()
     cluster.stop(1, 2, 3)
     cluster.start(1)
-    cluster.pump(lambda: cluster.nodes[1].components)
+    cluster.pump(lambda: cluster.nodes[1].replica.components)
     client = RawClient(cluster, 1)
     assert isinstance(client.read_reply(), ClientWelcome)
     assert isinstance(client.read_reply(), NoLeader)
     client.deposit(1)
     assert isinstance(client.read_reply(), NoLeader)
-    assert cluster.nodes[1].not_ready_reason() == "no quorum: connected to 0 of 2 peers"
+    assert cluster.nodes[1].status.not_ready_reason() == "no quorum: connected to 0 of 2 peers"
     client.close()
 
 
 def test_start_returns_before_recovery_completes(cluster: InProcessCluster) -> None:
     cluster.start(1, init=True)
-    assert cluster.nodes[1].not_ready_reason() == "the node is recovering its log"
-    assert cluster.nodes[1].port is None
-    assert get_status(cluster.nodes[1])["ready"] is False
+    assert cluster.nodes[1].status.not_ready_reason() == "the node is recovering its log"
+    assert cluster.nodes[1].listener.port is None
+    assert cluster.nodes[1].status.get_status()["ready"] is False
 
 
 def test_stop_during_startup(cluster: InProcessCluster) -> None:
     cluster.start(1, init=True)
     cluster.stop(1)
     cluster.start(1)
-    cluster.pump(lambda: cluster.nodes[1].components)
+    cluster.pump(lambda: cluster.nodes[1].replica.components)
 
 
 def test_stop_without_start(cluster: InProcessCluster) -> None:
@@ -365,7 +368,7 @@ def test_replay_failure_stops_node_before_listening(cluster: InProcessCluster, m
     cluster.start(1, init=True)
     cluster.pump(lambda: cluster.failures)
     assert cluster.failures[1].startswith("internal error: ")
-    assert cluster.nodes[1].port is None
+    assert cluster.nodes[1].listener.port is None
 
 
 def test_node_with_lost_disk_is_fenced(cluster: InProcessCluster) -> None:
@@ -376,13 +379,13 @@ def test_node_with_lost_disk_is_fenced(cluster: InProcessCluster) -> None:
     directory = cluster.config.node(victim).data_dir
     directory.rename(directory.with_name("lost"))
     cluster.start(victim, init=True)
-    cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].not_ready_reason() or ""))
-    assert "a different data directory than before" in str(cluster.nodes[victim].not_ready_reason())
-    assert cluster.nodes[victim].inputs.driver.leader == NO_NODE
-    assert cluster.nodes[victim].inputs.driver.describe()["role"] == "fenced"
+    cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].status.not_ready_reason() or ""))
+    assert "a different data directory than before" in str(cluster.nodes[victim].status.not_ready_reason())
+    assert cluster.nodes[victim].replica.inputs.driver.leader == NO_NODE
+    assert cluster.nodes[victim].replica.inputs.driver.describe()["role"] == "fenced"
     cluster.stop(victim)
     cluster.start(victim)
-    cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].not_ready_reason() or ""))
+    cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].status.not_ready_reason() or ""))
 
 
 def test_copied_data_directory_waits_for_all_peers_unless_trusted(cluster: InProcessCluster) -> None:
@@ -393,8 +396,12 @@ def test_copied_data_directory_waits_for_all_peers_unless_trusted(cluster: InPro
     directory.rename(directory.with_name("moved"))  # A rename alone would keep the file ID.
     shutil.copytree(directory.with_name("moved"), directory)
     cluster.start(1, 2)
-    cluster.pump(lambda: "was copied" in (cluster.nodes[1].not_ready_reason() or "") and cluster.nodes[2].components)
-    cluster.pump(lambda: (cluster.nodes[1].not_ready_reason() or "").endswith("waiting for 3"))
+    cluster.pump(
+        lambda: (
+            "was copied" in (cluster.nodes[1].status.not_ready_reason() or "") and cluster.nodes[2].replica.components
+        )
+    )
+    cluster.pump(lambda: (cluster.nodes[1].status.not_ready_reason() or "").endswith("waiting for 3"))
     cluster.stop(1)
     cluster.create_node(1, runtime_options=RuntimeOptions(trust_copy=True)).startService()
     cluster.wait_ready()
@@ -407,7 +414,7 @@ def break_driver(cluster: InProcessCluster, method: str) -> Callable[..., None]:
     def broken(*arguments: object) -> None:
         raise AssertionError(f"{method} is broken")
 
-    setattr(cluster.nodes[cluster.leader].inputs.driver, method, broken)
+    setattr(cluster.nodes[cluster.leader].replica.inputs.driver, method, broken)
     return broken
 
 
@@ -419,7 +426,7 @@ def test_driver_exception_stops_only_its_node(cluster: InProcessCluster, method:
     client = RawClient(cluster, leader)
     client.read_reply()
     victim = cluster.nodes[leader]
-    driver = victim.inputs.driver
+    driver = victim.replica.inputs.driver
     if method == "on_persisted":  # Break the engine, since the driver's method may already be bound.
         driver.engine.on_persisted = lambda write_no: 1 // 0  # type: ignore[method-assign]
     else:
@@ -435,8 +442,8 @@ def test_driver_exception_stops_only_its_node(cluster: InProcessCluster, method:
     if method == "on_persisted" and reply is not None:
         reply = client.read_reply()
     assert reply is None, "a failed node must not send replies"
-    assert victim.not_ready_reason() == cluster.failures[leader]
-    assert victim.port is None
+    assert victim.status.not_ready_reason() == cluster.failures[leader]
+    assert victim.listener.port is None
     client.close()
     assert set(cluster.failures) == {leader}
     cluster.stop(leader)
@@ -455,11 +462,11 @@ def test_disk_failure_stops_node(cluster: InProcessCluster, monkeypatch: pytest.
     client = RawClient(cluster, leader)
     client.read_reply()
     # Patch after connecting, because background writes also fail.
-    monkeypatch.setattr(cluster.nodes[leader].store, "_write", fail)
+    monkeypatch.setattr(cluster.nodes[leader].storage.store, "_write", fail)
     client.deposit(1)
     cluster.pump(lambda: leader in cluster.failures)
     assert "Input/output error" in cluster.failures[leader]
-    assert cluster.nodes[leader].port is None
+    assert cluster.nodes[leader].listener.port is None
     client.close()
 
 
@@ -468,11 +475,11 @@ def test_disk_full_state_reaches_engine_and_clears(cluster: InProcessCluster) ->
     cluster.wait_ready()
     leader = cluster.leader
     node = cluster.nodes[leader]
-    node._on_full(True)
-    cluster.pump(lambda: node.inputs.driver.status.disk_state is DiskState.FULL)
+    node.storage._on_full(True)
+    cluster.pump(lambda: node.replica.inputs.driver.status.disk_state is DiskState.FULL)
     cluster.pump(lambda: cluster.leader not in (0, leader))
-    node._on_full(False)
-    cluster.pump(lambda: node.inputs.driver.status.disk_state is DiskState.GOOD)
+    node.storage._on_full(False)
+    cluster.pump(lambda: node.replica.inputs.driver.status.disk_state is DiskState.GOOD)
 
 
 # Membership
@@ -480,14 +487,14 @@ def test_disk_full_state_reaches_engine_and_clears(cluster: InProcessCluster) ->
 
 def change_members(cluster: InProcessCluster, *nodes: int) -> None:
     """Propose a new member list, and wait until all running nodes have applied it."""
-    drivers = {node_id: node.inputs.driver for node_id, node in cluster.nodes.items()}
+    drivers = {node_id: node.replica.inputs.driver for node_id, node in cluster.nodes.items()}
     epoch = drivers[cluster.leader].state.epoch
     members = tuple(
         MemberInfo(member.id, str(member.address), "", drivers[member.id].join_guard.storage_id)
         for member in map(cluster.config.node, nodes)
     )
-    cluster.nodes[cluster.leader].inputs.call(drivers[cluster.leader].propose_reconfiguration, members)
-    cluster.pump(lambda: all(node.inputs.driver.state.epoch > epoch for node in cluster.nodes.values()))
+    cluster.nodes[cluster.leader].replica.inputs.call(drivers[cluster.leader].propose_reconfiguration, members)
+    cluster.pump(lambda: all(node.replica.inputs.driver.state.epoch > epoch for node in cluster.nodes.values()))
 
 
 def read_until(client: RawClient, kind: type[Any]) -> Any:
@@ -506,7 +513,7 @@ def test_clients_stay_connected_and_receive_new_members(cluster: InProcessCluste
     read_until(client, ClientWelcome)
     read_until(idle, ClientWelcome)
     change_members(cluster, remaining_node)
-    cluster.pump(lambda: cluster.nodes[remaining_node].not_ready_reason() is None)
+    cluster.pump(lambda: cluster.nodes[remaining_node].status.not_ready_reason() is None)
     for connection in client, idle, RawClient(cluster, removed_node, client=9):
         assert read_until(connection, MembershipUpdate).addresses == (str(cluster.config.node(remaining_node).address),)
     client.deposit(1)
@@ -521,11 +528,11 @@ def test_removed_node_keeps_state_across_restart(cluster: InProcessCluster) -> N
     client.deposit(1)
     read_until(client, OpReply)
     change_members(cluster, leader % 3 + 1)
-    before = make_initial_state(cluster.nodes[leader].inputs.driver.state)
+    before = make_initial_state(cluster.nodes[leader].replica.inputs.driver.state)
     cluster.stop(leader)
     cluster.start(leader)
-    cluster.pump(lambda: cluster.nodes[leader].components)
-    assert make_initial_state(cluster.nodes[leader].inputs.driver.state) == before
+    cluster.pump(lambda: cluster.nodes[leader].replica.components)
+    assert make_initial_state(cluster.nodes[leader].replica.inputs.driver.state) == before
 
 
 def test_replaced_node_does_not_dial_members(cluster: InProcessCluster) -> None:
@@ -533,24 +540,24 @@ def test_replaced_node_does_not_dial_members(cluster: InProcessCluster) -> None:
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
     leader = cluster.nodes[cluster.leader]
-    replaced = cluster.nodes[leader.node % 3 + 1]
+    replaced = cluster.nodes[leader.replica.node % 3 + 1]
     members = tuple(
-        MemberInfo(service.node, f"{HOST}:1", "", "new")
+        MemberInfo(service.replica.node, f"{HOST}:1", "", "new")
         if service is replaced
         else MemberInfo(
-            service.node,
-            str(service.config.node(service.node).address),
+            service.replica.node,
+            str(cluster.config.node(service.replica.node).address),
             "",
-            service.inputs.driver.join_guard.storage_id,
+            service.replica.inputs.driver.join_guard.storage_id,
         )
         for service in cluster.nodes.values()
     )
-    leader.inputs.call(leader.inputs.driver.propose_reconfiguration, members)
-    cluster.pump(lambda: all(service.inputs.driver.state.epoch == 1 for service in cluster.nodes.values()))
-    assert "a member with a different data directory" in str(replaced.not_ready_reason())
-    assert replaced.components is not None
-    assert {link.phase for link in replaced.components.links.links.values()} == {LinkPhase.STOPPED}
-    cluster.pump(lambda: leader.not_ready_reason() is None)
+    leader.replica.inputs.call(leader.replica.inputs.driver.propose_reconfiguration, members)
+    cluster.pump(lambda: all(service.replica.inputs.driver.state.epoch == 1 for service in cluster.nodes.values()))
+    assert "a member with a different data directory" in str(replaced.status.not_ready_reason())
+    assert replaced.replica.components is not None
+    assert {link.phase for link in replaced.replica.components.links.links.values()} == {LinkPhase.STOPPED}
+    cluster.pump(lambda: leader.status.not_ready_reason() is None)
 
 
 def test_disk_failure_during_epoch_transition_stops_node(
@@ -563,7 +570,7 @@ def test_disk_failure_during_epoch_transition_stops_node(
     cluster.wait_ready()
     leader = cluster.leader
     monkeypatch.setattr("paxos_twisted.storage.checksum.ChecksumCodec.encode_transition", fail)
-    cluster.nodes[leader].inputs.call(cluster.nodes[leader].inputs.driver.propose_reconfiguration, ())
+    cluster.nodes[leader].replica.inputs.call(cluster.nodes[leader].replica.inputs.driver.propose_reconfiguration, ())
     cluster.pump(lambda: leader in cluster.failures)
     assert cluster.failures[leader] == "disk failure: broken"
 
@@ -571,7 +578,7 @@ def test_disk_failure_during_epoch_transition_stops_node(
 def test_command_after_reconfiguration_is_redirected_to_same_node(cluster: InProcessCluster) -> None:
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
-    client, driver = RawClient(cluster, cluster.leader), cluster.nodes[cluster.leader].inputs.driver
+    client, driver = RawClient(cluster, cluster.leader), cluster.nodes[cluster.leader].replica.inputs.driver
     client.read_reply()  # Skip the handshake reply.
     client.deposit(1)
     assert client.read_result().balance == 10
@@ -612,11 +619,14 @@ def test_epoch_transition_waits_for_disk_space(cluster: InProcessCluster, monkey
         patch.setattr("paxos_twisted.storage.database.write_initial_snapshot", raise_disk_full)
         leader = cluster.nodes[cluster.leader]
         member = MemberInfo(
-            leader.node, str(leader.config.node(leader.node).address), "", leader.inputs.driver.join_guard.storage_id
+            leader.replica.node,
+            str(cluster.config.node(leader.replica.node).address),
+            "",
+            leader.replica.inputs.driver.join_guard.storage_id,
         )
-        leader.inputs.call(leader.inputs.driver.propose_reconfiguration, (member,))
+        leader.replica.inputs.call(leader.replica.inputs.driver.propose_reconfiguration, (member,))
         cluster.pump(lambda: len(attempts) > 3)
-    cluster.pump(lambda: leader.inputs.driver.state.epoch == 1 and leader.not_ready_reason() is None)
+    cluster.pump(lambda: leader.replica.inputs.driver.state.epoch == 1 and leader.status.not_ready_reason() is None)
     assert not cluster.failures
 
 
@@ -626,12 +636,12 @@ def test_epoch_transition_waits_for_disk_space(cluster: InProcessCluster, monkey
 def make_admin_api(cluster: InProcessCluster, node: int) -> AdminApi:
     service = cluster.nodes[node]
     return AdminApi(
-        service.config,
-        service.reactor,
-        service.inputs,
-        lambda: service.components,
-        service.events.event_log,
-        service.audit_log,
+        cluster.config,
+        cluster.reactor,
+        service.replica.inputs,
+        lambda: service.replica.components,
+        service.monitor.events.event_log,
+        AuditLog(cluster.config.node(node).data_dir),
     )
 
 
@@ -653,7 +663,9 @@ def test_admin_actions_execute_and_validate_parameters(cluster: InProcessCluster
     client.close()
     node = cluster.nodes[leader]
     slot = make_admin_api(cluster, leader).snapshot({})["slot"]
-    cluster.pump(lambda: node.inputs.driver.snapshots.latest and node.inputs.driver.snapshots.latest.slot >= slot)
+    cluster.pump(
+        lambda: node.replica.inputs.driver.snapshots.latest and node.replica.inputs.driver.snapshots.latest.slot >= slot
+    )
 
     with pytest.raises(FaultError, match="unknown node 9"):
         make_admin_api(cluster, leader).fault({"rules": ["9->1 loss=1"]})
@@ -671,7 +683,7 @@ def test_leader_isolated_by_fault_rule_is_replaced(cluster: InProcessCluster, tm
     isolate = {"seed": 1, "rules": [f"{leader}<->* partition"]}
     assert make_admin_api(cluster, leader).fault(isolate) == {"rules": [f"{leader}<->* partition"], "seed": 1}
     others = [other for other in cluster.nodes.values() if other is not node]
-    cluster.pump(lambda: all(other.inputs.leader not in (leader, NO_NODE) for other in others))
+    cluster.pump(lambda: all(other.replica.inputs.leader not in (leader, NO_NODE) for other in others))
     make_admin_api(cluster, leader).fault({})
     cluster.wait_ready()
     assert cluster.leader != leader
@@ -680,7 +692,7 @@ def test_leader_isolated_by_fault_rule_is_replaced(cluster: InProcessCluster, tm
 def test_trace_stream_stops_when_idle(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
-    components = cluster.nodes[cluster.leader].components
+    components = cluster.nodes[cluster.leader].replica.components
     assert components is not None
     admin_api = make_admin_api(cluster, cluster.leader)
     with pytest.raises(ValueError, match="invalid trace stream ID or cursor"):
@@ -697,7 +709,10 @@ def test_trace_stream_stops_when_idle(cluster: InProcessCluster, monkeypatch: py
     replayed = admin_api.watch({"stream_id": "another", "total_lines": 10**9})
     assert [line.text for line in replayed.lines][: len(trace.lines)] == [line.text for line in trace.lines]
     cluster.pump(lambda: len(components.links.send_hooks) == 1)  # Only the flight recorder's hook remains.
-    assert (components.driver.on_applied, cluster.nodes[cluster.leader].events.event_log.listener) == (None, None)
+    assert (components.driver.on_applied, cluster.nodes[cluster.leader].monitor.events.event_log.listener) == (
+        None,
+        None,
+    )
     assert admin_api.watch({}).stream_id != initial.stream_id
     cluster.pump(lambda: len(components.links.send_hooks) == 1)
 
@@ -714,14 +729,14 @@ def test_unresolvable_peer_appears_in_readiness_reason(
     ]
     cluster.config = msgspec.structs.replace(cluster.config, nodes=tuple(nodes))
     cluster.start(1, 2, init=True)
-    cluster.pump(lambda: "(node 3: db3 cannot be resolved)" in str(cluster.nodes[1].not_ready_reason()))
+    cluster.pump(lambda: "(node 3: db3 cannot be resolved)" in str(cluster.nodes[1].status.not_ready_reason()))
 
 
 def test_status_contains_required_fields(cluster: InProcessCluster) -> None:
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
     results: list[dict[str, Any]] = []
-    get_status(cluster.nodes[1]).addCallback(results.append)
+    cluster.nodes[1].status.get_status().addCallback(results.append)
     cluster.pump(lambda: results)
     (node_status,) = results
     assert set(node_status) >= {
@@ -734,5 +749,5 @@ def test_status_contains_required_fields(cluster: InProcessCluster) -> None:
     assert node_status["ready"] is True
     assert node_status["state_hash"]["slot"] == node_status["applied"]
     assert len(msgspec.json.encode(node_status)) > 100
-    refresh_metrics(cluster.nodes[1])
-    assert cluster.nodes[1].metrics.peer_up == {"2": 1, "3": 1}
+    cluster.nodes[1].monitor.refresh_metrics()
+    assert cluster.nodes[1].monitor.metrics.peer_up == {"2": 1, "3": 1}

@@ -40,11 +40,11 @@ from paxos_twisted.protocol.command import MemberInfo, SettingsChange, UserChang
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
-from paxos_twisted.replica.reconfiguration import may_be_outdated
+from paxos_twisted.replica.reconfiguration import Reconfigurator, may_be_outdated
 from paxos_twisted.security.identity import USER_NAME_PATTERN as USER_NAMES
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.peers.faults import FaultLayer, format_rule, parse_fault_request
-from paxos_twisted.server.reconfiguration import ReconfigurationService, pause_clients
+from paxos_twisted.server.replica_service import pause_clients
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS, Authorizer
 from paxos_twisted.server.web.http import AdminAction, AdminRequestError, HttpResponse, ProposalTimeoutError
@@ -79,8 +79,7 @@ class AdminApi:
         get_components: Returns the node's components, or None during log recovery.
         event_log: The source of events for traces.
         audit_log: The log in which requests are recorded.
-        learner_users: Returns the user table that the node has replicated as a learner.
-        reconfiguration: The service that prepares membership changes.
+        get_reconfigurator: Returns the reconfiguration state machine, or None during log recovery.
     """
 
     def __init__(
@@ -91,17 +90,16 @@ class AdminApi:
         get_components: Callable[[], NodeComponents | None],
         event_log: EventLog,
         audit_log: AuditLog,
-        learner_users: Callable[[], UserTable] = UserTable,
-        reconfiguration: ReconfigurationService | None = None,
+        get_reconfigurator: Callable[[], Reconfigurator | None] = lambda: None,
     ) -> None:
         self._config = config
         self._clock = clock
         self._inputs = inputs
         self._get_components = get_components
         self._event_log = event_log
-        self._reconfiguration = reconfiguration
+        self._get_reconfigurator = get_reconfigurator
         self._trace_stream: TraceStream | None = None
-        self.authorizer = Authorizer(get_components, audit_log, learner_users)
+        self.authorizer = Authorizer(get_components, audit_log, partial(_get_learner_users, get_reconfigurator))
 
     def actions(self) -> dict[str, AdminAction]:
         """Return the handlers, keyed by their path under `/admin/`."""
@@ -218,7 +216,8 @@ class AdminApi:
         components = self._require_running(params)
         if components.driver.join_guard.metadata.initial_members and epoch != components.driver.state.epoch:
             raise AdminRequestError(f"node {components.driver.node} is in epoch {components.driver.state.epoch}")
-        return {"is_ready": self._reconfiguration is None or self._reconfiguration.machine.prepare(new_members)}
+        reconfigurator = self._get_reconfigurator()
+        return {"is_ready": reconfigurator is None or reconfigurator.prepare(new_members)}
 
     def members(self, params: dict[str, Any]) -> dict[str, Any]:
         """Propose a reconfiguration.
@@ -383,6 +382,11 @@ class AdminApi:
         if components.clients.availability.cluster_conflict and not allow_stale:
             raise AdminRequestError(components.clients.availability.draining_reason)
         return components
+
+
+def _get_learner_users(get_reconfigurator: Callable[[], Reconfigurator | None]) -> UserTable:
+    reconfigurator = get_reconfigurator()
+    return UserTable() if reconfigurator is None else reconfigurator.learner.users
 
 
 def _pop_learner_id(params: dict[str, Any]) -> NodeId:

@@ -435,54 +435,73 @@ class _QuietSite(Site):
         """Discard the access log entry."""
 
 
-def _make_empty_events() -> dict[str, Any]:
-    return {}
+class StatusProvider(Protocol):
+    """The source of a node's readiness, status and events."""
+
+    def not_ready_reason(self) -> str | None:
+        """Return the reason the node is not ready, or None if it is."""
+
+    def get_status(self) -> Any:
+        """Return the JSON value for `/status`, or a Deferred of it."""
+
+    def get_events(self) -> Any:
+        """Return the JSON value for `/events`."""
+
+
+class SiteInfo(NamedTuple):
+    """The description of a node that its HTTP port shows to visitors."""
+
+    title: str
+    address: str
+    """The address for clients and peers, shown to those that dial the HTTP port by mistake."""
+
+
+class AccessPolicy(NamedTuple):
+    """The rules that decide who may use which endpoints."""
+
+    require_tls: bool = False
+    """Whether to restrict plaintext connections to `PUBLIC_ENDPOINTS`."""
+    anonymous_read: bool = False
+    """Whether to exempt all GET endpoints from TLS and authentication."""
+    authorizer: RequestAuthorizer | None = None
+    """The permission checker, or None to allow every request."""
 
 
 def make_site(
     reactor: IReactorTime,
-    *,
+    info: SiteInfo,
+    status: StatusProvider,
     registry: CollectorRegistry,
-    not_ready_reason: Callable[[], str | None],
-    status: Callable[[], Any],
     admin: Mapping[str, AdminAction],
-    title: str = "paxosnode",
-    address: str = "another port",
-    events: Callable[[], Any] = _make_empty_events,
+    *,
+    access: AccessPolicy,
     on_rejection: Callable[[str, str], None] = lambda reason, text: None,
     extra_endpoints: Mapping[str, HttpEndpoint] = MappingProxyType({}),
-    require_tls: bool = False,
-    anonymous_read: bool = False,
-    authorizer: RequestAuthorizer | None = None,
 ) -> WrappingFactory:
     """Create the protocol factory for a node's HTTP port.
 
     Args:
         reactor: The clock for timeouts and rendering budgets.
+        info: The node's title and client address.
+        status: The source of the readiness, status and event endpoints.
         registry: The metrics to serve at `/metrics`.
-        not_ready_reason: Returns the reason the node is not ready, or None if it is.
-        status: Returns the JSON value for `/status`, or a Deferred of it.
         admin: The handlers for `POST /admin/<name>`, by name.
-        title: The title of the index page.
-        address: The address for clients and peers, shown to those that dial the HTTP port by mistake.
-        events: Returns the JSON value for `/events`.
+        access: The access rules.
         on_rejection: Called with (reason, detail) for each aborted connection. The reason is "full", "timeout", "slow"
             or "frame".
         extra_endpoints: Additional endpoints, by path.
-        require_tls: Whether to restrict plaintext connections to `PUBLIC_ENDPOINTS`.
-        anonymous_read: Whether to exempt all GET endpoints from TLS and authentication.
-        authorizer: The permission checker, or None to allow every request.
     """
+    require_tls, anonymous_read, authorizer = access
     clock = cast(Clock, reactor)
     admin_handlers = {name: _AdminHandler(name, action, require_tls, authorizer) for name, action in admin.items()}
-    root = make_root(clock, registry, not_ready_reason, status, admin_handlers, title=title, events=events)
+    root = make_root(clock, registry, status, admin_handlers, info.title)
     for name, endpoint in extra_endpoints.items():
         _put_child(root, name.encode(), endpoint)
     if require_tls and not anonymous_read:
         for path, child in cast(dict[bytes, Resource], root.children).items():
             if isinstance(child, HttpEndpoint) and path not in PUBLIC_ENDPOINTS:
                 child.handler = partial(_handle_with_auth, authorizer, child.handler)
-    wrong_port_message = f"this is the HTTP port of {title}; clients and nodes connect to {address}"
+    wrong_port_message = f"this is the HTTP port of {info.title}; clients and nodes connect to {info.address}"
     site = _QuietSite(
         root, requestFactory=_LimitedRequest, timeout=None, reactor=reactor, parsePOSTFormSubmission=False
     )
@@ -490,25 +509,18 @@ def make_site(
 
 
 def make_root(
-    clock: Clock,
-    registry: CollectorRegistry,
-    not_ready_reason: Callable[[], str | None],
-    status: Callable[[], Any],
-    admin: "Mapping[str, _AdminHandler]",
-    *,
-    title: str,
-    events: Callable[[], Any],
+    clock: Clock, registry: CollectorRegistry, status: StatusProvider, admin: "Mapping[str, _AdminHandler]", title: str
 ) -> Resource:
     """Build the resource tree. See `make_site` for the parameters."""
 
     def render_status() -> "HttpResponse | Deferred[HttpResponse]":
-        result = status()
+        result = status.get_status()
         return result.addCallback(json_response) if isinstance(result, Deferred) else json_response(result)
 
     cached_metrics = IncrementalCachedResponse(clock, CONTENT_TYPE_PLAIN_0_0_4, partial(render_exposition, registry))
     cached_status, cached_events = (
         CachedResponse(clock, render_status),
-        CachedResponse(clock, lambda: json_response(events())),
+        CachedResponse(clock, lambda: json_response(status.get_events())),
     )
     root, admin_root = _DirectoryResource(), _DirectoryResource()
     _put_child(
@@ -519,7 +531,7 @@ def make_root(
     _put_child(root, b"metrics", HttpEndpoint("GET", lambda request: cached_metrics()))
     _put_child(root, b"livez", HttpEndpoint("GET", lambda request: text_response(200, "alive")))
     for path in (b"readyz", b"healthz", b"health"):
-        _put_child(root, path, HttpEndpoint("GET", lambda request: _readiness_response(not_ready_reason())))
+        _put_child(root, path, HttpEndpoint("GET", lambda request: _readiness_response(status.not_ready_reason())))
     _put_child(root, b"version", HttpEndpoint("GET", lambda request: json_response({"version": __version__})))
     _put_child(root, b"status", HttpEndpoint("GET", lambda request: cached_status()))
     _put_child(root, b"events", HttpEndpoint("GET", lambda request: cached_events()))

@@ -31,10 +31,12 @@ from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, Hand
 from paxos_twisted.server.web.http import (
     RENDER_PAUSE_S,
     RENDER_SLICE_S,
+    AccessPolicy,
     AdminRequestError,
     CachedResponse,
     HttpResponse,
     IncrementalCachedResponse,
+    SiteInfo,
     make_site,
 )
 
@@ -78,12 +80,11 @@ class FakeNode:
         )
         return make_site(
             self.clock,  # type: ignore[arg-type]
-            registry=registry,
-            not_ready_reason=lambda: self.reason,
-            status=self._status,
-            admin={"snapshot": self._handle_admin},
-            title="node 1 of <demo>",
-            address="db1:7101",
+            SiteInfo("node 1 of <demo>", "db1:7101"),
+            self,
+            registry,
+            {"snapshot": self._handle_admin},
+            access=AccessPolicy(),
             on_rejection=lambda reason, text: self.rejections.append(reason),
         )
 
@@ -100,7 +101,13 @@ class FakeNode:
         protocol.connectionLost(Failure(ConnectionDone()))
         return parse_response(transport.value())
 
-    def _status(self) -> Any:
+    def not_ready_reason(self) -> str | None:
+        return self.reason
+
+    def get_events(self) -> Any:
+        return {"events": []}
+
+    def get_status(self) -> Any:
         if isinstance(self.status, Exception):
             raise self.status
         return self.status

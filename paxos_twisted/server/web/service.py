@@ -1,62 +1,55 @@
 """Wiring of a node's HTTP endpoints, and the service that listens for them."""
 # mypy: disallow-untyped-calls=False
+# twisted.application and Failure are unannotated.
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from twisted.application.service import Service
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.config.config import Config
+from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.monitor import MonitorService
 from paxos_twisted.server.web.admin_api import AdminApi
-from paxos_twisted.server.web.http import HttpEndpoint, make_site
-from paxos_twisted.server.web.status import get_status, render_members
+from paxos_twisted.server.web.http import AccessPolicy, HttpEndpoint, SiteInfo, make_site
+from paxos_twisted.server.web.status import NodeStatusProvider
 from paxos_twisted.transport.interfaces import ListeningPort
 from paxos_twisted.transport.transport import SocketFactory
 
-if TYPE_CHECKING:
-    from paxos_twisted.server.service import NodeService
 
-
-def make_node_site(node: "NodeService") -> Any:
+def make_node_site(
+    config: Config,
+    node: NodeId,
+    connections: ConnectionRegistry,
+    status: NodeStatusProvider,
+    admin_api: AdminApi,
+    monitor: MonitorService,
+) -> Any:
     """Create the HTTP factory with all of a node's endpoints."""
-    config, event_log = node.config, node.events.event_log
-    admin_api = AdminApi(
-        config,
-        node.reactor,
-        node.inputs,
-        lambda: node.components,
-        event_log,
-        node.audit_log,
-        learner_users=node.reconfiguration.learner_users,
-        reconfiguration=node.reconfiguration,
-    )
     return make_site(
-        cast(IReactorTime, node.reactor),
-        registry=node.registry,
-        not_ready_reason=node.not_ready_reason,
-        status=partial(get_status, node),
-        events=lambda: {"node": node.node, "events": event_log.as_json()},
-        admin=admin_api.actions(),
-        on_rejection=partial(node.connections.record_rejection, "http"),
-        title=f"node {node.node} of {config.shared.cluster}",
-        address=str(config.node(node.node).address),
+        cast(IReactorTime, connections.clock),
+        SiteInfo(f"node {node} of {config.shared.cluster}", str(config.node(node).address)),
+        status,
+        monitor.registry,
+        admin_api.actions(),
+        access=AccessPolicy(config.tls_enabled, config.http_anonymous_read, admin_api.authorizer),
+        on_rejection=partial(connections.record_rejection, "http"),
         extra_endpoints={
-            **node.live_ui.endpoints(),
-            "members": HttpEndpoint("GET", lambda _: render_members(node.components)),
+            **monitor.live_ui.endpoints(),
+            "members": HttpEndpoint("GET", lambda _: status.render_members()),
         },
-        require_tls=node.identity is not None,
-        anonymous_read=config.http_anonymous_read,
-        authorizer=admin_api.authorizer,
     )
 
 
-class HttpService(Service):
+class WebService(Service):
     """Service that owns the HTTP listening port."""
 
-    name = "http"
+    name = "web"
 
     def __init__(self, sockets: SocketFactory, address: Address, site: Any, on_failure: Callable[[str], None]) -> None:
         self.port: ListeningPort | None = None

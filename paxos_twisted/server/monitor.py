@@ -1,0 +1,147 @@
+"""The service that maintains a node's metrics, event log and flight recording."""
+# mypy: disallow-untyped-calls=False
+# twisted.application and Failure are unannotated.
+
+import time
+from typing import Any
+
+from twisted.application.service import Service
+
+from paxos_twisted.common.nonblocking_output import count_dropped_lines
+from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId
+from paxos_twisted.config.config import Config
+from paxos_twisted.observability.events import EventReporter
+from paxos_twisted.observability.metric_types import NodeLabels
+from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.observability.registry import new_registry
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.server.assemble import NodeComponents, peer_message_type
+from paxos_twisted.server.clients.metrics import operation_labels
+from paxos_twisted.server.flight_recorder import FlightRecorder
+from paxos_twisted.server.health import HealthMonitor
+from paxos_twisted.server.storage_service import StorageService
+from paxos_twisted.server.web.live_ui import LiveUi
+from paxos_twisted.statemachine.application import Application
+from paxos_twisted.storage.sqlite_store import SqliteStore
+from paxos_twisted.transport.interfaces import Clock
+
+
+class MonitorService(Service):
+    """Service that samples the current epoch's components on each tick and before each scrape."""
+
+    name = "monitor"
+
+    def __init__(
+        self,
+        config: Config,
+        node: NodeId,
+        clock: Clock,
+        application: Application,
+        storage: StorageService,
+        identity: Identity | None,
+    ) -> None:
+        self.registry = new_registry()
+        self.metrics = _make_metrics(config, node, self.registry, operation_labels(application))
+        self.metrics.collector.before_scrape.append(self.refresh_metrics)
+        self.events = EventReporter(node, self.metrics, time.monotonic, time.time_ns)
+        self.live_ui = LiveUi(config, clock)
+        self._health = HealthMonitor(self.metrics, time.monotonic())
+        self._storage = storage
+        self._identity = identity
+        self._components: NodeComponents | None = None
+
+    def startService(self) -> None:
+        """Record that the node has started."""
+        super().startService()
+        self.events.on_started()
+
+    def on_epoch_started(self, components: NodeComponents) -> None:
+        self._components = components
+        self.live_ui.config, self.live_ui.recorder = (
+            components.config,
+            FlightRecorder(components, self.events.event_log),
+        )
+
+    def on_tick(self, components: NodeComponents) -> None:
+        self._health.on_tick(time.monotonic(), components)
+        self.events.on_tick()
+        self.live_ui.on_tick()
+
+    def refresh_metrics(self) -> None:
+        """Update the metrics that are polled instead of maintained incrementally."""
+        self.metrics.log_lines_dropped = count_dropped_lines()
+        if self._identity is not None:
+            self.metrics.certificate_expiry = self._identity.credentials.expires_s
+        _refresh_disk(self.metrics, self._storage.store)
+        if self._components is not None:
+            self._health.bind_driver(self._components.driver)
+            _refresh_components(self.metrics, self._components)
+
+
+def _make_metrics(config: Config, node: NodeId, registry: Any, operations: tuple[str, ...]) -> Metrics:
+    shared = config.shared
+    labels = NodeLabels(
+        peers=tuple(str(member) for member in config.members if member != node),
+        engine=shared.engine,
+        app=shared.application,
+        ops=operations,
+        messages=tuple(message_type.__name__ for message_type in peer_message_type(config).__args__),
+    )
+    metrics = Metrics(registry, labels)
+    metrics.node.update(
+        node=str(node), engine=shared.engine, app=shared.application, durability="fsync", policy=shared.settings.policy
+    )
+    return metrics
+
+
+def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
+    driver, links, clients = components.driver, components.links, components.clients
+    node = driver.node
+    engine: Any = driver.engine
+    state = driver.state
+    metrics.is_leader = int(driver.leader == node)
+    metrics.known_leader_id = driver.leader
+    metrics.round = _promised_round(engine)
+    metrics.decided_slot = engine.adu
+    metrics.applied_slot = state.applied
+    metrics.first_slot = getattr(engine, "first_log_slot", 0)
+    metrics.slots_decided["command"] = state.commands_applied + state.duplicates
+    metrics.slots_decided["noop"] = state.noops
+    metrics.proposals_pending = engine.pending_count
+    metrics.buffered_decisions = engine.status()["log"].get("buffered_slots", 0)
+    metrics.sessions = len(state.sessions)
+    metrics.session_ttl = state.settings.session_ttl_slots
+    metrics.state_size = state.measure_size() or 0
+    metrics.state_quota = state.settings.state_quota_bytes
+    metrics.snapshot_slot = NO_SLOT if driver.snapshots.latest is None else driver.snapshots.latest.slot
+    metrics.client_connections = len(clients.streams)
+    for reason, count in links.drop_counts().items():
+        metrics.messages_dropped[reason] = count
+    for peer, link in links.links.items():
+        name = str(peer)
+        metrics.peer_up[name] = int(driver.join_guard.is_established(peer))
+        metrics.peer_reconnects[name] = max(0, link.connect_count - 1)
+        metrics.network_bytes[name, "sent"] = link.bytes_sent
+        metrics.network_bytes[name, "received"] = links.bytes_received(peer)
+        for message_type, count in link.sent.items():
+            metrics.messages_sent[name, message_type.__name__] = count
+        for message_type, count in links.received[peer].items():
+            metrics.messages_received[name, message_type.__name__] = count
+
+
+def _refresh_disk(metrics: Metrics, store: SqliteStore) -> None:
+    """Copy the statistics that the store maintains in its own thread."""
+    store_metrics = store.metrics
+    metrics.wal_size = store_metrics.size_bytes + store_metrics.wal_bytes
+    metrics.disk_free = store_metrics.free_bytes
+    metrics.wal_errors = store_metrics.errors
+    metrics.write_queue = store.queued_bytes
+    durations = metrics.fsync_duration
+    if len(durations.counts) == len(store_metrics.commit_seconds):
+        durations.counts[:] = store_metrics.commit_seconds
+        durations.sum = store_metrics.commit_seconds_sum
+
+
+def _promised_round(engine: Any) -> int:
+    rnd: int = getattr(engine, "round", NO_ROUND)
+    return getattr(getattr(engine, "acceptor", None), "rnd", rnd)

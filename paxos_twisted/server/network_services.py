@@ -1,0 +1,127 @@
+"""The services that dial peers and accept connections on behalf of the current epoch."""
+# mypy: disallow-untyped-calls=False
+# twisted.application and Failure are unannotated.
+
+from twisted.application.service import Service
+from twisted.internet.error import CannotListenError
+from twisted.internet.protocol import Factory, Protocol
+from twisted.logger import Logger
+
+from paxos_twisted.common.address import Address
+from paxos_twisted.common.principal import Principal
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.node_metadata import extract_backup_digest
+from paxos_twisted.replica.driver import Driver
+from paxos_twisted.server.assemble import NodeComponents, NodeNetwork
+from paxos_twisted.server.lifecycle import Lifecycle, NodeState
+from paxos_twisted.server.listener import Listener, make_plaintext_rejection
+from paxos_twisted.transport.interfaces import ListeningPort
+from paxos_twisted.transport.tls import TlsScheduler, TlsServerFactory
+
+log = Logger()
+
+
+class PeerService(Service):
+    """Service that keeps the current epoch's peer links connected."""
+
+    name = "peers"
+
+    def __init__(self, lifecycle: Lifecycle) -> None:
+        self._lifecycle = lifecycle
+        self._components: NodeComponents | None = None
+
+    def on_epoch_started(self, components: NodeComponents) -> None:
+        self._components = components
+        self._dial()
+
+    def startService(self) -> None:
+        """Start dialing."""
+        super().startService()
+        self._dial()
+
+    def _dial(self) -> None:
+        if self.running and self._components is not None and _owns_node_id(self._components.driver):
+            self._components.links.start()
+
+    def stopService(self) -> None:
+        """Close the links."""
+        super().stopService()
+        if self._components is not None:
+            self._components.links.stop()
+
+    def on_tick(self, components: NodeComponents) -> None:
+        """Stop serving if another cluster with the same name takes precedence, to prevent split brain."""
+        join_guard, clients = components.driver.join_guard, components.clients
+        conflict = (
+            components.links.conflicting_cluster(bootstrapped_empty=not extract_backup_digest(join_guard.storage_id))
+            if join_guard.is_participating
+            else ""
+        )
+        if conflict and conflict != clients.availability.cluster_conflict:
+            log.error("conflicting cluster detected; rejecting clients: {conflict}", conflict=conflict)
+        clients.availability.cluster_conflict, clients.availability.is_draining = (
+            conflict,
+            bool(conflict) or self._lifecycle.state is not NodeState.SERVING,
+        )
+
+
+class ListenerService(Service):
+    """Service that owns the port for peers and clients, and routes new connections to the current epoch."""
+
+    name = "listener"
+
+    def __init__(self, node: NodeId, address: Address, network: NodeNetwork, lifecycle: Lifecycle) -> None:
+        self.address = address
+        self.port: ListeningPort | None = None
+        """The listening port, while it is open."""
+        self.handshakes = TlsScheduler(network.connections.clock, self._is_exempt_from_rate_limit)
+        """The TLS handshake scheduler, which the HTTP port shares."""
+        self.connections = network.connections
+        self._node = node
+        self._network = network
+        self._lifecycle = lifecycle
+        self._listener: Listener | None = None
+
+    def on_epoch_started(self, components: NodeComponents) -> None:
+        if self._listener is None:
+            self._listener = Listener(self.connections, components.links, components.clients)
+        else:  # Connections that are still in their handshake must reach the new epoch too.
+            self._listener.peers, self._listener.clients = components.links, components.clients
+
+    def on_tick(self, components: NodeComponents) -> None:
+        components.clients.send_busy_keepalives()
+
+    def startService(self) -> None:
+        """Start listening, or fail the node if the address is unavailable."""
+        super().startService()
+        try:
+            self.port = self.listen(self.address)
+        except CannotListenError as error:
+            self._lifecycle.fail(f"cannot listen on {self.address}: {error.socketError}")
+
+    def stopService(self) -> None:
+        """Stop listening. Established connections stay open."""
+        super().stopService()
+        port, self.port = self.port, None
+        if port is not None:
+            port.stopListening()
+
+    def listen(self, address: Address) -> ListeningPort:
+        """Listen for peers and clients on `address`, with TLS if it is enabled."""
+        assert self._listener is not None
+        factory: Factory[Protocol] = self._listener
+        if (identity := self._network.identity) is not None:
+            factory = TlsServerFactory(factory, identity, self.handshakes, make_plaintext_rejection(self._node))
+        return self._network.sockets.listen(address, factory)
+
+    def _is_exempt_from_rate_limit(self, principal: Principal | None) -> bool:
+        return self._listener is None or self._listener.clients.authenticator.is_operator(principal)
+
+
+def _owns_node_id(driver: Driver) -> bool:
+    """Return False if this node's ID has been reassigned to another data directory.
+
+    Such a node must not dial, because peers keep one stream per ID and would drop its replacement.
+    """
+    join_guard = driver.join_guard
+    return dict(join_guard.metadata.initial_members).get(driver.node) in (None, join_guard.storage_id)

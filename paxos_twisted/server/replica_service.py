@@ -1,0 +1,345 @@
+"""The service that hosts the driver, and replaces it at each membership change.
+
+`paxos_twisted.replica.reconfiguration` decides when and how the epoch changes. Clients stay connected meanwhile. Their
+requests are paused until the new members can serve them. If that takes too long, the clients are asked to retry.
+"""
+# mypy: disallow-untyped-calls=False
+# twisted.application and Failure are unannotated.
+
+import gc
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, Protocol, cast
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import LoopingCall, deferLater
+from twisted.logger import Logger, LogLevel
+from twisted.python.failure import Failure
+
+from paxos_twisted.common.format_version import describe_incompatibility
+from paxos_twisted.common.process import tune_garbage_collection
+from paxos_twisted.common.types import NO_NODE
+from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.events import Event
+from paxos_twisted.protocol.command import Reconfiguration
+from paxos_twisted.replica.driver import TICK_MS
+from paxos_twisted.replica.fail_stop import FailStopDriver
+from paxos_twisted.replica.learner import ReconfigurationConfig
+from paxos_twisted.replica.peer_requests import LogMessage, RequestError
+from paxos_twisted.replica.reconfiguration import (
+    AnnounceMembers,
+    FinishTurn,
+    LeaveEpoch,
+    Output,
+    Reconfigurator,
+    ReplaceLog,
+    SaveLastKnown,
+    StartEpoch,
+    StopForUpgrade,
+    SuspendDriver,
+    WriteTransition,
+)
+from paxos_twisted.server.assemble import ComponentFactory, NodeComponents
+from paxos_twisted.server.lifecycle import Lifecycle, NodeState
+from paxos_twisted.server.peer_fetcher import PeerFetcher, list_peers, make_peer_client
+from paxos_twisted.server.storage_service import StorageService, run_in_thread
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.storage.recovery import RecoveryResult
+from paxos_twisted.transport.interfaces import Reactor
+
+DRAIN_TIMEOUT_S: Final = 2.0
+"""Maximum time to wait at shutdown for pending writes to become durable."""
+
+GC_DELAY_S: Final = 2.0
+"""Delay before the previous epoch's log is garbage-collected, so that the pause does not prolong the transition."""
+
+log = Logger()
+
+
+class EpochObserver(Protocol):
+    """A service that works with the components of the current epoch."""
+
+    def on_epoch_started(self, components: NodeComponents) -> None:
+        """Switch to new components, before their driver receives any input."""
+
+    def on_tick(self, components: NodeComponents) -> None:
+        """Do periodic work after the driver's tick."""
+
+
+class ReplicaService(Service):
+    """Service that ticks and flushes the driver, implements `DriverHost`, and executes reconfiguration outputs.
+
+    Args:
+        factory: Builds the components of each epoch.
+        reactor: The source of timers and threads.
+        lifecycle: The node's lifecycle.
+        storage: The node's data directory.
+        observers: The services to notify of new epochs and ticks.
+        tune_gc: Whether to tune and run the process-wide garbage collector.
+    """
+
+    name = "replica"
+
+    def __init__(
+        self,
+        factory: ComponentFactory,
+        reactor: Reactor,
+        lifecycle: Lifecycle,
+        storage: StorageService,
+        observers: Sequence[EpochObserver] = (),
+        *,
+        tune_gc: bool = False,
+    ) -> None:
+        self.node = factory.node
+        self.inputs = factory.inputs
+        self.components: NodeComponents | None = None
+        """The components of the current epoch, or None until `load` has been called."""
+        self.reconfigurator: Reconfigurator | None = None
+        self._factory = factory
+        self._reactor = reactor
+        self._lifecycle = lifecycle
+        self._storage = storage
+        self._observers = observers
+        self._tune_gc = tune_gc
+        self._events = factory.events
+        self._turn = factory.network.connections.turn
+        self.flush_soon: Callable[[], None] = self._turn.schedule_flush
+        self._fetcher = PeerFetcher(
+            self.node, factory.file_config.shared, partial(make_peer_client, factory.network.identity)
+        )
+        self._tick_loop = LoopingCall(self._on_tick)
+        self._tick_loop.clock = cast(IReactorTime, reactor)
+
+    def load(self, recovered: RecoveryResult) -> None:
+        """Build the first driver and replay its log. This must precede `startService`."""
+        storage, file_config = self._storage, self._factory.file_config
+        if self._tune_gc:
+            tune_garbage_collection()
+        components = self._factory.build(storage.members_at_startup, recovered, storage.store, self)
+        self.reconfigurator = Reconfigurator(
+            ReconfigurationConfig(self.node, file_config.shared.cluster, list_peers(file_config)),
+            components.driver,
+            list_peers(components.config),
+            storage.last_known_at_startup,
+            _now_ms(),
+        )
+        self._activate(components)
+        if members := self.reconfigurator.last_known_members:
+            components.clients.announce_members(members)
+        self.inputs.flush()  # Apply the log entries after the snapshot.
+        if self._tune_gc:
+            gc.collect()
+
+    def _activate(self, components: NodeComponents) -> None:
+        assert self.reconfigurator is not None
+        self.components = components
+        components.links.on_newer_epoch = self.reconfigurator.on_newer_epoch
+        turn = self._turn
+        turn.before_flush, turn.flush, turn.after_flush = (
+            components.clients.admit_pending,
+            self.inputs.flush,
+            self._after_turn,
+        )
+        self.inputs.is_stopped = False
+        self._lifecycle.advance(NodeState.SERVING)
+        for observer in self._observers:
+            observer.on_epoch_started(components)
+        if self._storage.store.is_full:
+            self.inputs.on_disk(DiskState.FULL)
+
+    def startService(self) -> None:
+        """Start ticking."""
+        super().startService()
+        self._tick_loop.start(TICK_MS / 1000).addErrback(partial(self._lifecycle.fail, "tick loop failed"))
+
+    async def drain(self) -> None:
+        """Reject new requests, transfer leadership, and wait for the pending writes."""
+        if self.components is None or self.inputs.is_stopped:
+            return
+        log.info("stopping node {node}", node=self.node)
+        driver, clients, clock = self.components.driver, self.components.clients, cast(IReactorTime, self._reactor)
+        clients.availability.is_draining = True
+        if clients.pending.reply_delay is not None:
+            clients.pending.reply_delay.flush()
+        self.inputs.call(driver.stop)
+        deadline = clock.seconds() + DRAIN_TIMEOUT_S
+        await deferLater(clock, 0)  # Let the next flush transfer leadership.
+        last_write_no = driver.writes.last_write_no
+        while (
+            driver.writes.durable_write_no < last_write_no and clock.seconds() < deadline and not self.inputs.is_stopped
+        ):
+            await deferLater(clock, 0.005)
+        await deferLater(clock, 0)  # Send the output that was waiting for durability.
+
+    def stopService(self) -> None:
+        """Stop the driver immediately, discarding any unsent output."""
+        super().stopService()
+        self.inputs.is_stopped = True
+        self._turn.stop()
+        self._fetcher.stop()
+        if self._tick_loop.running:
+            self._tick_loop.stop()
+        if self.components is not None:
+            self.components.hasher.stop()
+
+    def _after_turn(self) -> None:
+        """Submit pending disk writes and admit queued requests after the turn's output has been sent."""
+        assert self.components is not None
+        self._storage.store.flush()
+        self.components.clients.admit_pending()
+
+    def _on_tick(self) -> None:
+        assert self.components is not None
+        assert self.reconfigurator is not None
+        now_ms = _now_ms()
+        self.inputs.on_tick(now_ms)
+        self.flush_soon()  # Keep turns running between epochs, so that the request pause can time out.
+        if not self._lifecycle.is_terminating:
+            self.reconfigurator.on_tick(now_ms, has_epoch_mismatch=self.components.links.has_epoch_mismatch)
+            self._run_reconfigurator()
+        self._storage.record_join_times(self.components.driver.join_guard.metadata)
+        for observer in self._observers:
+            observer.on_tick(self.components)
+
+    # DriverHost interface
+
+    def flush_io(self, *, is_write_awaited: bool) -> None:
+        """Send buffered output now. Also submit disk writes if a peer is waiting for them."""
+        self._turn.write_pending()
+        if is_write_awaited:
+            self._storage.store.flush()
+
+    def stop(self, reason: str) -> None:
+        self._lifecycle.fail(reason)
+
+    def on_event(self, event: Event) -> None:
+        self._events.on_event(event)
+
+    def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
+        assert self.reconfigurator is not None
+        self.reconfigurator.on_reconfiguration(reconfiguration)
+        self._run_reconfigurator()
+
+    # Execution of the reconfiguration state machine's outputs
+
+    def _run_reconfigurator(self) -> None:
+        assert self.components is not None
+        assert self.reconfigurator is not None
+        try:
+            while not self._lifecycle.failure and (output := self.reconfigurator.next_output()) is not None:
+                self._execute(output, self.components, self.reconfigurator)
+        except Exception:
+            self._on_transition_failed(Failure())
+
+    def _on_transition_failed(self, failure: Failure) -> None:
+        self._lifecycle.fail("epoch transition failed", failure)
+
+    def _resume(self, result: Any, deliver: Callable[[Any], None]) -> None:
+        """Deliver the result of an output. During shutdown it is dropped, and the next start repeats the work."""
+        if not self._lifecycle.is_terminating:
+            deliver(result)
+            self._run_reconfigurator()
+
+    def _execute(self, output: Output, components: NodeComponents, machine: Reconfigurator) -> None:
+        match output:
+            case SuspendDriver():
+                self._lifecycle.advance(NodeState.RECONFIGURING)
+                pause_clients(components, self.inputs)
+                self.inputs.is_stopped = components.clients.availability.is_draining = True
+            case FinishTurn():
+                self.flush_soon()
+                self._reactor.callLater(0, self._resume, None, partial(machine.on_response, output))
+            case LeaveEpoch():
+                self._leave_epoch(components, output)
+            case WriteTransition():
+                self._storage.flush_through(output.write_no).addCallback(self._resume, machine.on_persisted)
+            case StartEpoch():
+                recovered = self._storage.continue_log(components.driver.join_guard.storage_id, output.metadata)
+                self._start_epoch(components, recovered, output.learner_state)
+            case ReplaceLog():
+                Deferred.fromCoroutine(self._replace_log(components, output)).addErrback(self._on_transition_failed)
+            case AnnounceMembers():
+                components.clients.announce_members(output.members)
+            case SaveLastKnown():
+                self._storage.save_last_known(output.last_known)
+            case StopForUpgrade():
+                self._lifecycle.fail(f"the next epoch {describe_incompatibility(output.format)}")
+            case LogMessage():
+                log.emit(LogLevel.warn if output.is_warning else LogLevel.info, "{text}", text=output.text)
+            case _:
+                response = run_in_thread(self._reactor, partial(self._fetcher.execute, output))
+                response.addErrback(_to_request_error).addCallback(self._resume, partial(machine.on_response, output))
+
+    def _leave_epoch(self, components: NodeComponents, output: LeaveEpoch) -> None:
+        epoch = output.next_epoch
+        names = ", ".join(map(str, sorted(member.node for member in epoch.members)))
+        log.info("entering epoch {epoch} with members {members}", epoch=epoch.number, members=names)
+        self._events.event_log.record("reconfigured")
+        components.links.stop()
+        components.hasher.stop()
+        components.clients.announce_members(epoch.members)
+        components.clients.pending.abort_all(
+            f"membership changed at node {self.node}; retry the request with the same seq", output.successor
+        )
+        components.driver.reads.abort_pending()
+        components.clients.availability.is_removed = lambda: output.is_removed
+
+    async def _replace_log(self, previous: NodeComponents, output: ReplaceLog) -> None:
+        initial_state = await run_in_thread(self._reactor, output.build_state)
+        recovered = await self._storage.replace_log(
+            previous.driver.join_guard.storage_id, output.metadata, initial_state
+        )
+        if recovered is None:
+            return
+        if recovered.lost_snapshot_slot is not None:
+            self._lifecycle.fail("cannot open storage: cannot read back the snapshot written for the new epoch")
+            return
+        previous.driver.state.application.format = initial_state.format
+        self._start_epoch(previous, recovered, None)
+
+    def _start_epoch(
+        self, previous: NodeComponents, recovered: RecoveryResult, learner_state: ReplicatedState | None
+    ) -> None:
+        assert self.reconfigurator is not None
+        old_metadata, metadata = previous.driver.join_guard.metadata, recovered.metadata
+        components = self._factory.build(
+            metadata.members, recovered, self._storage.store, self, previous, learner_state
+        )
+        self._events.await_members(node for node, _ in {*metadata.initial_members} - {*old_metadata.initial_members})
+        self._activate(components)
+        if components.clients is not previous.clients:
+            for stream in list(previous.clients.streams):  # A learner serves no requests, so none are lost.
+                stream.connection.finish()
+            pause_clients(previous._replace(clients=components.clients), self.inputs)
+        if recovered.snapshot is not None and components.clients.subscriptions is not None:
+            components.clients.subscriptions.on_installed()
+        self.inputs.call(
+            self.reconfigurator.on_driver_started, components.driver, list_peers(components.config), _now_ms()
+        )
+        if self._tune_gc:
+            self._reactor.callLater(GC_DELAY_S, gc.collect)
+
+
+def _now_ms() -> int:
+    return int(time.monotonic() * 1000)
+
+
+def _to_request_error(failure: Failure) -> RequestError:
+    log.failure("membership poll failed", failure)
+    return RequestError(failure.getErrorMessage())
+
+
+def pause_clients(components: NodeComponents, inputs: FailStopDriver) -> None:
+    """Pause client requests until the next epoch can accept or redirect them."""
+    old_driver = components.driver
+
+    def can_resume() -> bool:
+        new_driver = inputs.driver
+        if new_driver is old_driver:
+            return components.clients.availability.is_removed()
+        return new_driver.accepts_commands or new_driver.leader != NO_NODE or not new_driver.join_guard.is_participating
+
+    components.clients.admission.pause(can_resume)

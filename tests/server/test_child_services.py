@@ -1,0 +1,109 @@
+"""Tests that build a node's services without `NodeService`."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient
+from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.config.config import Config
+from paxos_twisted.replica.fail_stop import FailStopDriver
+from paxos_twisted.replica.peer_requests import Peer, QueryPeers
+from paxos_twisted.server.assemble import ComponentFactory, NodeNetwork
+from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.lifecycle import Lifecycle, NodeState
+from paxos_twisted.server.monitor import MonitorService
+from paxos_twisted.server.network_services import ListenerService, PeerService
+from paxos_twisted.server.peer_fetcher import PeerFetcher, make_peer_client
+from paxos_twisted.server.replica_service import ReplicaService
+from paxos_twisted.server.storage_service import StorageService
+from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.web.status import NodeStatusProvider
+from paxos_twisted.storage.directory import create
+from paxos_twisted.transport.transport import SocketFactory
+from tests.server.helpers import Pump
+from tests.server.test_service import make_test_config
+
+NODE = NodeId(1)
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Config:
+    config = make_test_config(tmp_path)
+    create(config.node(NODE).data_dir, "demo", NODE)
+    return config
+
+
+def wait_for(pump: Pump, deferred: "Deferred[Any]") -> Any:
+    results: list[Any] = []
+    deferred.addBoth(results.append)
+    pump(lambda: results)
+    return results[0]
+
+
+def test_draining_node_does_not_serve_again() -> None:
+    lifecycle = Lifecycle(NODE)
+    for state in NodeState.SERVING, NodeState.RECONFIGURING, NodeState.DRAINING, NodeState.SERVING:
+        lifecycle.advance(state)
+    assert lifecycle.state is NodeState.DRAINING
+
+
+def test_first_failure_is_final() -> None:
+    lifecycle, reasons = Lifecycle(NODE), list[str]()
+    lifecycle.add_failure_observer(reasons.append)
+    lifecycle.fail("first")
+    lifecycle.fail("second")
+    lifecycle.advance(NodeState.DRAINING)
+    assert (lifecycle.state, lifecycle.failure, reasons) == (NodeState.FAILED, "first", ["first"])
+
+
+def test_storage_that_stops_during_recovery_closes_the_store(config: Config, reactor: Any, pump: Pump) -> None:
+    lifecycle = Lifecycle(NODE)
+    storage = StorageService(config, NODE, reactor, lifecycle, FailStopDriver(lifecycle.fail))
+    recovery = Deferred.fromCoroutine(storage.recover())
+    lifecycle.advance(NodeState.DRAINING)
+    assert wait_for(pump, storage.stopService()) is None
+    assert wait_for(pump, recovery) is None
+    assert storage.store.join(10)
+
+
+def test_loaded_replica_uses_the_network_only_once_its_siblings_start(config: Config, reactor: Any, pump: Pump) -> None:
+    lifecycle, application = Lifecycle(NODE), Bank()
+    inputs = FailStopDriver(lifecycle.fail)
+    storage = StorageService(config, NODE, reactor, lifecycle, inputs)
+    monitor = MonitorService(config, NODE, reactor, application, storage, None)
+    connections = ConnectionRegistry(reactor, TurnScheduler(reactor), monitor.metrics.connections_rejected, 1024)
+    network = NodeNetwork(None, SocketFactory(reactor, {}), connections)
+    listener, peers = ListenerService(NODE, config.node(NODE).listen, network, lifecycle), PeerService(lifecycle)
+    factory = ComponentFactory(config, NODE, application, inputs, network, monitor.metrics, monitor.events)
+    replica = ReplicaService(factory, reactor, lifecycle, storage, (monitor, listener, peers))
+    status = NodeStatusProvider("demo", reactor, lifecycle, replica, storage, monitor.events)
+    assert status.not_ready_reason() == "the node is recovering its log"
+    try:
+        replica.load(wait_for(pump, Deferred.fromCoroutine(storage.recover())))
+        assert replica.components is not None
+        links = replica.components.links.links.values()
+        assert wait_for(pump, status.get_status())["epoch"] == 0
+        assert (lifecycle.state, listener.port) == (NodeState.SERVING, None)
+        listener.startService()
+        peers.startService()
+        assert listener.port is not None
+        pump(lambda: all(link.connect_error for link in links))
+    finally:
+        for service in listener, peers, replica:
+            service.stopService()
+        wait_for(pump, storage.stopService())
+
+
+def test_status_queries_use_short_timeout_and_skip_unreachable_peers(config: Config) -> None:
+    timeouts = []
+
+    def make_client(peer: Peer, timeout_s: float) -> AdminClient:
+        timeouts.append(timeout_s)
+        return make_peer_client(None, peer, timeout_s)
+
+    assert PeerFetcher(NODE, config.shared, make_client).execute(QueryPeers([Peer(NodeId(2))])) == []
+    assert timeouts == [TIMEOUT_S]
