@@ -49,7 +49,7 @@ from paxos_twisted_client.pool import Pool, PoolIO, ReconnectEvent
 from paxos_twisted_client.session import Request
 
 if TYPE_CHECKING:
-    from paxos_twisted_client.cli.metrics import MetricsExporter
+    from paxos_twisted_client.cli.metrics_exporter import MetricsExporter
 
 PROGRESS_PERIOD_S: Final = 0.1
 BENCH_CONNECT_TIMEOUT_S: Final = 2.0
@@ -552,11 +552,12 @@ def _start_exporter(
         return None
     from twisted.internet.error import CannotListenError  # noqa: PLC0415 - keeps startup fast
 
-    from paxos_twisted_client.cli.metrics import BenchMetrics, MetricsExporter  # noqa: PLC0415 - needs HTTP
+    from paxos_twisted_client.cli.metrics import BenchMetrics  # noqa: PLC0415 - keeps startup fast
+    from paxos_twisted_client.cli.metrics_exporter import MetricsExporter  # noqa: PLC0415 - needs a reactor
 
     metrics = BenchMetrics(bench.app_cli.application, bench.clients, bench.count_rejections)
     try:
-        exporter = MetricsExporter(reactor, metrics, port or default_port, file)
+        exporter = MetricsExporter(reactor, metrics.registry, port or default_port, file)
         bench.observers.append(metrics.on_done)
         return exporter
     except CannotListenError as error:

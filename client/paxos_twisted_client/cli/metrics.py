@@ -1,25 +1,14 @@
-"""Prometheus metrics for a running benchmark, served over HTTP or written for node-exporter's textfile collector.
+"""Prometheus metrics for a running benchmark.
 
 All clients use the `bankclient_` prefix, and the `app` label distinguishes them. The failover phases are the
 client-side phases from `docs/fault-injection.md`, for the latest outage that required leader discovery.
 """
-# mypy: disallow-untyped-calls=False
-# twisted.web is mostly unannotated.
 
-import os
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any, Final, Protocol
 
 from prometheus_client import CollectorRegistry
-from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
-from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.error import CannotListenError
-from twisted.internet.task import LoopingCall, deferLater
-from twisted.web import http
-from twisted.web.resource import Resource
-from twisted.web.server import Request as HttpRequest
-from twisted.web.server import Site
+from prometheus_client.exposition import generate_latest
 
 from paxos_twisted.checker.failover import model
 from paxos_twisted.checker.failover.breakdown import CLIENT_TIMEOUT, FIRST_COMMIT, RECONNECT, iter_client_phases
@@ -40,15 +29,6 @@ from paxos_twisted_client.cli.statistics import GapMeter
 from paxos_twisted_client.connection import NS_PER_S, RECONNECT_CAUSES
 from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.session import FAILED, OK, Request
-
-FILE_PERIOD_S: Final = 1.0
-"""The interval between writes of the metrics file, matching the scrape interval."""
-
-SCRAPE_TIMEOUT_S: Final = 2.0
-"""Maximum time to wait for the next scrape: two scrape intervals."""
-
-FLUSH_DELAY_S: Final = 0.01
-"""Time for the reactor to send the response to a scrape before the process exits."""
 
 PHASES: Final = (CLIENT_TIMEOUT, RECONNECT, FIRST_COMMIT)
 
@@ -173,100 +153,3 @@ class BenchMetrics(MetricGroup):
         )
         longest_ns = max((client.gap.longest_ns for client in clients), default=0)
         self.longest_gap = max(longest_ns / NS_PER_S, self.waiting)
-
-
-def _listen(reactor: Any, port: int, site: Any) -> Any:
-    """Listen on all interfaces, using dual-stack IPv6 if it is available."""
-    try:
-        return reactor.listenTCP(port, site, interface="::")
-    except CannotListenError:
-        return reactor.listenTCP(port, site)
-
-
-class MetricsExporter:
-    """An exporter that publishes a running benchmark's metrics."""
-
-    def __init__(self, reactor: Any, metrics: BenchMetrics, port: int | None, file: Path | None) -> None:
-        """Start exporting.
-
-        Args:
-            reactor: The reactor for the listener and the timer.
-            metrics: The metrics to export.
-            port: The port on which to serve `/metrics` on all interfaces, or None.
-            file: The file to rewrite once per second, or None.
-
-        Raises:
-            CannotListenError: The port is in use.
-            OSError: The file cannot be written.
-        """
-        self._metrics = metrics
-        self._file = file
-        self._loop: LoopingCall | None = None
-        self._reactor = reactor
-        self._resource = _MetricsResource(metrics)
-        self._port = None if port is None else _listen(reactor, port, _MetricsSite(self._resource))
-        if file is not None:
-            self.write()
-            self._loop = LoopingCall(self.write)
-            self._loop.clock = reactor
-            # The final write in `close` reports the error.
-            self._loop.start(FILE_PERIOD_S).addErrback(lambda failure: None)
-
-    async def wait_for_scrape(self) -> None:
-        """Wait for the next scrape, or for `SCRAPE_TIMEOUT_S`. Return immediately if no port is open.
-
-        `rate()` needs a sample from before and after the requests, and a benchmark can fit between two scrapes.
-        """
-        if self._port is not None:
-            scraped = self._resource.next_scrape = Deferred()
-            await scraped.addTimeout(SCRAPE_TIMEOUT_S, self._reactor, onTimeoutCancel=lambda *_: None)
-            await deferLater(self._reactor, FLUSH_DELAY_S)
-
-    def write(self) -> None:
-        """Replace the metrics file atomically.
-
-        Raises:
-            OSError: The file cannot be written.
-        """
-        assert self._file is not None
-        temp_file = self._file.with_name(f".{self._file.name}.{os.getpid()}")
-        temp_file.write_bytes(self._metrics.render())
-        temp_file.replace(self._file)
-
-    def close(self) -> "Deferred[Any]":
-        """Write the final values and stop listening."""
-        if self._loop is not None:
-            if self._loop.running:
-                self._loop.stop()
-            self.write()
-        return maybeDeferred(self._port.stopListening) if self._port is not None else maybeDeferred(lambda: None)
-
-
-class _MetricsResource(Resource):
-    isLeaf = True
-
-    def __init__(self, metrics: BenchMetrics) -> None:
-        super().__init__()
-        self._metrics = metrics
-        self.next_scrape: Deferred[None] = Deferred()
-
-    def render_GET(self, request: HttpRequest) -> bytes:
-        if not self.next_scrape.called:
-            self.next_scrape.callback(None)
-        request.setHeader("content-type", CONTENT_TYPE_PLAIN_0_0_4)
-        return self._metrics.render()
-
-
-class _MetricsSite(Site):
-    noisy = False
-
-    def __init__(self, resource: _MetricsResource) -> None:
-        root = Resource()
-        root.putChild(b"metrics", resource)  # type: ignore[arg-type]
-        super().__init__(root)
-
-    def startFactory(self) -> None:
-        """Skip the base class's timer, which updates the access log timestamp every second."""
-
-    def log(self, request: http.Request) -> None:
-        """Suppress the access log."""

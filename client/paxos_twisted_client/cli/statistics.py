@@ -1,6 +1,6 @@
 """Round-trip time statistics and availability gaps. All input times are integer nanoseconds."""
 
-import math
+import statistics
 from collections.abc import Iterable, Sequence
 
 import msgspec
@@ -25,20 +25,19 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 def summarize(values: Iterable[int]) -> Summary:
-    """Compute summary statistics, using exact integer sums to avoid accumulating rounding errors."""
+    """Compute summary statistics."""
     ordered = sorted(values)
-    count = len(ordered)
-    if not count:
+    if not ordered:
         return Summary(0, 0.0, 0, 0, 0.0, 0.0, 0)
-    total = sum(ordered)
-    middle = count // 2
-    median = float(ordered[middle]) if count % 2 else (ordered[middle - 1] + ordered[middle]) / 2
-    deviation = 0.0
-    if count > 1:
-        # n * sum(x^2) - sum(x)^2 is n times the sum of squared deviations. Integers avoid catastrophic cancellation.
-        scaled = count * sum(value * value for value in ordered) - total * total
-        deviation = math.sqrt(scaled / (count * (count - 1)))
-    return Summary(count, total / count, ordered[0], ordered[-1], median, deviation, percentile(ordered, 99))
+    return Summary(
+        count=len(ordered),
+        mean=statistics.fmean(ordered),
+        minimum=ordered[0],
+        maximum=ordered[-1],
+        median=float(statistics.median(ordered)),
+        deviation=statistics.stdev(ordered) if len(ordered) > 1 else 0.0,
+        percentile_99=percentile(ordered, 99),
+    )
 
 
 def percentile(ordered: Sequence[int], percent: int) -> int:

@@ -1,0 +1,120 @@
+"""Export of a benchmark's metrics over HTTP, or to a file for node-exporter's textfile collector.
+
+Import this module only after choosing a reactor, because `prometheus_client.twisted` installs the default one.
+"""
+# mypy: disallow-untyped-calls=False
+# twisted.web is mostly unannotated.
+
+from pathlib import Path
+from typing import Any, Final
+
+from prometheus_client import CollectorRegistry, Metric, write_to_textfile
+from prometheus_client.twisted import MetricsResource
+from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from twisted.internet.error import CannotListenError
+from twisted.internet.task import LoopingCall, deferLater
+from twisted.web.resource import Resource
+from twisted.web.server import Request as HttpRequest
+from twisted.web.server import Site
+
+FILE_PERIOD_S: Final = 1.0
+"""The interval between writes of the metrics file, matching the scrape interval."""
+
+SCRAPE_TIMEOUT_S: Final = 2.0
+"""Maximum time to wait for the next scrape: two scrape intervals."""
+
+FLUSH_DELAY_S: Final = 0.01
+"""Time for the reactor to send the response to a scrape before the process exits."""
+
+
+def _listen(reactor: Any, port: int, site: Any) -> Any:
+    """Listen on all interfaces, using dual-stack IPv6 if it is available."""
+    try:
+        return reactor.listenTCP(port, site, interface="::")
+    except CannotListenError:
+        return reactor.listenTCP(port, site)
+
+
+class MetricsExporter:
+    """An exporter that publishes a running benchmark's metrics."""
+
+    def __init__(self, reactor: Any, registry: CollectorRegistry, port: int | None, file: Path | None) -> None:
+        """Start exporting.
+
+        Args:
+            reactor: The reactor for the listener and the timer.
+            registry: The metrics to export.
+            port: The port on which to serve `/metrics` on all interfaces, or None.
+            file: The file to rewrite once per second, or None.
+
+        Raises:
+            CannotListenError: The port is in use.
+            OSError: The file cannot be written.
+        """
+        self._registry = registry
+        self._file = file
+        self._loop: LoopingCall | None = None
+        self._reactor = reactor
+        self._resource = _SampledMetricsResource(registry)
+        root = Resource()
+        root.putChild(b"metrics", self._resource)  # type: ignore[arg-type]
+        self._port = None if port is None else _listen(reactor, port, Site(root, reactor=reactor))
+        if file is not None:
+            self.write()
+            self._loop = LoopingCall(self.write)
+            self._loop.clock = reactor
+            # The final write in `close` reports the error.
+            self._loop.start(FILE_PERIOD_S).addErrback(lambda failure: None)
+
+    async def wait_for_scrape(self) -> None:
+        """Wait for the next scrape, or for `SCRAPE_TIMEOUT_S`. Return immediately if no port is open.
+
+        `rate()` needs a sample from before and after the requests, and a benchmark can fit between two scrapes.
+        """
+        if self._port is not None:
+            scraped = self._resource.next_scrape = Deferred()
+            await scraped.addTimeout(SCRAPE_TIMEOUT_S, self._reactor, onTimeoutCancel=lambda *_: None)
+
+    def write(self) -> None:
+        """Replace the metrics file atomically.
+
+        Raises:
+            OSError: The file cannot be written.
+        """
+        assert self._file is not None
+        write_to_textfile(str(self._file), self._registry)
+
+    async def close(self) -> None:
+        """Stop listening, finish the responses in progress and write the final values."""
+        if self._port is not None:
+            await maybeDeferred(self._port.stopListening)
+            await gatherResults(list(self._resource.responses))
+            await deferLater(self._reactor, FLUSH_DELAY_S)
+        if self._loop is not None:
+            if self._loop.running:
+                self._loop.stop()
+            self.write()
+
+
+class _SampledMetricsResource(MetricsResource):
+    """A resource that samples the metrics on the reactor thread, because its base class responds from another."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        super().__init__(self)
+        self._registry = registry
+        self._sample: list[Metric] = []
+        self.next_scrape: Deferred[None] = Deferred()
+        self.responses: set[Deferred[None]] = set()
+        """The responses in progress."""
+
+    def collect(self) -> list[Metric]:
+        return self._sample
+
+    def render(self, request: HttpRequest) -> Any:
+        self._sample = list(self._registry.collect())
+        response = request.notifyFinish()
+        self.responses.add(response)
+        response.addBoth(lambda _: self.responses.remove(response))
+        if not self.next_scrape.called:
+            self.next_scrape.callback(None)
+        return super().render(request)
