@@ -103,7 +103,8 @@ class Driver:
         self.is_ordered = recovered.partial_order_engine is None
         """Whether all replicas apply commands in the same total order."""
         self.now_ms = 0
-        self.on_applied = observers.on_applied
+        self.applied_hooks = [] if observers.on_applied is None else [observers.on_applied]
+        """Observers that receive the first slot and the commands of each applied run."""
         self.writes = components.writes
         self.join_guard = components.join_guard
         self.apply_queue = components.apply_queue
@@ -434,8 +435,8 @@ class Driver:
         try:
             for slot, commands, results in self.apply_queue.apply():
                 self._report_failures()
-                if self.on_applied is not None:
-                    self.call_guarded("log", self.on_applied, slot, commands)
+                for hook in self.applied_hooks:
+                    self.call_guarded("log", hook, slot, commands)
                 if subscriptions is not None and subscriptions.has_subscribers:
                     self.call_guarded("subscription", subscriptions.on_applied, commands, results)
                 self._clients.send_results(commands, results)

@@ -700,7 +700,7 @@ def test_failing_observers_do_not_prevent_replies() -> None:
     def broken_log(slot: int, commands: Any) -> None:
         raise KeyError(slot)
 
-    driver._subscriptions, driver.on_applied = FailingPublisher(), broken_log
+    driver._subscriptions, driver.applied_hooks = FailingPublisher(), [broken_log]
     driver.on_request(*make_command(1))
     cluster.settle()
     assert [reply.result.balance for reply in host.replies if isinstance(reply, OpReply)] == [10]

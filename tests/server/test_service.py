@@ -709,8 +709,8 @@ def test_trace_stream_stops_when_idle(cluster: InProcessCluster, monkeypatch: py
     replayed = admin_api.watch({"stream_id": "another", "total_lines": 10**9})
     assert [line.text for line in replayed.lines][: len(trace.lines)] == [line.text for line in trace.lines]
     cluster.pump(lambda: len(components.links.send_hooks) == 1)  # Only the flight recorder's hook remains.
-    assert (components.driver.on_applied, cluster.nodes[cluster.leader].monitor.events.event_log.listener) == (
-        None,
+    assert (components.driver.applied_hooks, cluster.nodes[cluster.leader].monitor.events.event_log.listener) == (
+        [],
         None,
     )
     assert admin_api.watch({}).stream_id != initial.stream_id

@@ -242,7 +242,7 @@ class SimulatedBackend:
             "ready": not driver.not_ready_reason,
             "not_ready": driver.not_ready_reason,
             "peers": {
-                str(peer): {**peers.get(str(peer), {}), "up": driver.join_guard.is_established(peer)}
+                str(peer): {**peers.get(str(peer), {}), "up": peer in driver.status.established_peers}
                 for peer in self.config.members
                 if peer != host.node
             },

@@ -174,7 +174,7 @@ class Nemesis:
         if self._rng.random() < 0.7:
             host.run_admin_request(lambda driver: driver.engine.resign("requested"))
         else:
-            host.run_admin_request(lambda driver: driver.snapshots.request_snapshot())
+            host.run_admin_request(lambda driver: driver.request_snapshot())
 
     def _inject_pause(self) -> None:
         node = self._choose_node()

@@ -62,7 +62,7 @@ class SimPeerFetcher:
             self._download(request, respond, source, source.state.begin_snapshot())
 
     def _report(self, peer: Peer, driver: Driver) -> PeerReport:
-        metadata = driver.join_guard.metadata
+        metadata = driver.status.metadata
         return PeerReport(
             peer,
             self._cluster_name,

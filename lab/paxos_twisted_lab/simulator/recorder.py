@@ -191,7 +191,7 @@ class Recorder:
         for node, host in self._hosts.items():
             engine, state = host.engine, host.state
             if engine is not None and state is not None:
-                is_fenced = host.driver is not None and host.driver.join_guard.metadata.fence_reason
+                is_fenced = host.driver is not None and host.driver.status.metadata.fence_reason
                 role = "paused" if host.is_paused else "fenced" if is_fenced else get_role(engine, node)
                 current = RecordedState(self._now, node, role, engine.leader, engine.round, engine.adu, state.applied)
             else:

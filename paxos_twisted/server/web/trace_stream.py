@@ -43,14 +43,13 @@ class TraceStream:
         self._clock = clock
         self._idle_timer: DelayedCall | None = None
         driver = components.driver
-        self._previous_on_applied = driver.on_applied
         formatter = TraceFormatter(driver.node, driver.state, time.monotonic_ns, self._add)
-        self._trace_applied = formatter.on_applied
+        self._on_applied = partial(self._call_formatter, formatter.on_applied)
         self._on_send = partial(self._call_formatter, formatter.on_send)
         components.links.send_hooks.append(self._on_send)
         event_log.listener = partial(self._call_formatter, formatter.on_event)
         if driver.is_ordered:  # Without a total order, Commit messages show the decisions.
-            driver.on_applied = self._on_applied
+            driver.applied_hooks.append(self._on_applied)
 
     def read(self, stream_id: str, cursor: int) -> TraceBatch:
         """Return the lines after `cursor`, or all buffered lines if `stream_id` belongs to another stream."""
@@ -73,11 +72,6 @@ class TraceStream:
         self._lines.append(line)
         self._line_count += 1
 
-    def _on_applied(self, slot: int, commands: Any) -> None:
-        if self._previous_on_applied is not None:
-            self._previous_on_applied(slot, commands)
-        self._call_formatter(self._trace_applied, slot, commands)
-
     def _call_formatter(self, method: Callable[..., None], *args: Any) -> None:
         """Call a formatter method. An exception stops the trace instead of the node."""
         try:
@@ -95,4 +89,5 @@ class TraceStream:
             self._idle_timer.cancel()
         self.components.links.send_hooks.remove(self._on_send)
         self._event_log.listener = None
-        self.components.driver.on_applied = self._previous_on_applied
+        if self.components.driver.is_ordered:
+            self.components.driver.applied_hooks.remove(self._on_applied)

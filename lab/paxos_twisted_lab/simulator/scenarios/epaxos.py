@@ -128,7 +128,7 @@ def divergent_snapshots(harness: Harness) -> None:
     cluster.run_until(lambda: all(map(is_ahead, cluster.ids)), 5000, "each replica is ahead on its own instances")
     for node in cluster.ids:
         cluster.isolate(node)
-        cluster.nodes[node].run_admin_request(lambda driver: driver.snapshots.request_snapshot())
+        cluster.nodes[node].run_admin_request(lambda driver: driver.request_snapshot())
     drivers = [cluster.nodes[node].driver for node in cluster.ids]
     cluster.run_until(
         lambda: all(driver and driver.snapshots.latest for driver in drivers), 5000, "each replica has a snapshot"
