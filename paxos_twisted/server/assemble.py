@@ -208,7 +208,7 @@ class ComponentFactory:
                 else AppliedLog(self.runtime_options.applied_log).on_applied,
             ),
         )
-        clients.availability.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
+        clients.availability.is_removed = lambda: bool(driver.status.metadata.fence_reason)
         return NodeComponents(
             config,
             driver,

@@ -8,7 +8,7 @@ from typing import Any
 from twisted.application.service import Service
 
 from paxos_twisted.common.nonblocking_output import count_dropped_lines
-from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId
+from paxos_twisted.common.types import NO_ROUND, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.metric_types import NodeLabels
@@ -113,13 +113,13 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
     metrics.session_ttl = state.settings.session_ttl_slots
     metrics.state_size = state.measure_size() or 0
     metrics.state_quota = state.settings.state_quota_bytes
-    metrics.snapshot_slot = NO_SLOT if driver.snapshots.latest is None else driver.snapshots.latest.slot
+    metrics.snapshot_slot = driver.status.snapshot_slot
     metrics.client_connections = len(clients.streams)
     for reason, count in links.drop_counts().items():
         metrics.messages_dropped[reason] = count
     for peer, link in links.links.items():
         name = str(peer)
-        metrics.peer_up[name] = int(driver.join_guard.is_established(peer))
+        metrics.peer_up[name] = int(peer in driver.status.established_peers)
         metrics.peer_reconnects[name] = max(0, link.connect_count - 1)
         metrics.network_bytes[name, "sent"] = link.bytes_sent
         metrics.network_bytes[name, "received"] = links.bytes_received(peer)

@@ -51,10 +51,10 @@ class PeerService(Service):
 
     def on_tick(self, components: NodeComponents) -> None:
         """Stop serving if another cluster with the same name takes precedence, to prevent split brain."""
-        join_guard, clients = components.driver.join_guard, components.clients
+        status, clients = components.driver.status, components.clients
         conflict = (
-            components.links.conflicting_cluster(bootstrapped_empty=not extract_backup_digest(join_guard.storage_id))
-            if join_guard.is_participating
+            components.links.conflicting_cluster(bootstrapped_empty=not extract_backup_digest(status.storage_id))
+            if status.is_participating
             else ""
         )
         if conflict and conflict != clients.availability.cluster_conflict:
@@ -123,5 +123,5 @@ def _owns_node_id(driver: Driver) -> bool:
 
     Such a node must not dial, because peers keep one stream per ID and would drop its replacement.
     """
-    join_guard = driver.join_guard
-    return dict(join_guard.metadata.initial_members).get(driver.node) in (None, join_guard.storage_id)
+    status = driver.status
+    return dict(status.metadata.initial_members).get(driver.node) in (None, status.storage_id)

@@ -167,9 +167,9 @@ class ReplicaService(Service):
         self.inputs.call(driver.stop)
         deadline = clock.seconds() + DRAIN_TIMEOUT_S
         await deferLater(clock, 0)  # Let the next flush transfer leadership.
-        last_write_no = driver.writes.last_write_no
+        last_write_no = driver.status.last_write_no
         while (
-            driver.writes.durable_write_no < last_write_no and clock.seconds() < deadline and not self.inputs.is_stopped
+            driver.status.durable_write_no < last_write_no and clock.seconds() < deadline and not self.inputs.is_stopped
         ):
             await deferLater(clock, 0.005)
         await deferLater(clock, 0)  # Send the output that was waiting for durability.
@@ -200,7 +200,7 @@ class ReplicaService(Service):
         if not self._lifecycle.is_terminating:
             self.reconfigurator.on_tick(now_ms, has_epoch_mismatch=self.components.links.has_epoch_mismatch)
             self._run_reconfigurator()
-        self._storage.record_join_times(self.components.driver.join_guard.metadata)
+        self._storage.record_join_times(self.components.driver.status.metadata)
         for observer in self._observers:
             observer.on_tick(self.components)
 
@@ -257,7 +257,7 @@ class ReplicaService(Service):
             case WriteTransition():
                 self._storage.flush_through(output.write_no).addCallback(self._resume, machine.on_persisted)
             case StartEpoch():
-                recovered = self._storage.continue_log(components.driver.join_guard.storage_id, output.metadata)
+                recovered = self._storage.continue_log(components.driver.status.storage_id, output.metadata)
                 self._start_epoch(components, recovered, output.learner_state)
             case ReplaceLog():
                 Deferred.fromCoroutine(self._replace_log(components, output)).addErrback(self._on_transition_failed)
@@ -289,9 +289,7 @@ class ReplicaService(Service):
 
     async def _replace_log(self, previous: NodeComponents, output: ReplaceLog) -> None:
         initial_state = await run_in_thread(self._reactor, output.build_state)
-        recovered = await self._storage.replace_log(
-            previous.driver.join_guard.storage_id, output.metadata, initial_state
-        )
+        recovered = await self._storage.replace_log(previous.driver.status.storage_id, output.metadata, initial_state)
         if recovered is None:
             return
         if recovered.lost_snapshot_slot is not None:
@@ -304,7 +302,7 @@ class ReplicaService(Service):
         self, previous: NodeComponents, recovered: RecoveryResult, learner_state: ReplicatedState | None
     ) -> None:
         assert self.reconfigurator is not None
-        old_metadata, metadata = previous.driver.join_guard.metadata, recovered.metadata
+        old_metadata, metadata = previous.driver.status.metadata, recovered.metadata
         components = self._factory.build(
             metadata.members, recovered, self._storage.store, self, previous, learner_state
         )
@@ -340,6 +338,6 @@ def pause_clients(components: NodeComponents, inputs: FailStopDriver) -> None:
         new_driver = inputs.driver
         if new_driver is old_driver:
             return components.clients.availability.is_removed()
-        return new_driver.accepts_commands or new_driver.leader != NO_NODE or not new_driver.join_guard.is_participating
+        return new_driver.accepts_commands or new_driver.leader != NO_NODE or not new_driver.status.is_participating
 
     components.clients.admission.pause(can_resume)

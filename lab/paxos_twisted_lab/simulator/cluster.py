@@ -155,7 +155,7 @@ class SimCluster:
     def is_serving(self) -> bool:
         """Return whether all nodes are connected and the leader (in EPaxos, every node) can serve clients."""
         drivers = [host.driver for host in self.nodes.values()]
-        if not all(driver is not None and driver.join_guard.is_fully_connected for driver in drivers):
+        if not all(driver is not None and driver.status.is_fully_connected for driver in drivers):
             return False
         if self.adapter.has_leader:
             return self.leader() is not None
@@ -417,7 +417,7 @@ class SimCluster:
         }
         exempt = {node for node in copies if len(lost) > 1 and self.nodes[node].epoch == self.membership.epoch}
         drivers = [self.nodes[node].driver for node in self.banned - exempt]
-        return not any(driver is not None and driver.join_guard.state is JoinState.JOINING for driver in drivers)
+        return not any(driver is not None and driver.status.join_state is JoinState.JOINING for driver in drivers)
 
 
 def describe(cluster: SimCluster) -> str:

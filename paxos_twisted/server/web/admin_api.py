@@ -108,7 +108,7 @@ class AdminApi:
     def snapshot(self, params: dict[str, Any]) -> dict[str, Any]:
         """Start a snapshot. It is durable once `/status` reports a snapshot at or after the returned slot."""
         driver = self._require_running(params).driver
-        self._inputs.call(driver.snapshots.request_snapshot)
+        self._inputs.call(driver.request_snapshot)
         return {"slot": driver.state.applied}
 
     def backup(self, params: dict[str, Any]) -> "Deferred[HttpResponse]":
@@ -138,7 +138,7 @@ class AdminApi:
             else:
                 result.callback(self._make_backup_response(driver, driver.state.begin_snapshot(), learner))
 
-        if not driver.join_guard.metadata.initial_members and driver.state.applied == NO_SLOT:
+        if not driver.status.metadata.initial_members and driver.state.applied == NO_SLOT:
             raise AdminRequestError(f"node {driver.node} is not a member yet and has no state to back up")
         if not (allow_stale or driver.is_ordered) and driver.not_ready_reason:
             raise AdminRequestError(f"{driver.not_ready_reason}; cannot confirm that this node's state is current")
@@ -214,7 +214,7 @@ class AdminApi:
         if type(epoch) is not int:
             raise ValueError("epoch and members are required")
         components = self._require_running(params)
-        if components.driver.join_guard.metadata.initial_members and epoch != components.driver.state.epoch:
+        if components.driver.status.metadata.initial_members and epoch != components.driver.state.epoch:
             raise AdminRequestError(f"node {components.driver.node} is in epoch {components.driver.state.epoch}")
         reconfigurator = self._get_reconfigurator()
         return {"is_ready": reconfigurator is None or reconfigurator.prepare(new_members)}
@@ -260,7 +260,7 @@ class AdminApi:
         driver = self._require_running(params).driver
         if driver.leader != driver.node:
             raise AdminRequestError(f"node {driver.node} is not the leader" + _format_leader_hint(driver.leader))
-        self._inputs.call(self._resign)
+        self._inputs.call(driver.resign)
         log.info("resigned leadership at the operator's request")
         return {"resigned": driver.node}
 
@@ -271,7 +271,7 @@ class AdminApi:
             FaultError: The rules are invalid.
         """
         components = self._require_running({})
-        if not components.driver.join_guard.metadata.initial_members:
+        if not components.driver.status.metadata.initial_members:
             raise AdminRequestError(
                 f"node {components.driver.node} is not a member yet and cannot authorize this request"
             )
@@ -367,11 +367,6 @@ class AdminApi:
             raise ProposalTimeoutError(f"proposal timed out on node {node} and may still be decided; retry", 503)
 
         result.addTimeout(PROPOSAL_TIMEOUT_S, cast(Any, self._clock), on_timeout)
-
-    def _resign(self) -> None:
-        driver = self._inputs.driver
-        driver.engine.resign("requested")
-        driver.host.flush_soon()
 
     def _require_running(self, params: dict[str, Any], *, allow_stale: bool = False) -> NodeComponents:
         if params:

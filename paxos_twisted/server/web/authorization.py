@@ -85,7 +85,7 @@ class Authorizer:
             if principal is None or principal.kind == NODE or principal.name == OPERATOR or is_scrape:
                 return
             raise AdminRequestError("the node is recovering its log and cannot authenticate users yet", 503)
-        clients, metadata = components.clients, components.driver.join_guard.metadata
+        clients, metadata = components.clients, components.driver.status.metadata
         users = clients.users if metadata.initial_members or clients.users.has_users else self._learner_users()
         if is_scrape and not users.get_user_id(PROMETHEUS_USER):
             return
@@ -146,9 +146,9 @@ def _may_read_removed_node(driver: Driver, principal: Principal, action: str) ->
     A removed node does not learn of revocations, so a permission is not enough. It serves only the new members and, for
     a short time, archivers.
     """
-    members = driver.join_guard.metadata.members
+    members = driver.status.metadata.members
     # Otherwise the member list is stale.
-    has_applied_removal = driver.join_guard.storage_id not in [member.storage_id for member in members]
+    has_applied_removal = driver.status.storage_id not in [member.storage_id for member in members]
     if has_applied_removal and principal.kind == NODE and principal.name in [str(member.node) for member in members]:
         return True
     return action == "archive" and driver.tail.has_ended_since(time.monotonic_ns() // 1_000_000 - ARCHIVE_GRACE_MS)

@@ -84,7 +84,7 @@ class NodeStatusProvider:
                 "suspected": False,
                 "adu": NO_SLOT,
                 **peers.get(str(peer), {}),
-                "up": driver.join_guard.is_established(peer),
+                "up": peer in driver.status.established_peers,
                 "rtt_ms": link.rtt_ms(),
                 "dropped": sum(link.dropped.values()),
                 "error": link.connect_error,
@@ -106,8 +106,8 @@ class NodeStatusProvider:
             "not_ready": reason or "",
             "disk": {
                 "state": driver.status.disk_state.value if driver.status.has_free_space else "full",
-                "write_no": driver.writes.last_write_no,
-                "durable_write_no": driver.writes.durable_write_no,
+                "write_no": driver.status.last_write_no,
+                "durable_write_no": driver.status.durable_write_no,
                 "bytes": store.metrics.size_bytes + store.metrics.wal_bytes,
                 "free_bytes": store.metrics.free_bytes,
             },
@@ -115,20 +115,20 @@ class NodeStatusProvider:
             "leader_changes": self._events.leader_changes,
             "state_hash": {"slot": state_hash.slot, "digest": state_hash.digest, "coverage": state_hash.coverage},
             "faults": None if links.faults is None else [format_rule(rule) for rule in links.faults.rules],
-            "storage_id": driver.join_guard.storage_id,
-            "epoch": driver.join_guard.metadata.epoch,
+            "storage_id": driver.status.storage_id,
+            "epoch": driver.status.metadata.epoch,
             "format": driver.state.application.format,
             "newest_format": LATEST_FORMAT,
             "settings": config.shared.join_settings,
             "replicated_settings": SettingsStatus.from_state(driver.state.settings),
-            "recovery_id": driver.join_guard.metadata.forced_recovery_id,
+            "recovery_id": driver.status.metadata.forced_recovery_id,
             "address": str(config.node(driver.node).address),
             "http": str(config.node(driver.node).http or ""),
             "members": _list_members(config, driver),
             "last_known_members": _to_member_statuses(reconfigurator.last_known_members),
-            "since_ms": self._storage.record_join_times(driver.join_guard.metadata),
+            "since_ms": self._storage.record_join_times(driver.status.metadata),
             "learner": reconfigurator.learner_status,
-            "findings": [*self._storage.findings, *driver.join_guard.list_problems(), *links.rejections()],
+            "findings": [*self._storage.findings, *driver.status.join_problems, *links.rejections()],
         }
 
     def render_members(self) -> HttpResponse:
@@ -137,7 +137,7 @@ class NodeStatusProvider:
         reason = not_ready_reason(components)
         if components is None or reason is not None:
             return text_response(503, f"not ready: {reason}")
-        members = sorted(components.driver.join_guard.metadata.members, key=lambda member: member.node)
+        members = sorted(components.driver.status.metadata.members, key=lambda member: member.node)
         return json_response([msgspec.structs.asdict(member) for member in members])
 
 
@@ -148,14 +148,14 @@ def not_ready_reason(components: NodeComponents | None) -> str | None:
     driver, links = components.driver, components.links
     if components.clients.availability.is_draining:
         return components.clients.availability.cluster_conflict or "membership change in progress"
-    if driver.join_guard.state is JoinState.FENCED:
-        return driver.join_guard.describe_problem()
+    if driver.status.join_state is JoinState.FENCED:
+        return driver.not_ready_reason
     rejections = links.rejections()
     if rejections and not any(link.is_up for link in links.links.values()):
         return rejections[0]
-    if not driver.join_guard.is_participating:
-        return f"{driver.join_guard.describe_problem()}{_format_link_errors(links)}"
-    peer_count, connected_count = len(links.links), sum(map(driver.join_guard.is_established, links.links))
+    if not driver.status.is_participating:
+        return f"{driver.not_ready_reason}{_format_link_errors(links)}"
+    peer_count, connected_count = len(links.links), len(driver.status.established_peers)
     if driver.not_ready_reason and connected_count + 1 <= (peer_count + 1) // 2:
         reason = f"no quorum: connected to {connected_count} of {peer_count} peers"
         return f"{reason}{_format_link_errors(links)}"
@@ -174,7 +174,7 @@ def _format_link_errors(links: PeerManager) -> str:
 
 
 def _list_members(config: Config, driver: Driver) -> list[MemberStatus]:
-    metadata = driver.join_guard.metadata
+    metadata = driver.status.metadata
     if metadata.members:  # Preserve the decided order, which nodes that missed the reconfiguration need.
         return _to_member_statuses(metadata.members)
     storage_ids = dict(metadata.initial_members)

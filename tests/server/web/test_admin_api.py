@@ -14,7 +14,7 @@ from paxos_twisted.server.web.http import AdminRequestError
     ("driver", "allow_stale", "message"),
     [
         pytest.param(
-            {"join_guard.metadata.initial_members": (), "state.applied": NO_SLOT},
+            {"status.metadata.initial_members": (), "state.applied": NO_SLOT},
             True,
             "has no state to back up",
             id="new node",

@@ -16,7 +16,7 @@ from paxos_twisted.statemachine.users import UserTable
 
 def test_removed_node_serves_archivers_only_during_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
     components, ann = Mock(), Principal("demo", "user", "ann")
-    components.driver.join_guard.metadata = NodeMetadata(fence_reason="removed from the cluster")
+    components.driver.status.metadata = NodeMetadata(fence_reason="removed from the cluster")
     tail = components.driver.tail = LogTail(NO_SLOT, Mock(), Mock())
     tail.add(0, Mock(slot=0, count=1, body=b"reconfiguration"))
     tail.closed_logs = tail.close_epoch(Slot(0), Slot(0))
@@ -31,11 +31,11 @@ def test_removed_node_serves_archivers_only_during_grace_period(monkeypatch: pyt
 def test_node_that_missed_its_removal_rejects_old_members() -> None:
     components, peer = Mock(), Principal("demo", "node", "2")
     members = tuple(MemberInfo(NodeId(node), "", "", f"disk {node}") for node in (1, 2, 3))
-    join_guard = components.driver.join_guard
-    join_guard.metadata = NodeMetadata(fence_reason="removed from the cluster", members=members)
+    status = components.driver.status
+    status.metadata = NodeMetadata(fence_reason="removed from the cluster", members=members)
     authorizer = Authorizer(lambda: components, Mock(), UserTable)
-    join_guard.storage_id = "disk 4"  # Not in the list, so the node has applied its own removal.
+    status.storage_id = "disk 4"  # Not in the list, so the node has applied its own removal.
     authorizer.check(peer, "", "backup")
-    join_guard.storage_id = "disk 1"
+    status.storage_id = "disk 1"
     with pytest.raises(AdminRequestError, match="is no longer a member"):
         authorizer.check(peer, "", "backup")
