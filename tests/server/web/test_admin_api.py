@@ -28,7 +28,7 @@ from paxos_twisted.server.web.http import AdminRequestError
     ],
 )
 def test_unreliable_backup_is_rejected(driver: dict[str, Any], allow_stale: bool, message: str) -> None:
-    components = Mock(driver=Mock(**driver), clients=Mock(cluster_conflict=""))
+    components = Mock(driver=Mock(**driver), clients=Mock(availability=Mock(cluster_conflict="")))
     admin_api = AdminApi(Mock(), Mock(), Mock(is_stopped=False), lambda: components, Mock(), Mock())
     with pytest.raises(AdminRequestError, match=message):
         admin_api.backup({"stale": allow_stale})
