@@ -109,7 +109,7 @@ def compare(systems: list[System], plan: Plan, work_dir: Path, results: Results,
 )
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write every measurement to this file.")
 @click.option("--plots", type=click.Path(path_type=Path), help="Also write plots to this directory.")
-def main(
+def main(  # noqa: PLR0913 - one parameter per option
     quick: bool,
     systems: str,
     nodes: int,

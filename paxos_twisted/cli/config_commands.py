@@ -83,7 +83,7 @@ def _format_summary(file: Path, config: Config) -> str:
 )
 @click.option("--data", default="data", show_default=True, help="Parent directory of the data directories.")
 @click.option("--out", type=click.Path(path_type=Path), help="Output file. Default: standard output.")
-def generate(
+def generate(  # noqa: PLR0913 - one parameter per option
     f: int | None,
     cluster: str,
     engine: str,

@@ -11,7 +11,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.engine import Engine, LinkState, StoredState
+from paxos_twisted.consensus.engine import Engine, LinkState
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.registry import ENGINES
@@ -22,7 +22,7 @@ from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.cluster_clock import ClusterClock
-from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.interfaces import DriverHost, ReplicaIO, ReplicaObservers
@@ -35,6 +35,7 @@ from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
 from paxos_twisted.server.peers.manager import PeerManager
+from paxos_twisted.server.restore import make_recovered_state, make_stored_state
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
 from paxos_twisted.server.state_hash import StateHasher
 from paxos_twisted.statemachine.application import Application
@@ -116,14 +117,7 @@ class ComponentFactory:
             state = learner_state or previous.driver.state
         application = state.application
         recovered.restore_state(state)
-        stored = StoredState(
-            recovered.records,
-            recovered.lost_headers,
-            recovered.floor,
-            state.applied,
-            engine_state=state.engine_state,
-            member_order=[member.node for member in recovered.metadata.members],
-        )
+        stored = make_stored_state(recovered, state)
         engine: Engine = engine_spec.factory(
             self.node, config.members, shared.settings, random.Random(os.urandom(16)), stored, application
         )
@@ -141,6 +135,7 @@ class ComponentFactory:
         metadata = recovered.metadata
         if self.runtime_options.trust_copy:
             metadata = msgspec.structs.replace(metadata, file_id=store.file_id)
+            recovered = msgspec.structs.replace(recovered, metadata=metadata)
         clients = (
             previous.clients
             if previous and learner_state is None
@@ -180,16 +175,7 @@ class ComponentFactory:
             ReplicaConfig(
                 node=self.node, addresses=config.addresses, snapshot_interval_slots=shared.snapshot_interval_slots
             ),
-            RecoveredState(
-                engine=engine,
-                snapshot=recovered.current_snapshot,
-                floor=recovered.floor,
-                last_record=recovered.last_seq,
-                storage_id=recovered.storage_id,
-                file_id=store.file_id,
-                metadata=metadata,
-                is_epoch_transition=previous is not None,
-            ),
+            make_recovered_state(recovered, engine, store.file_id, is_epoch_transition=previous is not None),
             state,
             ReplicaIO(
                 disk=store,

@@ -185,7 +185,7 @@ def swarm(
     "--record", "record_path", type=click.Path(dir_okay=False, path_type=Path), help="Write an HTML replay of the run."
 )
 @_add_config_options
-def replay(
+def replay(  # noqa: PLR0913 - one parameter per option
     seed: int,
     show_trace: bool,
     is_raw: bool,

@@ -10,7 +10,7 @@ import msgspec
 from paxos_twisted import __version__
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError, StoredState
+from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError
 from paxos_twisted.consensus.events import Event, NodeFenced, PeerRejected
 from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata
@@ -21,7 +21,7 @@ from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.cluster_clock import ClusterClock
-from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.driver import TICK_MS, Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
@@ -43,6 +43,7 @@ from paxos_twisted.replica.reconfiguration import (
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.restore import make_recovered_state, make_stored_state
 from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import ApplicationFailed
@@ -120,6 +121,8 @@ class SimNode:
         self._fetcher = SimPeerFetcher(spec.name, self._reach, lambda: spec.make_empty_state(self.version))
         self._env = env
         self._scheduler = env.scheduler
+        self.local_node = self._make_local_node(spec.ids, LATEST_FORMAT)
+        """The properties that the process announces in handshakes."""
         self._rng = rng
         self._deferred_actions: list[Callable[[], object]] = []
         self._sockets: list[SimSocket] = []
@@ -171,9 +174,10 @@ class SimNode:
         if application.uses_timestamps or application.has_deadlines:
             rng = env.make_rng(f"time {self.node} {self.incarnation}")
             self.cluster_time = cluster_time = ClusterClock(
-                self.clock.wall_ms, lambda: int(self.clock.local_ms()), len(env.spec.ids)
+                self.clock.wall_ms, lambda: int(self.clock.local_ms()), len(members)
             )
             time = InstrumentedProposerTime(application, cluster_time, rng, self.invariants, self.clock.true_ms)
+        self.local_node = self._make_local_node(members, application.format)
         inputs = FailStopDriver(_reraise)
         self.port = port = self._open_port(state, inputs)
         self.driver = inputs.driver = build_replica(
@@ -183,16 +187,7 @@ class SimNode:
                 snapshot_interval_slots=env.get_tuning(self.node, self.incarnation).snapshot_interval_slots,
                 limits=env.spec.limits,
             ),
-            RecoveredState(
-                engine=self.engine,
-                snapshot=recovered.current_snapshot,
-                floor=recovered.floor,
-                last_record=recovered.last_seq,
-                storage_id=recovered.storage_id,
-                file_id=self.disk.file_id,
-                metadata=recovered.metadata,
-                is_epoch_transition=is_epoch_transition,
-            ),
+            make_recovered_state(recovered, engine, self.disk.file_id, is_epoch_transition=is_epoch_transition),
             self.state,
             ReplicaIO(
                 disk=self.disk,
@@ -215,6 +210,18 @@ class SimNode:
         env.network.on_started(self.node)
         return True
 
+    def _make_local_node(self, members: tuple[NodeId, ...], format_version: int) -> LocalNode:
+        spec = self._env.spec
+        return LocalNode(
+            node=self.node,
+            members=members,
+            cluster=spec.name,
+            application=spec.workload.name,
+            settings={},
+            epoch=self.epoch,
+            format_version=format_version,
+        )
+
     def _open_port(self, state: ReplicatedState, inputs: FailStopDriver) -> ClientPort:
         """Build the client port of a new process."""
         env = self._env
@@ -222,13 +229,7 @@ class SimNode:
         turn = TurnScheduler(clock)
         trace = None if env.recorder is None else env.tracer.messages
         port = ClientPort(
-            local_node=LocalNode(
-                node=self.node,
-                members=env.spec.ids,
-                cluster=env.spec.name,
-                application=state.application.name,
-                settings={},
-            ),
+            local_node=self.local_node,
             state=state,
             addresses=env.spec.addresses,
             connections=ConnectionRegistry(clock, turn, {}),
@@ -273,14 +274,7 @@ class SimNode:
             initial_state = make_initial_state(plain_state)
             state.install(plain_state.applied, initial_state.chunks, initial_state.snapshot.digest)
             state.start_epoch(self.epoch)
-        stored = StoredState(
-            recovered.records,
-            recovered.lost_headers,
-            recovered.floor,
-            state.applied,
-            engine_state=state.engine_state,
-            member_order=[member.node for member in self.members],
-        )
+        stored = make_stored_state(recovered, state)
         engine = engine_spec.factory(
             self.node,
             members,
@@ -410,6 +404,8 @@ class SimNode:
             if self.driver is not None and peer in self.driver.addresses:
                 if self.events is not None:
                     self.events.on_link(peer, state)
+                assert self.port is not None
+                self.port.admission.on_link(peer, state)
                 self.driver.on_link(peer, state)
 
         self.dispatch(notify)
@@ -425,11 +421,11 @@ class SimNode:
         """Return whether a handshake from `peer` succeeds, and flag an epoch mismatch on both nodes."""
         if self.driver is None:
             return False
-        if peer.epoch != self.epoch:
+        rejection = self.local_node.check_peer(peer.local_node.make_peer_hello(self.node))
+        if rejection is not None and rejection.reason == "epoch":
             self.on_epoch_mismatch(peer.epoch)
             peer.on_epoch_mismatch(self.epoch)
-            return False
-        return peer.node in self.driver.addresses
+        return rejection is None
 
     # disk.DiskObserver interface
 
@@ -646,7 +642,7 @@ class SimNode:
         reconfigurator, metadata = self.reconfigurator, output.metadata
         assert reconfigurator is not None
         if isinstance(output, StartEpoch) and self.disk.read_metadata().epoch != metadata.epoch:
-            raise InvariantError(f"durability: node {self.node} starts epoch {metadata.epoch} before persisting it")
+            raise InvariantError("durability", f"node {self.node} starts epoch {metadata.epoch} before persisting it")
         self.kill()
         if isinstance(output, ReplaceLog):
             initial_state = output.build_state()

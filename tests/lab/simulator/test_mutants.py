@@ -1,5 +1,7 @@
 """Tests that the simulator catches every mutant within its seed budget."""
 
+import inspect
+
 import pytest
 
 from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
@@ -59,3 +61,20 @@ def test_mutant_patches_are_reverted() -> None:
         with apply_mutant(mutant):
             pass
     assert (Acceptor.handle_accept, Outbox.send_after, MultiPaxos._on_accept) == originals
+
+
+def list_patched_packages(mutant: Mutant) -> set[str]:
+    """Return the top-level packages of the modules, classes and objects that a mutant patches."""
+    targets: list[object] = []
+    mutant.patch(lambda target, name, value: targets.append(target))
+    return {
+        (target.__name__ if inspect.ismodule(target) else target.__module__).partition(".")[0] for target in targets
+    }
+
+
+def test_mutants_patch_only_production_code() -> None:
+    """Catching a mutation of the simulator would prove nothing about the code that ships."""
+    for mutant in MUTANTS.values():
+        packages = list_patched_packages(mutant)
+        assert packages, f"{mutant.name} patches nothing"
+        assert packages <= {"paxos_twisted", "paxos_twisted_client"}, mutant.name

@@ -26,10 +26,10 @@ from paxos_twisted.replica.reconfiguration import (
     ReplaceLog,
     StartEpoch,
 )
+from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.truncation import TruncationIndex
 from paxos_twisted_lab.simulator.mutation import mutant
-from paxos_twisted_lab.simulator.node import SimNode
 
 
 @mutant(
@@ -187,7 +187,10 @@ def _epaxos_old_index_retained(patch: Any) -> None:
 )
 def _epochs_mixed(patch: Any) -> None:
     """Let nodes from before and after a membership change exchange messages."""
-    patch(SimNode, "accepts_peer", lambda self, peer: self.driver is not None and peer.node in self.driver.addresses)
+    check_peer = LocalNode.check_peer
+    patch(
+        LocalNode, "check_peer", lambda self, hello: check_peer(self, msgspec.structs.replace(hello, epoch=self.epoch))
+    )
 
 
 @mutant(

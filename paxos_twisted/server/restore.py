@@ -1,0 +1,34 @@
+"""Conversion of a recovered log into the inputs of the engine and the driver. The simulator uses it too."""
+
+from paxos_twisted.consensus.engine import Engine, StoredState
+from paxos_twisted.replica.config import RecoveredState
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.storage.recovery import RecoveryResult
+
+
+def make_stored_state(recovered: RecoveryResult, state: ReplicatedState) -> StoredState:
+    """Return the input of an engine, given the `state` that was restored from `recovered`."""
+    return StoredState(
+        recovered.records,
+        recovered.lost_headers,
+        recovered.floor,
+        state.applied,
+        engine_state=state.engine_state,
+        member_order=[member.node for member in recovered.metadata.members],
+    )
+
+
+def make_recovered_state(
+    recovered: RecoveryResult, engine: Engine, file_id: str, *, is_epoch_transition: bool
+) -> RecoveredState:
+    """Return the input of `build_replica`, given the `engine` that was restored from `recovered`."""
+    return RecoveredState(
+        engine=engine,
+        snapshot=recovered.current_snapshot,
+        floor=recovered.floor,
+        last_record=recovered.last_seq,
+        storage_id=recovered.storage_id,
+        file_id=file_id,
+        metadata=recovered.metadata,
+        is_epoch_transition=is_epoch_transition,
+    )
