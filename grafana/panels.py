@@ -536,7 +536,11 @@ def application_metric_panel(application: str, metric: MetricSpec) -> Panel:
         return stat_panel(title, metric.description, query, unit=RELATIVE_TIME)
     is_counter = metric.name.endswith("_total")
     return timeseries_panel(
-        title, metric.description, query, unit="ops" if is_counter else "short", stepped=not is_counter
+        title,
+        metric.description,
+        query,
+        unit="ops" if is_counter else "short",
+        style="steps" if not is_counter else "line",
     )
 
 
