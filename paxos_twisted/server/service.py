@@ -42,8 +42,8 @@ from paxos_twisted.server.systemd import LagProbe, SystemdNotifier, Watchdog
 from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.audit import AuditLog
-from paxos_twisted.server.web.service import WebService, make_node_site
 from paxos_twisted.server.web.status import NodeStatusProvider
+from paxos_twisted.server.web_service import WebService, make_node_site
 from paxos_twisted.statemachine.replicated_state import SnapshotError, UnsupportedCommandError
 from paxos_twisted.storage.directory import create
 from paxos_twisted.transport.tls import OptionalTlsServerFactory
