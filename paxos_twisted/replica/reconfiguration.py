@@ -163,6 +163,7 @@ class Reconfigurator:
         self._handover: _Handover | None = None
         self._next_poll_ms = now_ms + config.fast_poll_interval_ms
         self._next_fetch_ms = now_ms
+        self._highest_epoch = driver.state.epoch
         self._has_epoch_hint = False  # A peer reported a newer epoch, and may need this node for a quorum.
         # Supplied by the operator, since an empty node's configuration may be stale.
         self._seed_members: tuple[MemberInfo, ...] = ()
@@ -207,9 +208,11 @@ class Reconfigurator:
         """Begin the transition after the driver has applied a reconfiguration."""
         self._run(self._transition_as_member(command))
 
-    def on_newer_epoch(self) -> None:
-        """Poll early because a peer has reported a newer epoch."""
-        self._has_epoch_hint = True
+    def on_peer_epoch(self, epoch: int) -> None:
+        """Poll early if a peer's handshake has revealed an epoch newer than any seen so far."""
+        if epoch <= self._highest_epoch:
+            return
+        self._highest_epoch, self._has_epoch_hint = epoch, True
         is_participating = self._driver.join_guard.is_participating
         self._next_poll_ms = self._now_ms + (self._config.fast_poll_interval_ms if is_participating else 0)
 
@@ -240,6 +243,7 @@ class Reconfigurator:
         assert handover is not None
         self._run(None)
         self._driver, self._peers, self._now_ms = driver, peers, now_ms
+        self._highest_epoch, self._has_epoch_hint = driver.state.epoch, False
         self._next_poll_ms = now_ms + self._config.fast_poll_interval_ms
         driver.tail.closed_logs = handover.closed_logs
         start_epoch(driver, handover.old_metadata, handover.leader, now_ms)
@@ -420,7 +424,7 @@ class Reconfigurator:
         """End the current epoch, and return the node's metadata for the next one."""
         node, join_guard = self._config.node, self._driver.join_guard
         self._handover = _Handover(join_guard.metadata, epoch.leader, closed_logs)
-        self._has_epoch_hint = self._is_writing_chunks = False
+        self._is_writing_chunks = False
         self._seed_members = ()
         previous = msgspec.structs.replace(join_guard.metadata, forced_recovery_id=epoch.forced_recovery_id)
         metadata = metadata_for_epoch(

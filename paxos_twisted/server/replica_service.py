@@ -134,9 +134,7 @@ class ReplicaService(Service):
             gc.collect()
 
     def _activate(self, components: NodeComponents) -> None:
-        assert self.reconfigurator is not None
         self.components = components
-        components.links.on_newer_epoch = self.reconfigurator.on_newer_epoch
         turn = self._turn
         turn.before_flush, turn.flush, turn.after_flush = (
             components.clients.admit_pending,
@@ -165,11 +163,13 @@ class ReplicaService(Service):
         if clients.pending.reply_delay is not None:
             clients.pending.reply_delay.flush()
         self.inputs.call(driver.stop)
-        deadline = clock.seconds() + DRAIN_TIMEOUT_S
+        deadline = self._reactor.seconds() + DRAIN_TIMEOUT_S
         await deferLater(clock, 0)  # Let the next flush transfer leadership.
         last_write_no = driver.status.last_write_no
         while (
-            driver.status.durable_write_no < last_write_no and clock.seconds() < deadline and not self.inputs.is_stopped
+            driver.status.durable_write_no < last_write_no
+            and self._reactor.seconds() < deadline
+            and not self.inputs.is_stopped
         ):
             await deferLater(clock, 0.005)
         await deferLater(clock, 0)  # Send the output that was waiting for durability.
@@ -198,6 +198,7 @@ class ReplicaService(Service):
         self.inputs.on_tick(now_ms)
         self.flush_soon()  # Keep turns running between epochs, so that the request pause can time out.
         if not self._lifecycle.is_terminating:
+            self.reconfigurator.on_peer_epoch(self.components.links.highest_epoch_seen)
             self.reconfigurator.on_tick(now_ms, has_epoch_mismatch=self.components.links.has_epoch_mismatch)
             self._run_reconfigurator()
         self._storage.record_join_times(self.components.driver.status.metadata)

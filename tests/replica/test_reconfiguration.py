@@ -181,6 +181,22 @@ def test_applied_reconfiguration_cancels_poll_and_waits_for_durability() -> None
     assert types_of(drain(machine)) == [StartEpoch]
 
 
+def test_member_polls_once_for_each_newer_epoch() -> None:
+    _, driver, _ = start_cluster()
+    machine, polled_epochs = (
+        Reconfigurator(ReconfigurationConfig(driver.node, "demo"), driver, PEERS, NodeMetadata(), 0),
+        [],
+    )
+    for step, epoch in enumerate([0, 1, 1, 2], 1):
+        machine.on_peer_epoch(epoch)
+        machine.on_tick(step * 5000, has_epoch_mismatch=False)
+        for query in drain(machine):
+            polled_epochs.append(epoch)
+            machine.on_response(query, [])
+            assert drain(machine) == []
+    assert polled_epochs == [1, 2]
+
+
 def test_learner_rejects_source_with_different_settings() -> None:
     learner, report = Learner(CONFIG), make_report(1, 20, is_ready=True, settings_mismatch="the engines differ")
     assert run_exchange(learner.select_source([report], "disk 4"), serve([report])) is None

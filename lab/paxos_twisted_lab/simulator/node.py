@@ -113,6 +113,8 @@ class SimNode:
         self.epoch = 0
         self.members: tuple[MemberInfo, ...] = ()
         """The members of this node's epoch. If empty, all nodes are members."""
+        self.local_node: LocalNode
+        """The identity that the most recently started process presents in handshakes."""
         self.reconfigurator: Reconfigurator | None = None
         self.has_epoch_mismatch = False
         """Whether a handshake has revealed a peer in a different epoch."""
@@ -167,6 +169,14 @@ class SimNode:
                 self.node, description, Transition.NEW_EPOCH if is_epoch_transition else Transition.STARTED
             )
         self.state, self.engine = state, engine
+        self.local_node = LocalNode(
+            node=self.node,
+            members=members,
+            cluster=env.spec.name,
+            application=state.application.name,
+            settings={},
+            epoch=self.epoch,
+        )
         self.state.is_serving = True
         application = self.state.application
         time = None
@@ -575,8 +585,8 @@ class SimNode:
 
     def on_epoch_mismatch(self, peer_epoch: int) -> None:
         """Record a failed handshake with a peer in another epoch."""
-        if peer_epoch > self.epoch and not self.has_epoch_mismatch and self.reconfigurator is not None:
-            self.reconfigurator.on_newer_epoch()
+        if self.reconfigurator is not None:
+            self.reconfigurator.on_peer_epoch(peer_epoch)
         self.has_epoch_mismatch = True
 
     def _run_reconfigurator(self) -> None:

@@ -55,7 +55,8 @@ class SimPeerFetcher:
             if page is None or may_be_outdated(source, page):
                 respond(RequestError("the log segment is unavailable"))
             else:
-                respond(LogSegment(*request.position, source.now_ms, *page))
+                log_id, slot = request.position
+                respond(LogSegment(log_id, slot, source.now_ms, *page))
         elif request.learner == NO_NODE:
             source.begin_snapshot(partial(self._download, request, respond, source))
         else:

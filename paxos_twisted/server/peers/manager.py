@@ -62,8 +62,8 @@ class PeerManager:
         rng: random.Random,
     ) -> None:
         self.local_node = local_node
-        self.on_newer_epoch: Callable[[], None] = lambda: None
-        self._highest_epoch_seen = local_node.epoch
+        self.highest_epoch_seen = local_node.epoch
+        """The highest epoch of this node or any peer that has attempted a handshake."""
         self._unknown_peer = NO_NODE, 0.0  # (node, expiry) for a non-member that dialed from a later epoch.
         self._bootstrap_after_s = connections.clock.seconds() + BOOTSTRAP_WAIT_S
         self._is_stopped = False
@@ -203,9 +203,7 @@ class PeerManager:
         return stream
 
     def _observe_epoch(self, epoch: int) -> None:
-        if epoch > self._highest_epoch_seen:
-            self._highest_epoch_seen = epoch
-            self.on_newer_epoch()
+        self.highest_epoch_seen = max(self.highest_epoch_seen, epoch)
 
     def bytes_received(self, node: NodeId) -> int:
         """Return the total bytes received from a peer on inbound connections."""

@@ -322,8 +322,7 @@ def test_single_message_type_is_supported() -> None:
 
 def test_newer_epoch_is_reported_immediately() -> None:
     server = ServerHarness()
-    reports: list[bool] = []
-    server.links.on_newer_epoch = lambda: reports.append(True)
+    assert server.links.highest_epoch_seen == 0
     for _ in range(2):
         server.accept().feed_frames(encode(peer_hello(epoch=1)))
-    assert reports == [True]
+    assert server.links.highest_epoch_seen == 1
