@@ -32,7 +32,7 @@ from paxos_twisted.storage.archive import (
     open_latest_log,
 )
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
-from paxos_twisted.storage.directory import DirectoryLock
+from paxos_twisted.storage.directory import DirectoryLock, make_directory
 from paxos_twisted.storage.errors import StoreLockedError
 
 POLL_INTERVAL_S: Final = 0.5
@@ -74,7 +74,7 @@ def archive(options: GlobalOptions, directory: Path, retention_days: int | None,
     config = options.config()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Shut down cleanly, as on Ctrl-C.
     try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(directory)
         lock = DirectoryLock(directory)
         try:
             Archiver(options, config, directory, retention_days).run()

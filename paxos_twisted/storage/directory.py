@@ -58,7 +58,7 @@ def create(path: Path, cluster: str, node: NodeId, initial_state: InitialState |
         OSError: The disk failed.
         sqlite3.Error: The database could not be written.
     """
-    path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(path)
     _check_empty(path)
     lock = DirectoryLock(path)
     try:
@@ -75,7 +75,7 @@ def create(path: Path, cluster: str, node: NodeId, initial_state: InitialState |
         database.checkpoint_file(temp_file)
         temp_file.rename(path / DATABASE_FILE)
         sync_directory(path)
-        sync_directory(path.parent)
+        sync_directory(path.parent)  # Another program may have just created the directory.
     finally:
         lock.release()
     return storage_id
@@ -266,6 +266,14 @@ def get_file_id(path: Path) -> str:
     finally:
         os.close(fd)
     return f"{inode}.{generation}"
+
+
+def make_directory(path: Path) -> None:
+    """Durably create an owner-only directory and its missing parents, unless it exists."""
+    missing = [directory for directory in (path, *path.parents) if not directory.exists()]
+    path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for directory in missing:
+        sync_directory(directory.parent)
 
 
 def sync_directory(path: Path) -> None:

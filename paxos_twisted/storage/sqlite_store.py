@@ -24,6 +24,7 @@ from time import monotonic, time_ns
 from typing import NamedTuple
 
 from paxos_twisted.common.limits import CHUNK_READS_MAX, COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS
+from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.records import Record, SnapshotChunkRecord, payload_size
 from paxos_twisted.storage import database
@@ -345,6 +346,9 @@ class SqliteStore:
             self._planner = TransactionPlanner(codec, recovered, database.list_chunk_keys(self._connection))
             self.file_id = get_file_id(path / DATABASE_FILE)
             self.durable_seq = recovered.last_seq
+            # A killed process may have left its last commit, or a renamed database, only in the page cache.
+            with (path / WAL_FILE).open("rb") as wal:
+                sync_file(wal.fileno())
             sync_directory(path)
             cleanup.pop_all()
         return recovered
