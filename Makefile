@@ -12,6 +12,7 @@ APPLICATION ?= bank
 NODES ?= 0
 MEMBERSHIP_CHANGES ?=
 ROUNDS ?= 1000
+LOSSES ?= 100
 INPUTS ?= 10000000
 BENCH ?=
 ENGINES ?=
@@ -28,7 +29,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-docs lint sim mutants golden soak bench bench-standalone bench-engines fuzz docs screenshots gallery wheel clean
+.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-docs lint sim mutants golden soak power-loss bench bench-standalone bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -138,6 +139,9 @@ golden: $(DEV) ## regenerate tests/golden: help text, program output and simulat
 
 soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUNDS=1000)
 	@$(BIN)/paxoscluster soak --rounds $(ROUNDS)
+
+power-loss: $(READY) ## discard all nodes' unsynced data under load and check every write (needs root; LOSSES=100)
+	@unshare --mount $(BIN)/python -m tests.integration.power_loss $(LOSSES)
 
 bench: $(VENV)/.bench $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (for a 2-minute run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks compare $(BENCH)

@@ -1168,6 +1168,7 @@
   says: "Crash recovery is designed for but not implemented in the text; the user's crash tests require it"
   tests:
     - tests/integration/test_cluster.py::test_state_survives_crash_of_all_nodes
+    - tests/integration/test_power_loss.py::test_acknowledged_writes_survive_power_loss
     - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[42 power-cut-all*"
 - id: CH-16
   kind: M

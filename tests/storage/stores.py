@@ -77,7 +77,13 @@ def encode_rows(codec: ChecksumCodec, records: list[LogRecord], first_seq: int =
 class StoreHarness:
     """Wrapper for a real store whose callbacks run on the writer thread and fill queues."""
 
-    def __init__(self, path: Path, node: NodeId = NODE, **options: Any) -> None:
+    def __init__(
+        self, path: Path, node: NodeId = NODE, on_durable: Callable[[int], object] = lambda _: None, **options: Any
+    ) -> None:
+        def report_durable(write_no: int) -> None:
+            on_durable(write_no)
+            self.durable.put(write_no)
+
         self.durable: SimpleQueue[int] = SimpleQueue()
         self.full: SimpleQueue[bool] = SimpleQueue()
         self.failed: SimpleQueue[BaseException] = SimpleQueue()
@@ -90,7 +96,7 @@ class StoreHarness:
             node,
             callbacks=StoreCallbacks(
                 call_from_thread=self._call,
-                on_durable=self.durable.put,
+                on_durable=report_durable,
                 on_full=self.full.put,
                 on_failed=self.failed.put,
             ),
