@@ -19,16 +19,23 @@ TIMEOUT_S = 60
 
 
 def flood(address: Address, refused: Event, stop: Event) -> None:
-    """Open and close TLS connections until `stop` is set. Set `refused` when the node closes one first."""
+    """Start TLS handshakes until `stop` is set. Set `refused` when the node closes a connection first.
+
+    Replaying one ClientHello is cheap enough to exceed the rate limit even on a busy host.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    outgoing = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+    client_hello = outgoing.read()
     while not stop.wait(0.001):
-        with suppress(OSError), context.wrap_socket(socket.socket()) as connection:
-            connection.settimeout(5)
-            connection.bind((ATTACKER, 0))
-            try:
-                connection.connect((address.host, address.port))
-            except (ConnectionResetError, ssl.SSLEOFError):
+        with suppress(OSError), socket.create_connection((address.host, address.port), 5, (ATTACKER, 0)) as connection:
+            reply = b""
+            with suppress(ConnectionResetError):
+                connection.sendall(client_hello)
+                reply = connection.recv(65_536)
+            if not reply:
                 refused.set()
 
 
