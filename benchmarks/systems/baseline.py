@@ -25,7 +25,7 @@ from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientWelcome
-from paxos_twisted.transport.interfaces import Transport
+from paxos_twisted.transport.interfaces import IStreamTransport
 from paxos_twisted.transport.transport import SocketFactory
 from paxos_twisted_lab.local.ports import allocate_ports
 
@@ -43,7 +43,7 @@ class CannedReplyProtocol(Protocol):
     handshake_done = False
 
     def connectionMade(self) -> None:
-        self._tcp_transport = cast(Transport, self.transport)
+        self._tcp_transport = cast(IStreamTransport, self.transport)
         self._tcp_transport.setTcpNoDelay(True)
 
     def dataReceived(self, data: bytes) -> None:

@@ -7,6 +7,7 @@ from typing import Protocol as Interface
 import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone
+from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -43,7 +44,6 @@ from paxos_twisted.protocol.handshake import (
 )
 from paxos_twisted.security.identity import TlsError
 from paxos_twisted.transport.dial import describe_connect_failure
-from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
 from paxos_twisted_client.codec import Codec
 from paxos_twisted_client.timeouts import Timeouts
 
@@ -153,7 +153,7 @@ class NodeConnection(Protocol):
 
     def __init__(
         self,
-        reactor: Clock,
+        reactor: IReactorTime,
         address: Address,
         observer: ConnectionObserver,
         *,
@@ -200,11 +200,11 @@ class NodeConnection(Protocol):
         self._commands: list[Command[Any]] = []  # Queued for the next flush, batched.
         self._reads: list[ReadRequest[Any]] = []  # Queued reads that bypass the log, batched.
         self._is_flush_due = False  # A flush will run at the end of this turn or of `dataReceived`.
-        self._flush_call: DelayedCall | None = None
+        self._flush_call: IDelayedCall | None = None
         self._dial_attempt: Deferred[Any] | None = None
-        self._dial_timer: DelayedCall | None = None
-        self._read_timer: DelayedCall | None = None
-        self._write_timer: DelayedCall | None = None
+        self._dial_timer: IDelayedCall | None = None
+        self._read_timer: IDelayedCall | None = None
+        self._write_timer: IDelayedCall | None = None
         self._last_received_ns = 0
         self._busy_until_ns = 0  # Expiry time of the last busy keepalive.
         self._read_due_ns = 0  # Scheduled firing time of `_read_timer`.
@@ -230,7 +230,7 @@ class NodeConnection(Protocol):
         """The subject of the node's certificate, or None if it presented none."""
         return getattr(self.transport, "principal", None)
 
-    def dial(self, endpoint: Endpoint) -> None:
+    def dial(self, endpoint: IStreamClientEndpoint) -> None:
         """Connect and start the handshake. The observer's `on_open` or `on_lost` is called asynchronously."""
         self._dial_timer = self._reactor.callLater(
             self._timeouts.dial_s / TIMEOUT_SLICES, self._on_dial_tick, TIMEOUT_SLICES - 1

@@ -8,12 +8,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.protocol.client import NoLeader, Redirect
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted.security.identity import Identity
-from paxos_twisted.transport.interfaces import Clock, Endpoint
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.codec import Codec
 from paxos_twisted_client.connection import NodeConnection, ResultReceiver
@@ -88,7 +88,7 @@ class LatencyProbe:
 
 
 async def sort_by_latency(
-    reactor: Clock,
+    reactor: IReactorTime,
     addresses: Sequence[Address],
     *,
     cluster: str,
@@ -96,7 +96,7 @@ async def sort_by_latency(
     timeouts: Timeouts,
     now_ns: Callable[[], int],
     identity: Identity | None = None,
-    endpoint: Callable[[Address], Endpoint] | None = None,
+    endpoint: Callable[[Address], IStreamClientEndpoint] | None = None,
 ) -> tuple[Address, ...]:
     """Return `addresses` sorted by handshake latency, with unreachable nodes last in their original order."""
     make_endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))

@@ -19,6 +19,7 @@ from time import monotonic_ns
 from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -34,7 +35,6 @@ from paxos_twisted.protocol.client import (
 )
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted.security.identity import Identity
-from paxos_twisted.transport.interfaces import Clock, DelayedCall, Endpoint
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.codec import Codec
 from paxos_twisted_client.connection import (
@@ -92,7 +92,7 @@ class PoolIO(NamedTuple):
     """The source of client IDs and jitter."""
     now_ns: Callable[[], int] = monotonic_ns
     """A monotonic clock in nanoseconds."""
-    endpoint: Callable[[Address], Endpoint] | None = None
+    endpoint: Callable[[Address], IStreamClientEndpoint] | None = None
     """Creates the endpoint for an address. The default uses TCP."""
     loss: float = 0.0
     """The fraction of messages to drop in each direction."""
@@ -106,7 +106,7 @@ class Pool:
 
     def __init__(
         self,
-        reactor: Clock,
+        reactor: IReactorTime,
         addresses: Sequence[Address],
         *,
         cluster: str,
@@ -155,9 +155,9 @@ class Pool:
         self._connections: dict[Address, NodeConnection] = {}  # At most one per node, dialing or open.
         self._candidate: NodeConnection | None = None  # Becomes `current` when its handshake completes.
         self._standby_limit = STANDBY_CONNECTIONS_MAX if identity is not None else 0
-        self._standby_timer: DelayedCall | None = None
+        self._standby_timer: IDelayedCall | None = None
         self._standby_outage_ns = (0, 0)  # Times of the first and latest consecutive standby failures.
-        self._backoff_timer: DelayedCall | None = None
+        self._backoff_timer: IDelayedCall | None = None
         self._rejections: dict[Address, str] = {}
         self._connect_waiters: list[Deferred[None]] = []  # Deferreds returned by `connect`.
         self._is_closed = False

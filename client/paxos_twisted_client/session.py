@@ -19,6 +19,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -33,7 +34,6 @@ from paxos_twisted.protocol.client import (
 )
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, OpBatch
 from paxos_twisted.statemachine.users import extract_user_id, make_session_id
-from paxos_twisted.transport.interfaces import Clock, DelayedCall
 from paxos_twisted_client.connection import NS_PER_S, NodeConnection
 from paxos_twisted_client.limits import OUTSTANDING_MAX, RESEND_FACTOR
 
@@ -113,7 +113,7 @@ class Session:
     may be applied in any order.
     """
 
-    def __init__(self, pool: "Pool", reactor: Clock, rng: Random) -> None:
+    def __init__(self, pool: "Pool", reactor: IReactorTime, rng: Random) -> None:
         self.client = make_session_id(pool.user_id, rng.randint(1, CLIENT_ID_MAX))
         self.session_start: int | None = None
         self.is_expired = False  # The cluster has expired this session; the caller must open a new one.
@@ -128,8 +128,8 @@ class Session:
         self._next_seq = 1
         self._unsent: deque[Request] = deque()  # Oldest first; may include completed requests.
         self._delayed: list[Request] = []  # Resent when `_backoff_timer` fires.
-        self._backoff_timer: DelayedCall | None = None
-        self._timeout_timer: DelayedCall | None = None
+        self._backoff_timer: IDelayedCall | None = None
+        self._timeout_timer: IDelayedCall | None = None
 
     # Public interface
 

@@ -7,10 +7,10 @@ duplicates events. A lagging node sends the events once it has applied them.
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
-from paxos_twisted.transport.interfaces import Clock, DelayedCall
 from paxos_twisted_client.connection import NodeConnection
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ class Subscription:
     def __init__(
         self,
         pool: "Pool",
-        reactor: Clock,
+        reactor: IReactorTime,
         topic: str,
         start: int,
         on_events: Callable[[int, Sequence[Any]], None],
@@ -46,7 +46,7 @@ class Subscription:
         self._on_gap = on_gap
         self._requested_ns: int | None = None  # Send time of the unanswered subscribe request, if any.
         self._has_delivered = False
-        self._probe_timer: DelayedCall | None = None
+        self._probe_timer: IDelayedCall | None = None
 
     # Public interface
 

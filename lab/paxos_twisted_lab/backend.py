@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, TypeVar, runtime_checkable
 
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
+
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.common.address import Address
@@ -15,7 +17,6 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
-from paxos_twisted.transport.interfaces import Clock, Endpoint
 from paxos_twisted_lab.faults import Fault, InjectedFault
 
 Value = TypeVar("Value")
@@ -39,7 +40,7 @@ class Backend(Protocol):
     """Maximum error of node timestamps relative to `now_ns`."""
 
     @property
-    def clock(self) -> Clock:
+    def clock(self) -> IReactorTime:
         """The reactor to pass to the client library."""
         ...
 
@@ -51,7 +52,7 @@ class Backend(Protocol):
         """Return the factor by which to scale timeouts to allow for a busy host."""
         ...
 
-    def dial(self, address: Address) -> Endpoint:
+    def dial(self, address: Address) -> IStreamClientEndpoint:
         """Return a client endpoint for a node's address."""
         ...
 

@@ -180,7 +180,7 @@ class Experiment:
 
     def sleep(self, seconds: float) -> "Deferred[None]":
         """Return a Deferred that fires after `seconds` on the backend's clock."""
-        return deferLater(self.backend.clock, seconds)  # type: ignore[arg-type]
+        return deferLater(self.backend.clock, seconds)
 
     def choose_fault(self) -> str:
         """Return the name of a random fault that the backend supports."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
@@ -21,7 +22,6 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.trace_types import TraceBatch, TraceLine
 from paxos_twisted.security.identity import load_client_identity
-from paxos_twisted.transport.interfaces import Endpoint
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_lab.backend import ClusterError, Value
 from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault, build_message_rules
@@ -60,7 +60,7 @@ class LiveBackend:
     def load_factor(self) -> float:
         return load_factor()
 
-    def dial(self, address: Address) -> Endpoint:
+    def dial(self, address: Address) -> IStreamClientEndpoint:
         return TcpEndpoint(self.clock, address, self.identity)
 
     async def fetch_events(self) -> tuple[Event, ...]:

@@ -11,13 +11,13 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.interfaces import IDelayedCall
 
 from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
 from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.failover.loaders import ClientTimeline, load_timelines
 from paxos_twisted.checker.history import History, read_history
-from paxos_twisted.transport.interfaces import DelayedCall
 from paxos_twisted_client.cli.statistics import GapMeter, summarize
 from paxos_twisted_client.connection import RECONNECT_CAUSES
 from paxos_twisted_client.node_selection import FIRST, ROUND_ROBIN, make_address_orders
@@ -263,7 +263,7 @@ class _Client:
         self._load = load
         self._process = process
         self._session = pool.open_session()
-        self._think_timers: set[DelayedCall] = set()
+        self._think_timers: set[IDelayedCall] = set()
         self._idle_waiters: list[Deferred[None]] = []
 
     @property

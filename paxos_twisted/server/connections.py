@@ -3,10 +3,10 @@
 from collections.abc import MutableMapping
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT, Connection, ConnectionLimiter, RejectionLog
 from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted.transport.interfaces import Clock
 
 
 class ConnectionRegistry:
@@ -24,7 +24,7 @@ class ConnectionRegistry:
 
     def __init__(
         self,
-        clock: Clock,
+        clock: IReactorTime,
         turn: TurnScheduler,
         rejection_counts: MutableMapping[tuple[str, str], int],
         fd_limit: int = DESIRED_FD_LIMIT,

@@ -8,17 +8,19 @@ from collections.abc import Iterator
 from typing import Final, Protocol, cast
 
 from twisted.internet import protocol
+from twisted.internet.interfaces import IDelayedCall, IPushProducer
 from twisted.python.failure import Failure
+from zope.interface import implementer
 
 from paxos_twisted.common.limits import LINGER_S
 from paxos_twisted.common.portability import read_tcp_rtt_ms, tune_keepalive
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.frames import HEADER_BYTES, FrameError, FrameReader
-from paxos_twisted.protocol.json_lines import to_json_line
+from paxos_twisted.protocol.json_lines import JSON_LINES_PREFIX, JsonLineReader, to_json_line
 from paxos_twisted.security.identity import TlsError
 from paxos_twisted.server.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, ConnectionLru
 from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.transport.interfaces import DelayedCall, Transport
+from paxos_twisted.transport.interfaces import IStreamTransport
 
 WRITE_CHUNK_BYTES: Final = 256 * 1024
 """Approximate maximum size of a single write to the transport."""
@@ -54,10 +56,19 @@ class FrameHandler(Protocol):
         ...
 
 
+@implementer(IPushProducer)
 class FrameConnection(protocol.Protocol):
     """A TCP connection that carries length-prefixed frames, and acts as a push producer for its transport."""
 
-    def __init__(self, connections: ConnectionRegistry, handler: FrameHandler, frame_bytes_max: int) -> None:
+    def __init__(
+        self,
+        connections: ConnectionRegistry,
+        handler: FrameHandler,
+        frame_bytes_max: int,
+        *,
+        accepts_json_lines: bool = False,
+    ) -> None:
+        self._accepts_json_lines = accepts_json_lines
         self.handler = handler
         self.reader = FrameReader(frame_bytes_max)
         self.is_open = False
@@ -81,7 +92,7 @@ class FrameConnection(protocol.Protocol):
         self._connections = connections
         self._turn = connections.turn
         self._limiter = connections.limiter
-        self._linger_timer: DelayedCall | None = None
+        self._linger_timer: IDelayedCall | None = None
 
     @property
     def principal(self) -> Principal | None:
@@ -173,7 +184,7 @@ class FrameConnection(protocol.Protocol):
     # Called by Twisted
 
     def connectionMade(self) -> None:
-        self._tcp_transport = cast(Transport, self.transport)
+        self._tcp_transport = cast(IStreamTransport, self.transport)
         self._tcp_transport.setTcpNoDelay(True)
         self._tcp_transport.setTcpKeepAlive(True)
         self._tcp_transport.registerProducer(self, True)
@@ -184,6 +195,8 @@ class FrameConnection(protocol.Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         if self.is_open:
+            if not self.bytes_in and self._accepts_json_lines and data.startswith(JSON_LINES_PREFIX):
+                self.uses_json_lines, self.reader = True, JsonLineReader(self.reader.bytes_max)
             size = len(data)
             self.bytes_in += size
             try:
@@ -253,6 +266,6 @@ def round_trip_ms(connection: FrameConnection) -> float | None:
     return read_tcp_rtt_ms(get_handle())
 
 
-def _format_peer_address(transport: Transport) -> str:
+def _format_peer_address(transport: IStreamTransport) -> str:
     peer = transport.getPeer()
     return f"{getattr(peer, 'host', '?')}:{getattr(peer, 'port', '?')}"

@@ -1,38 +1,56 @@
 """The listener for peers and clients, which applies tight limits until the handshake identifies the caller."""
 
-import weakref
 from collections.abc import Iterator
 
 import msgspec
-from twisted.internet.interfaces import IAddress
+from twisted.internet.interfaces import IAddress, IDelayedCall
 from twisted.internet.protocol import Factory, Protocol
 
 from paxos_twisted.common.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_TIMEOUT_S
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.protocol.frames import FrameReader, encode_frame
-from paxos_twisted.protocol.handshake import HandshakeRejected, PeerHello
-from paxos_twisted.protocol.json_lines import JSON_LINES_PREFIX, JsonLineReader
+from paxos_twisted.protocol.frames import encode_frame
+from paxos_twisted.protocol.handshake import ClientHello, HandshakeRejected, PeerHello
 from paxos_twisted.server.clients.port import ClientPort
+from paxos_twisted.server.connection_limits import ConnectionLimiter
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection, FrameHandler
 from paxos_twisted.server.handshake import HandshakeError, decode_hello
 from paxos_twisted.server.peers.manager import PeerManager
-from paxos_twisted.transport.interfaces import DelayedCall
+
+
+class HandshakeRouter:
+    """Router of handshakes to the peer manager and the client port of the current epoch."""
+
+    def __init__(self, limiter: ConnectionLimiter, peers: PeerManager, clients: ClientPort) -> None:
+        self._limiter = limiter
+        self.start_epoch(peers, clients)
+
+    def start_epoch(self, peers: PeerManager, clients: ClientPort) -> None:
+        """Route all further handshakes to a new epoch, including those on connections that are already open."""
+        self._peers, self.clients = peers, clients
+
+    def route(self, connection: FrameConnection, hello: PeerHello | ClientHello) -> FrameHandler | None:
+        """Return the connection's next handler, or None if the handshake was rejected."""
+        if not isinstance(hello, PeerHello):
+            return self.clients.accept_client(connection, hello)
+        stream = self._peers.accept_peer(connection, hello)
+        if stream is not None:
+            self._limiter.release(connection)
+        return stream
 
 
 class Listener(Factory[Protocol]):
-    """Factory that routes each connection to the peer manager or the client port after its handshake."""
+    """Factory for inbound connections from peers and clients."""
 
     noisy = False
 
     def __init__(self, connections: ConnectionRegistry, peers: PeerManager, clients: ClientPort) -> None:
-        self.connections = connections
-        self.peers = peers
-        self.clients = clients
+        self.router = HandshakeRouter(connections.limiter, peers, clients)
+        self._connections = connections
 
     def buildProtocol(self, addr: IAddress | None) -> FrameConnection:
         """Create a connection that awaits a handshake."""
-        return _HandshakeHandler(self).connection
+        return _HandshakeHandler(self._connections, self.router).connection
 
 
 def make_plaintext_rejection(node: NodeId) -> bytes:
@@ -41,38 +59,19 @@ def make_plaintext_rejection(node: NodeId) -> bytes:
     return encode_frame(msgspec.msgpack.encode(HandshakeRejected("security", detail)))
 
 
-class _FormatDetectingReader(FrameReader):
-    """Initial reader that selects binary frames or JSON lines based on the first byte."""
-
-    __slots__ = ("_connection",)
-
-    def __init__(self, connection: FrameConnection) -> None:
-        super().__init__(HANDSHAKE_BYTES_MAX)
-        self._connection = weakref.proxy(connection)  # Avoid a reference cycle.
-
-    def feed(self, data: bytes) -> Iterator[bytes]:
-        """Install the appropriate reader on the connection, and pass `data` to it."""
-        connection = self._connection
-        connection.uses_json_lines = data.startswith(JSON_LINES_PREFIX)
-        connection.reader = reader = (JsonLineReader if connection.uses_json_lines else FrameReader)(
-            HANDSHAKE_BYTES_MAX
-        )
-        return reader.feed(data)
-
-
 class _HandshakeHandler:
     """Frame handler for an inbound connection that has not completed its handshake."""
 
-    def __init__(self, listener: Listener) -> None:
-        self.connection = FrameConnection(listener.connections, self, HANDSHAKE_BYTES_MAX)
-        self.connection.reader = _FormatDetectingReader(self.connection)
-        self._listener = listener
-        self._timer: DelayedCall | None = None
+    def __init__(self, connections: ConnectionRegistry, router: HandshakeRouter) -> None:
+        self.connection = FrameConnection(connections, self, HANDSHAKE_BYTES_MAX, accepts_json_lines=True)
+        self._connections = connections
+        self._router = router
+        self._timer: IDelayedCall | None = None
 
     def on_connection_made(self) -> None:
-        limiter = self._listener.connections.limiter
+        limiter = self._connections.limiter
         limiter.admit(self.connection, limiter.unauthenticated)
-        self._timer = self._listener.connections.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_timeout)
+        self._timer = self._connections.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_timeout)
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
         payload = next(frames, None)
@@ -82,22 +81,16 @@ class _HandshakeHandler:
         try:
             hello = decode_hello(payload)
         except HandshakeError as error:
-            self._listener.connections.record_rejection("client", "frame", f"{self.connection.address}: {error}")
+            self._connections.record_rejection("client", "frame", f"{self.connection.address}: {error}")
             self.connection.finish(msgspec.msgpack.encode(HandshakeRejected("version", str(error))))
             return
-        handler: FrameHandler | None
-        if isinstance(hello, PeerHello):
-            handler = self._listener.peers.accept_peer(self.connection, hello)
-            if handler is not None:
-                self._listener.connections.limiter.release(self.connection)
-        else:
-            handler = self._listener.clients.accept_client(self.connection, hello)
+        handler = self._router.route(self.connection, hello)
         if handler is not None:
             self.connection.handler = handler
             handler.on_frames(frames)
 
     def on_framing_error(self, detail: str) -> None:
-        self._listener.connections.record_rejection("client", "frame", f"{self.connection.address}: {detail}")
+        self._connections.record_rejection("client", "frame", f"{self.connection.address}: {detail}")
         # A client that attempted TLS infers from this reply that the port is plaintext.
         self.connection.finish(msgspec.msgpack.encode(HandshakeRejected("frame", detail)))
 
@@ -107,13 +100,11 @@ class _HandshakeHandler:
     def on_connection_lost(self) -> None:
         self._cancel_timer()
         if tls_error := self.connection.tls_error:
-            self._listener.connections.record_rejection(
-                "client", "certificate", f"{self.connection.address}: {tls_error}"
-            )
+            self._connections.record_rejection("client", "certificate", f"{self.connection.address}: {tls_error}")
 
     def _on_timeout(self) -> None:
         detail = f"{self.connection.address}: no handshake received within {HANDSHAKE_TIMEOUT_S:g} s"
-        self._listener.connections.record_rejection("client", "timeout", detail)
+        self._connections.record_rejection("client", "timeout", detail)
         self.connection.abort()
 
     def _cancel_timer(self) -> None:

@@ -6,6 +6,7 @@ import time
 from typing import Any
 
 from twisted.application.service import Service
+from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.nonblocking_output import count_dropped_lines
 from paxos_twisted.common.types import NO_ROUND, NodeId
@@ -23,7 +24,6 @@ from paxos_twisted.server.storage_service import StorageService
 from paxos_twisted.server.web.live_ui import LiveUi
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.storage.sqlite_store import SqliteStore
-from paxos_twisted.transport.interfaces import Clock
 
 
 class MonitorService(Service):
@@ -35,7 +35,7 @@ class MonitorService(Service):
         self,
         config: Config,
         node: NodeId,
-        clock: Clock,
+        clock: IReactorTime,
         application: Application,
         storage: StorageService,
         identity: Identity | None,

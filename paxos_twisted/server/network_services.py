@@ -4,6 +4,7 @@
 
 from twisted.application.service import Service
 from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import Factory, Protocol
 from twisted.logger import Logger
 
@@ -15,7 +16,6 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.server.assemble import NodeComponents, NodeNetwork
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.server.listener import Listener, make_plaintext_rejection
-from paxos_twisted.transport.interfaces import ListeningPort
 from paxos_twisted.transport.tls import TlsScheduler, TlsServerFactory
 
 log = Logger()
@@ -72,7 +72,7 @@ class ListenerService(Service):
 
     def __init__(self, node: NodeId, address: Address, network: NodeNetwork, lifecycle: Lifecycle) -> None:
         self.address = address
-        self.port: ListeningPort | None = None
+        self.port: IListeningPort | None = None
         """The listening port, while it is open."""
         self.handshakes = TlsScheduler(network.connections.clock, self._is_exempt_from_rate_limit)
         """The TLS handshake scheduler, which the HTTP port shares."""
@@ -85,8 +85,8 @@ class ListenerService(Service):
     def on_epoch_started(self, components: NodeComponents) -> None:
         if self._listener is None:
             self._listener = Listener(self.connections, components.links, components.clients)
-        else:  # Connections that are still in their handshake must reach the new epoch too.
-            self._listener.peers, self._listener.clients = components.links, components.clients
+        else:
+            self._listener.router.start_epoch(components.links, components.clients)
 
     def on_tick(self, components: NodeComponents) -> None:
         components.clients.send_busy_keepalives()
@@ -106,7 +106,7 @@ class ListenerService(Service):
         if port is not None:
             port.stopListening()
 
-    def listen(self, address: Address) -> ListeningPort:
+    def listen(self, address: Address) -> IListeningPort:
         """Listen for peers and clients on `address`, with TLS if it is enabled."""
         assert self._listener is not None
         factory: Factory[Protocol] = self._listener
@@ -115,7 +115,7 @@ class ListenerService(Service):
         return self._network.sockets.listen(address, factory)
 
     def _is_exempt_from_rate_limit(self, principal: Principal | None) -> bool:
-        return self._listener is None or self._listener.clients.authenticator.is_operator(principal)
+        return self._listener is None or self._listener.router.clients.authenticator.is_operator(principal)
 
 
 def _owns_node_id(driver: Driver) -> bool:

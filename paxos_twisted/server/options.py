@@ -337,7 +337,7 @@ def log_observer() -> ILogObserver:
     """Create the configured log observer. This is called by twistd when it starts logging."""
     formatter = _log_config["lines"]
     output = NonBlockingWriter(_make_log_sink(_log_config["syslog"], _log_config["file"]), formatter.format_drop_notice)
-    return logs.make_log_observer(formatter, output.write, level=_log_config["level"])  # type: ignore[return-value]
+    return logs.make_log_observer(formatter, output.write, level=_log_config["level"])
 
 
 def _make_log_sink(prefix: str | None, file: str) -> Callable[[bytes], object]:

@@ -10,11 +10,10 @@ import gc
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, Protocol
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
@@ -48,7 +47,7 @@ from paxos_twisted.server.peer_fetcher import PeerFetcher, list_peers, make_peer
 from paxos_twisted.server.storage_service import StorageService, run_in_thread
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.recovery import RecoveryResult
-from paxos_twisted.transport.interfaces import Reactor
+from paxos_twisted.transport.interfaces import IReactor
 
 DRAIN_TIMEOUT_S: Final = 2.0
 """Maximum time to wait at shutdown for pending writes to become durable."""
@@ -86,7 +85,7 @@ class ReplicaService(Service):
     def __init__(
         self,
         factory: ComponentFactory,
-        reactor: Reactor,
+        reactor: IReactor,
         lifecycle: Lifecycle,
         storage: StorageService,
         observers: Sequence[EpochObserver] = (),
@@ -111,7 +110,7 @@ class ReplicaService(Service):
             self.node, factory.file_config.shared, partial(make_peer_client, factory.network.identity)
         )
         self._tick_loop = LoopingCall(self._on_tick)
-        self._tick_loop.clock = cast(IReactorTime, reactor)
+        self._tick_loop.clock = reactor
 
     def load(self, recovered: RecoveryResult) -> None:
         """Build the first driver and replay its log. This must precede `startService`."""
@@ -158,7 +157,7 @@ class ReplicaService(Service):
         if self.components is None or self.inputs.is_stopped:
             return
         log.info("stopping node {node}", node=self.node)
-        driver, clients, clock = self.components.driver, self.components.clients, cast(IReactorTime, self._reactor)
+        driver, clients, clock = self.components.driver, self.components.clients, self._reactor
         clients.availability.is_draining = True
         if clients.pending.reply_delay is not None:
             clients.pending.reply_delay.flush()

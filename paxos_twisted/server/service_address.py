@@ -19,7 +19,7 @@ from typing import Any, Final
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.error import CannotListenError
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IListeningPort, IReactorTime
 from twisted.internet.protocol import ProcessProtocol
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
@@ -27,7 +27,6 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.transport.interfaces import ListeningPort
 
 POLL_INTERVAL_S: Final = 0.02
 """Time between leadership checks, equal to one engine tick."""
@@ -66,12 +65,12 @@ class ServiceAddress(Service):
         is_leader: Callable[[], bool],
         *,
         address: Address | None = None,
-        listen: Callable[[Address], ListeningPort],
+        listen: Callable[[Address], IListeningPort],
         on_promote: str = "",
         on_demote: str = "",
         run_command: Callable[[str, dict[str, str]], Any] | None = None,
     ) -> None:
-        self.port: ListeningPort | None = None
+        self.port: IListeningPort | None = None
         """The listening port, while this node holds the service address."""
         self.bind_failures = 0
         """Number of failed attempts to bind the service address."""

@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
-from paxos_twisted.transport.interfaces import Clock
 
 WAIT_TIMEOUT_S = 0.5
 """Maximum time that callers wait for a new digest before they receive the previous one."""
@@ -40,7 +40,7 @@ class StateHasher:
         coverage: Returns the current value for `StateHash.coverage`.
     """
 
-    def __init__(self, clock: Clock, state: ReplicatedState, coverage: Callable[[], str] = lambda: "") -> None:
+    def __init__(self, clock: IReactorTime, state: ReplicatedState, coverage: Callable[[], str] = lambda: "") -> None:
         self._clock = clock
         self._state = state
         self._coverage = coverage

@@ -5,11 +5,10 @@
 import sqlite3
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredLock, TimeoutError
-from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
@@ -31,7 +30,7 @@ from paxos_twisted.storage.member_cache import (
 )
 from paxos_twisted.storage.recovery import RecoveryResult, make_post_transition_result
 from paxos_twisted.storage.sqlite_store import SqliteStore, StoreCallbacks
-from paxos_twisted.transport.interfaces import Reactor
+from paxos_twisted.transport.interfaces import IReactor
 
 STORE_CLOSE_TIMEOUT_S: Final = 5.0
 """Maximum time to wait for the store to close, so that a hung disk cannot keep the process alive."""
@@ -56,7 +55,7 @@ class StorageService(Service):
     name = "storage"
 
     def __init__(
-        self, config: Config, node: NodeId, reactor: Reactor, lifecycle: Lifecycle, inputs: FailStopDriver
+        self, config: Config, node: NodeId, reactor: IReactor, lifecycle: Lifecycle, inputs: FailStopDriver
     ) -> None:
         self._path = path = config.node(node).data_dir
         self.format_at_startup, metadata = read_format_and_metadata(path)
@@ -113,7 +112,7 @@ class StorageService(Service):
                 if not has_warned:
                     has_warned = True
                     log.warn("disk is full; the epoch transition needs space for two copies of the state")
-                await deferLater(cast(IReactorTime, self._reactor), DISK_FULL_RETRY_S)
+                await deferLater(self._reactor, DISK_FULL_RETRY_S)
         return None
 
     def continue_log(self, storage_id: str, metadata: NodeMetadata) -> RecoveryResult:
@@ -181,7 +180,7 @@ class StorageService(Service):
         self._is_open = False
         closed = self._closed = Deferred()
         self.store.close(self._on_closed)
-        closed.addTimeout(STORE_CLOSE_TIMEOUT_S, cast(IReactorTime, self._reactor))
+        closed.addTimeout(STORE_CLOSE_TIMEOUT_S, self._reactor)
         try:
             await closed
         except TimeoutError:

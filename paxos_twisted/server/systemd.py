@@ -12,11 +12,11 @@ from collections.abc import Callable, Mapping
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.transport.interfaces import Clock
 
 log = Logger()
 
@@ -66,7 +66,7 @@ class Watchdog(Service):
 
     def __init__(
         self,
-        clock: Clock,
+        clock: IReactorTime,
         notifier: SystemdNotifier,
         not_ready_reason: Callable[[], str | None],
         interval_s: float = 0.25,
@@ -78,7 +78,7 @@ class Watchdog(Service):
         self.is_ready = False
         self._reason: str | None = None
         self._loop = LoopingCall(self._tick)
-        self._loop.clock = clock  # type: ignore[assignment]  # Only `callLater` and `seconds` are used.
+        self._loop.clock = clock
         self._loop_done: Deferred[LoopingCall] | None = None
 
     def startService(self) -> None:
@@ -116,13 +116,13 @@ class LagProbe(Service):
 
     name = "lag probe"
 
-    def __init__(self, clock: Clock, observe: Callable[[float], object]) -> None:
+    def __init__(self, clock: IReactorTime, observe: Callable[[float], object]) -> None:
         self.clock = clock
         self.observe = observe
         """Callback that receives each lag measurement, in seconds."""
         self._due_at = 0.0
         self._loop = LoopingCall(self._tick)
-        self._loop.clock = clock  # type: ignore[assignment]  # Only `callLater` and `seconds` are used.
+        self._loop.clock = clock
 
     def startService(self) -> None:
         """Start measuring."""

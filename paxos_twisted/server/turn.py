@@ -9,9 +9,8 @@ call per connection. There is no batching delay: the turn ends as soon as the re
 from collections.abc import Callable
 from typing import Protocol
 
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
-
-from paxos_twisted.transport.interfaces import Clock
 
 _log = Logger()
 
@@ -44,7 +43,7 @@ class TurnScheduler:
         "turn_count",
     )
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._pending_writers: list[BufferedWriter] = []
         self._scheduled = False

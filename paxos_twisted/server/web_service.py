@@ -4,11 +4,11 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.error import CannotListenError
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IListeningPort
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId
@@ -18,7 +18,6 @@ from paxos_twisted.server.monitor import MonitorService
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.http import AccessPolicy, HttpEndpoint, SiteInfo, make_site
 from paxos_twisted.server.web.status import NodeStatusProvider
-from paxos_twisted.transport.interfaces import ListeningPort
 from paxos_twisted.transport.transport import SocketFactory
 
 
@@ -32,7 +31,7 @@ def make_node_site(
 ) -> Any:
     """Create the HTTP factory with all of a node's endpoints."""
     return make_site(
-        cast(IReactorTime, connections.clock),
+        connections.clock,
         SiteInfo(f"node {node} of {config.shared.cluster}", str(config.node(node).address)),
         status,
         monitor.registry,
@@ -52,7 +51,7 @@ class WebService(Service):
     name = "web"
 
     def __init__(self, sockets: SocketFactory, address: Address, site: Any, on_failure: Callable[[str], None]) -> None:
-        self.port: ListeningPort | None = None
+        self.port: IListeningPort | None = None
         self._sockets = sockets
         self._address = address
         self._site = site

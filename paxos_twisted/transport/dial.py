@@ -8,6 +8,7 @@ Addresses are tried in the resolver's order. The next attempt starts when the pr
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from twisted.internet.error import (
@@ -15,14 +16,16 @@ from twisted.internet.error import (
     ConnectionLost,
     ConnectionRefusedError,
     NoRouteError,
+    NotConnectingError,
     TCPTimedOutError,
     TimeoutError,
 )
+from twisted.internet.interfaces import IConnector, IDelayedCall
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.address import Address, LookupResult, NameResolutionError, resolve_async
-from paxos_twisted.transport.interfaces import DelayedCall, Reactor
+from paxos_twisted.transport.interfaces import IReactor
 
 ATTEMPT_DELAY_S: Final = 0.25
 """Delay before the next address is tried in parallel, as recommended by RFC 8305."""
@@ -36,11 +39,11 @@ class Connector(Protocol):
         ...
 
 
-ConnectFunction = Callable[[str, int, Any, float], Connector]
+ConnectFunction = Callable[[str, int, Any, float], IConnector]
 """A function that connects to an IP address, given (host, port, factory, timeout in seconds)."""
 
 
-class HostnameConnector:
+class HostnameConnector(ClientFactory[Any]):
     """A connection attempt that resolves a host name and races its addresses.
 
     Args:
@@ -52,8 +55,10 @@ class HostnameConnector:
         timeout_s: The overall timeout, including name resolution.
     """
 
+    noisy = False
+
     def __init__(
-        self, reactor: Reactor, connect: ConnectFunction, address: Address, factory: Any, timeout_s: float
+        self, reactor: IReactor, connect: ConnectFunction, address: Address, factory: Any, timeout_s: float
     ) -> None:
         self._reactor = reactor
         self._connect = connect
@@ -61,9 +66,9 @@ class HostnameConnector:
         self._factory = factory
         self._timeout_s = timeout_s
         self._hosts: list[str] = []
-        self._attempts: dict[_AttemptFactory, Connector] = {}  # Attempts still in progress.
+        self._attempts: list[IConnector] = []
         self._failures: list[Failure] = []
-        self._attempt_timer: DelayedCall | None = None
+        self._attempt_timer: IDelayedCall | None = None
         self._is_resolved = False
         self._is_finished = False
         self._timer = reactor.callLater(timeout_s, self._on_timeout, address.host)
@@ -77,9 +82,9 @@ class HostnameConnector:
         for timer in self._timer, self._attempt_timer:
             if timer is not None and timer.active():
                 timer.cancel()
-        attempts, self._attempts = self._attempts, {}
-        for connector in attempts.values():
-            connector.disconnect()
+        while self._attempts:
+            with suppress(NotConnectingError):  # The attempt has already succeeded or failed.
+                self._attempts.pop().stopConnecting()
 
     def _on_timeout(self, name: str) -> None:
         dns_timeout = NameResolutionError(f"cannot resolve {name}: DNS lookup timed out after {self._timeout_s:g} s")
@@ -101,46 +106,28 @@ class HostnameConnector:
         host = self._hosts.pop(0)
         if self._hosts:
             self._attempt_timer = self._reactor.callLater(ATTEMPT_DELAY_S, self._try_next)
-        attempt = _AttemptFactory(self)
-        self._attempts[attempt] = self._connect(host, self._port, attempt, self._timeout_s)
+        self._attempts.append(self._connect(host, self._port, self, self._timeout_s))
 
     def _fail(self, failure: Failure) -> None:
         self.disconnect()
         self._factory.clientConnectionFailed(self, failure)
 
-    def on_connected(self, attempt: "_AttemptFactory", address: object) -> Any:
+    def buildProtocol(self, addr: object) -> Any:
         """Build the protocol for the first successful attempt, and cancel the others."""
         if self._is_finished:
             return None
-        del self._attempts[attempt]
         self.disconnect()
-        return self._factory.buildProtocol(address)
+        return self._factory.buildProtocol(addr)
 
-    def on_failed(self, attempt: "_AttemptFactory", reason: Failure) -> None:
+    def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
         """Try the next address, or report the most informative error once all attempts have failed."""
         if self._is_finished:
             return
-        self._attempts.pop(attempt, None)
         self._failures.append(reason)
         if self._hosts:
             self._try_next()
-        elif not self._attempts:
+        elif len(self._failures) == len(self._attempts):
             self._fail(min(self._failures, key=_rank_failure))
-
-
-class _AttemptFactory(ClientFactory[Any]):
-    """Factory for the connection attempt to one IP address."""
-
-    noisy = False
-
-    def __init__(self, connector: HostnameConnector) -> None:
-        self._connector = connector
-
-    def buildProtocol(self, addr: object) -> Any:
-        return self._connector.on_connected(self, addr)
-
-    def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
-        self._connector.on_failed(self, reason)
 
 
 def _rank_failure(failure: Failure) -> int:

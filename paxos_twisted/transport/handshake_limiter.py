@@ -8,10 +8,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted.common.principal import Principal
-from paxos_twisted.transport.interfaces import Clock
 
 _log = Logger()
 
@@ -51,7 +51,7 @@ class HandshakeRateLimiter:
         is_exempt: Predicate for principals that are not charged.
     """
 
-    def __init__(self, clock: Clock, is_exempt: Callable[[Principal | None], bool]) -> None:
+    def __init__(self, clock: IReactorTime, is_exempt: Callable[[Principal | None], bool]) -> None:
         self._is_exempt = is_exempt
         self._clock = clock
         self._buckets: dict[str, _Bucket] = {}

@@ -25,12 +25,13 @@ from twisted.internet.interfaces import (
     IHandshakeListener,
     IOpenSSLClientConnectionCreator,
     IOpenSSLServerConnectionCreator,
+    IReactorTime,
 )
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
-from zope.interface import implementer  # type: ignore[import-untyped]
+from zope.interface import implementer
 
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.protocol.frames import encode_frame
@@ -45,7 +46,6 @@ from paxos_twisted.security.identity import (
     describe_tls_error,
 )
 from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
-from paxos_twisted.transport.interfaces import Clock
 
 HANDSHAKE_RECORD_TYPE: Final = b"\x16"
 """First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""
@@ -283,7 +283,9 @@ class TlsScheduler:
         is_exempt: Predicate for principals that the per-address rate limit does not charge.
     """
 
-    def __init__(self, clock: Clock, is_exempt: Callable[[Principal | None], bool] = lambda principal: False) -> None:
+    def __init__(
+        self, clock: IReactorTime, is_exempt: Callable[[Principal | None], bool] = lambda principal: False
+    ) -> None:
         self.limiter = HandshakeRateLimiter(clock, is_exempt)
         self.clock = clock
         self._pending: deque[tuple[Any, Callable[[], None]]] = deque()
@@ -309,7 +311,7 @@ class TlsScheduler:
                 self.run_step(transport, step)
 
 
-class TlsServerFactory(WrappingFactory[TlsProtocol]):
+class TlsServerFactory(WrappingFactory[Any]):
     """Server factory that requires TLS for the framed protocol of peers and clients.
 
     Args:
@@ -331,7 +333,7 @@ class TlsServerFactory(WrappingFactory[TlsProtocol]):
         self.plaintext_rejection = plaintext_rejection
         self._identity = identity
 
-    def buildProtocol(self, addr: IAddress | None) -> TlsProtocol | None:  # type: ignore[override]
+    def buildProtocol(self, addr: IAddress | None) -> TlsProtocol | None:
         """Accept a connection, or return None to close it if its address exceeds the rate limit."""
         limiter, host = self.scheduler.limiter, getattr(addr, "host", "")
         protocol = self.wrappedFactory.buildProtocol(addr) if limiter.try_accept(host) else None
@@ -361,7 +363,7 @@ class OptionalTlsServerFactory(TlsServerFactory):
         return b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
 
 
-class TlsClientFactory(WrappingFactory[TlsProtocol]):
+class TlsClientFactory(WrappingFactory[Any]):
     """Client factory that wraps another factory's protocol in TLS.
 
     Args:
@@ -374,7 +376,7 @@ class TlsClientFactory(WrappingFactory[TlsProtocol]):
     noisy = False
     protocol = TlsProtocol
 
-    def __init__(self, factory: Any, identity: Identity, clock: Clock, node: int | None = None) -> None:
+    def __init__(self, factory: Any, identity: Identity, clock: IReactorTime, node: int | None = None) -> None:
         super().__init__(factory)
         self.tls_factory = TLSMemoryBIOFactory(_ConnectionCreator(identity), True, factory, clock)
         self._identity = identity

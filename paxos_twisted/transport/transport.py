@@ -3,18 +3,20 @@
 
 import errno
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IConnector, IListeningPort, IStreamClientEndpoint
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
+from zope.interface import implementer
 
 from paxos_twisted.common.address import Address, LookupResult, NameResolutionError
 from paxos_twisted.common.limits import DIAL_TIMEOUT_S
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.dial import Connector, HostnameConnector
-from paxos_twisted.transport.interfaces import ListeningPort, Reactor
+from paxos_twisted.transport.interfaces import IReactor
 from paxos_twisted.transport.write_through import WriteThroughFactory
 
 ENDPOINT_TIMEOUT_S: Final = 30.0
@@ -29,11 +31,11 @@ class SocketFactory:
         resolved_hosts: The addresses of the host names to listen on, resolved in advance to avoid blocking.
     """
 
-    def __init__(self, reactor: Reactor, resolved_hosts: Mapping[str, LookupResult] | None = None) -> None:
+    def __init__(self, reactor: IReactor, resolved_hosts: Mapping[str, LookupResult] | None = None) -> None:
         self._reactor = reactor
         self._resolved_hosts = resolved_hosts or {}
 
-    def listen(self, address: Address, factory: Any, backlog: int = 512) -> ListeningPort:
+    def listen(self, address: Address, factory: Any, backlog: int = 512) -> IListeningPort:
         """Listen on every local IP address of `address.host`. Port 0 selects a free port.
 
         Raises:
@@ -42,11 +44,12 @@ class SocketFactory:
         hosts = self._resolved_hosts.get(address.host, [address.host])
         if isinstance(hosts, NameResolutionError):
             raise CannotListenError(address.host, address.port, hosts)
-        ports: list[ListeningPort] = []
+        factory = WriteThroughFactory(factory)
+        ports: list[IListeningPort] = []
         unavailable_error: CannotListenError | None = None
         for host in hosts:
             try:
-                ports.append(self._reactor.listenTCP(address.port, WriteThroughFactory(factory), backlog, host))
+                ports.append(self._reactor.listenTCP(address.port, factory, backlog, host))
             except CannotListenError as error:
                 if error.socketError.errno != errno.EADDRNOTAVAIL:
                     _MultiPort(ports).stopListening()
@@ -63,10 +66,11 @@ class SocketFactory:
             return self._connect(address.host, address.port, factory, timeout_s)
         return HostnameConnector(self._reactor, self._connect, address, factory, timeout_s)
 
-    def _connect(self, host: str, port: int, factory: Any, timeout_s: float) -> Connector:
-        return cast(Connector, self._reactor.connectTCP(host, port, WriteThroughFactory(factory), timeout_s))
+    def _connect(self, host: str, port: int, factory: Any, timeout_s: float) -> IConnector:
+        return self._reactor.connectTCP(host, port, WriteThroughFactory(factory), timeout_s)
 
 
+@implementer(IStreamClientEndpoint)
 class TcpEndpoint:
     """An `IStreamClientEndpoint` for a node.
 
@@ -113,11 +117,16 @@ class _EndpointFactory(ClientFactory[Any]):
         self.connected.errback(reason)
 
 
+@implementer(IListeningPort)
 class _MultiPort:
     """An `IListeningPort` that groups the ports for all addresses of one host name."""
 
-    def __init__(self, ports: Sequence[ListeningPort]) -> None:
+    def __init__(self, ports: Sequence[IListeningPort]) -> None:
         self._ports = ports
+
+    def startListening(self) -> None:
+        for port in self._ports:
+            port.startListening()
 
     def stopListening(self) -> Any:
         return DeferredList([maybeDeferred(port.stopListening) for port in self._ports])

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IAddress, IPushProducer
 from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
-from zope.interface import implementer  # type: ignore[import-untyped]
+from zope.interface import implementer
 
 
 @implementer(IPushProducer)
@@ -123,6 +123,9 @@ class WriteThroughFactory(WrappingFactory[WriteThroughProtocol]):
     """Client or server factory that wraps another factory's protocols in `WriteThroughProtocol`."""
 
     noisy = False
+
+    def logPrefix(self) -> str:
+        return type(self.wrappedFactory).__name__
 
     def buildProtocol(self, addr: IAddress | None) -> WriteThroughProtocol | None:  # type: ignore[override]
         """Build a protocol, or return None if the wrapped factory refuses the connection."""

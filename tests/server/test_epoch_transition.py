@@ -52,7 +52,8 @@ def test_messages_do_not_cross_epochs() -> None:
     server, _, inbound = make_linked_server()
     server.links.stop()
     assert server.accept_peer(NODE_2).is_aborted
-    server.links = server.listener.peers = server.make_peer_manager(local_node(epoch=1))
+    server.links = server.make_peer_manager(local_node(epoch=1))
+    server.listener.router.start_epoch(server.links, server.clients)
     inbound.feed_frames(encode(heartbeat(stamp=1)))
     assert (
         rejection_reason(server.accept_peer(NODE_2)) == rejection_reason(server.accept_peer(NODE_2, epoch=2)) == "epoch"

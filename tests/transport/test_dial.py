@@ -40,7 +40,7 @@ class FakeAttempt:
         self.host, self.factory = host, factory
         self.is_canceled = False
 
-    def disconnect(self) -> None:
+    def stopConnecting(self) -> None:
         self.is_canceled = True
         self.fail(RuntimeError("canceled"))
 

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 from twisted.internet.epollreactor import EPollReactor
+from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import ClientFactory, Factory, Protocol
 
 from paxos_twisted.apps.bank.state_machine import Bank, BankResult
@@ -29,7 +30,6 @@ from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.peers.manager import PeerManager
 from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.transport.interfaces import ListeningPort
 from paxos_twisted.transport.transport import SocketFactory
 from paxos_twisted.transport.write_through import WriteThroughProtocol
 from paxos_twisted_lab.local.ports import allocate_ports
@@ -282,7 +282,7 @@ class SocketNode:
         self.link_events: list[tuple[NodeId, LinkState]] = []
         self.requests = FakeRequestSink()
         self.requests.leader = node
-        self.port: ListeningPort | None = None
+        self.port: IListeningPort | None = None
         self.port_number = 0
         state = ReplicatedState(Bank(), 1000)
         self.clients = ClientPort(

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from paxos_twisted.apps.cli import AppCli
-from paxos_twisted.transport.interfaces import Clock, DelayedCall
 from paxos_twisted_client.cli.statistics import GapMeter
 from paxos_twisted_client.connection import NS_PER_S
 from paxos_twisted_client.history import HistoryWriter
@@ -174,7 +174,7 @@ class Bench:
 
     def __init__(
         self,
-        reactor: Clock,
+        reactor: IReactorTime,
         pools: Sequence[Pool],
         plan: BenchPlan,
         *,
@@ -212,7 +212,7 @@ class Bench:
         self._next_trigger = 0
         self._reply_count = 0  # Counted only if there are triggers.
         self._clients_left = plan.clients
-        self._send_timer: DelayedCall | None = None
+        self._send_timer: IDelayedCall | None = None
         self._is_started = False
         self._is_stopped = False
         if history is not None:

@@ -57,7 +57,7 @@ class MetricsExporter:
         self._reactor = reactor
         self._resource = _SampledMetricsResource(registry)
         root = Resource()
-        root.putChild(b"metrics", self._resource)  # type: ignore[arg-type]
+        root.putChild(b"metrics", self._resource)
         self._port = None if port is None else _listen(reactor, port, Site(root, reactor=reactor))
         if file is not None:
             self.write()

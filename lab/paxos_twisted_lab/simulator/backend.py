@@ -4,11 +4,12 @@ import platform
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 from prometheus_client import CollectorRegistry
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
@@ -26,7 +27,6 @@ from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.peers.faults import parse_rule
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.transport.interfaces import Clock, Endpoint
 from paxos_twisted_lab.backend import ClusterError, Value
 from paxos_twisted_lab.faults import (
     KILL,
@@ -85,7 +85,7 @@ class SimulatedBackend:
             ),
         )
         assert self.cluster.spec.addresses == self.config.addresses
-        self.clock: Clock = self.cluster.env.clock
+        self.clock = cast("IReactorTime", self.cluster.env.clock)
         self.now_ns = self.cluster.env.clock.now_ns
         self._lines: list[TraceLine] = []
         for node, host in self.cluster.nodes.items():
@@ -98,7 +98,7 @@ class SimulatedBackend:
     def load_factor(self) -> float:
         return 1.0
 
-    def dial(self, address: Address) -> Endpoint:
+    def dial(self, address: Address) -> IStreamClientEndpoint:
         return dial(self.cluster.env, 0)(address)
 
     async def start_nodes(self, *nodes: NodeId) -> None:
@@ -147,7 +147,7 @@ class SimulatedBackend:
         }[fault.kind]
         for index, node in enumerate(fault.nodes):
             if index == 1 and fault.options.get("stagger_s"):
-                await deferLater(self.clock, fault.options["stagger_s"])  # type: ignore[arg-type]
+                await deferLater(self.clock, fault.options["stagger_s"])
             inject(node)
         injected = InjectedFault(fault, started_ns, self.now_ns())
         if fault.kind == STOP:
@@ -213,7 +213,7 @@ class SimulatedBackend:
         while not is_done():
             if self.clock.seconds() > deadline:
                 raise ClusterError(f"{timeout_message} after {READY_TIMEOUT_S:g} s")
-            await deferLater(self.clock, POLL_INTERVAL_S)  # type: ignore[arg-type]
+            await deferLater(self.clock, POLL_INTERVAL_S)
 
     def _is_ready(self, node: NodeId) -> bool:
         driver = self.cluster.nodes[node].driver

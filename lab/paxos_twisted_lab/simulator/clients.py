@@ -5,9 +5,10 @@ Their requests and outcomes are recorded in a `paxos_twisted.checker` history.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import msgspec
+from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.principal import USER, Principal
@@ -79,7 +80,7 @@ class SimClient:
         if profile.allow_stale_reads and self._max_staleness_ms is not None and rand() < 0.5:
             self._reads = True  # Only read: a write would redirect the client to the leader.
         self._pool = Pool(
-            env.clock,
+            cast("IReactorTime", env.clock),
             addresses,
             cluster=env.spec.name,
             application=env.spec.workload.name,

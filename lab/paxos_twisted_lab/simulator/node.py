@@ -3,9 +3,10 @@
 import random
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import msgspec
+from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted import __version__
 from paxos_twisted.common.format_version import LATEST_FORMAT
@@ -235,7 +236,8 @@ class SimNode:
     def _open_port(self, state: ReplicatedState, inputs: FailStopDriver) -> ClientPort:
         """Build the client port of a new process."""
         env = self._env
-        self._process_clock = clock = ProcessClock(self._scheduler, self.dispatch)
+        self._process_clock = ProcessClock(self._scheduler, self.dispatch)
+        clock = cast("IReactorTime", self._process_clock)
         turn = TurnScheduler(clock)
         trace = None if env.recorder is None else env.tracer.messages
         port = ClientPort(

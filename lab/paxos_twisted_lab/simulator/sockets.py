@@ -8,7 +8,9 @@ from typing import Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionAborted, ConnectionDone, ConnectionLost, ConnectionRefusedError
+from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
+from zope.interface import implementer
 
 from paxos_twisted.common.principal import Principal
 from paxos_twisted_lab.simulator.scheduler import Action, Scheduler
@@ -200,6 +202,7 @@ class SimSocket:
             self.protocol.connectionLost(_make_failure(reason))
 
 
+@implementer(IStreamClientEndpoint)
 class SimEndpoint:
     """An `IStreamClientEndpoint` that connects a simulated client to a node."""
 

@@ -64,7 +64,7 @@ def make_site(views: Mapping[str, View], key: str) -> Site:
     root = _IndexResource(render_player({"views": list(views)}).encode())
     access = _AccessCheck(key)
     for name, view in views.items():
-        root.putChild(name.encode(), _ViewResource(access, view))  # type: ignore[arg-type]
+        root.putChild(name.encode(), _ViewResource(access, view))
     site = Site(root)
     site.noisy = site.displayTracebacks = False
     site.log = lambda request: None  # type: ignore[method-assign]
@@ -77,7 +77,7 @@ class _IndexResource(Resource):
     def __init__(self, page: bytes) -> None:
         super().__init__()
         self._page = page
-        self.putChild(b"", self)  # type: ignore[arg-type]
+        self.putChild(b"", self)
 
     def render_GET(self, request: Request) -> bytes:
         """Serve the page with a policy that permits only inline assets and connections to this server."""

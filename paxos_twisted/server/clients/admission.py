@@ -8,6 +8,8 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from typing import Any, Final
 
+from twisted.internet.interfaces import IReactorTime
+
 from paxos_twisted.common.limits import (
     CHEAP_REQUEST_COST_MAX,
     CHEAP_RESERVE_COST,
@@ -31,7 +33,6 @@ from paxos_twisted.server.clients.interfaces import (
 )
 from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
 from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted.transport.interfaces import Clock
 
 BATCH_COST_MAX: Final = 1024
 """Approximate maximum cost to submit before checking the driver's budget again."""
@@ -78,7 +79,7 @@ class AdmissionController:
         pending: PendingRequests,
         availability: Availability,
         turn: TurnScheduler,
-        clock: Clock,
+        clock: IReactorTime,
         limits: Limits = LIMITS,
     ) -> None:
         self.availability = availability

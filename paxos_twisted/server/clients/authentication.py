@@ -9,12 +9,13 @@ import time
 from collections import Counter
 from typing import Final
 
+from twisted.internet.interfaces import IReactorTime
+
 from paxos_twisted.common.limits import FAILED_LOGINS_MAX, USERS_MAX
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.security.identity import ANONYMOUS, Identity, format_date
 from paxos_twisted.statemachine.users import UserTable, hash_token
-from paxos_twisted.transport.interfaces import Clock
 
 LOCKOUT_WINDOW_S: Final = 60.0
 
@@ -28,7 +29,7 @@ class Authenticator:
         identity: The node's TLS identity, which provides the cluster time, or None to use the local time.
     """
 
-    def __init__(self, users: UserTable, clock: Clock, identity: Identity | None = None) -> None:
+    def __init__(self, users: UserTable, clock: IReactorTime, identity: Identity | None = None) -> None:
         self._identity = identity
         self._users = users
         self._clock = clock

@@ -6,8 +6,9 @@ Commands are decided and applied as usual. Only their replies wait, in a FIFO qu
 from collections import deque
 from collections.abc import Callable, Iterable
 
+from twisted.internet.interfaces import IReactorTime
+
 from paxos_twisted.common.limits import DELAYED_REPLIES_MAX
-from paxos_twisted.transport.interfaces import Clock
 
 
 class ReplyDelay:
@@ -19,7 +20,7 @@ class ReplyDelay:
         operations: The names of the operations whose replies are delayed.
     """
 
-    def __init__(self, clock: Clock, seconds: float, operations: Iterable[str]) -> None:
+    def __init__(self, clock: IReactorTime, seconds: float, operations: Iterable[str]) -> None:
         assert seconds > 0
         self.seconds = seconds
         self.operations = frozenset(operations)

@@ -4,8 +4,9 @@ import heapq
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
 from paxos_twisted.common.limits import FAULT_DELAYED_MESSAGES_MAX
-from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 Item = TypeVar("Item")
 
@@ -13,12 +14,12 @@ Item = TypeVar("Item")
 class DelayQueue(Generic[Item]):
     """Queue that passes each item to `release` when it is due. Items with equal due times keep their order."""
 
-    def __init__(self, clock: Clock, release: Callable[[Item], None]) -> None:
+    def __init__(self, clock: IReactorTime, release: Callable[[Item], None]) -> None:
         self._clock = clock
         self._release = release
         self._heap: list[tuple[int, int, Item]] = []
         self._sequence = 0
-        self._timer: DelayedCall | None = None
+        self._timer: IDelayedCall | None = None
 
     def now_ms(self) -> int:
         """Return the current time in milliseconds, on the clock that `schedule` uses."""

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 import msgspec
 from twisted.internet.error import ConnectionRefusedError
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import ClientFactory, Protocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -44,7 +45,6 @@ from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection, round_trip_ms, set_dead_peer_timeout
 from paxos_twisted.server.handshake import HandshakeError, LocalNode, decode_peer_reply
 from paxos_twisted.transport.dial import Connector, describe_connect_failure
-from paxos_twisted.transport.interfaces import DelayedCall
 from paxos_twisted.transport.tls import TlsClientFactory
 from paxos_twisted.transport.transport import SocketFactory
 
@@ -107,7 +107,7 @@ class PeerLink(ClientFactory[Protocol]):
         self._reported_state: LinkState | None = None
         self._attempts = 0  # Dials since the link was last stable.
         self._up_since = 0.0
-        self._timer: DelayedCall | None = None
+        self._timer: IDelayedCall | None = None
         self._connector: Connector | None = None
         self._connection: FrameConnection | None = None
         self._stream: FrameConnection | None = None  # Equal to `_connection` while the link is up.

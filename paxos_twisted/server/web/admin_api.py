@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final, Literal, NoReturn, cast
 import msgspec
 from msgspec import Meta
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted import __version__
@@ -54,7 +55,6 @@ from paxos_twisted.statemachine.replicated_state import SnapshotBuilder
 from paxos_twisted.statemachine.users import UserChangeOutcome, UserTable
 from paxos_twisted.storage.archive import HTTP_GONE, encode_segment
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
-from paxos_twisted.transport.interfaces import Clock
 
 log = Logger()
 
@@ -85,7 +85,7 @@ class AdminApi:
     def __init__(
         self,
         config: Config,
-        clock: Clock,
+        clock: IReactorTime,
         inputs: FailStopDriver,
         get_components: Callable[[], NodeComponents | None],
         event_log: EventLog,

@@ -16,7 +16,7 @@ import msgspec
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IAddress, IReactorTime
+from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
@@ -37,7 +37,6 @@ from paxos_twisted.observability.metric_types import render_exposition
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
 from paxos_twisted.server.web.stream import StreamingBody
-from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 TEXT_CONTENT_TYPE: Final = "text/plain; charset=utf-8"
 
@@ -208,7 +207,7 @@ class _HttpConnection(ProtocolWrapper):
 
     eviction_rank = 0
     """The rank is 0 while receiving the request, 1 while sending the response, 2 while processing."""
-    _timer: DelayedCall | None = None
+    _timer: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
         self._set_timeout(HTTP_REQUEST_TIMEOUT_S, "timeout", "did not complete its request")
@@ -285,7 +284,7 @@ class _LimitingFactory(WrappingFactory):
     protocol = _HttpConnection
 
     def __init__(
-        self, site: Site, clock: Clock, on_rejection: Callable[[str, str], None], wrong_port_message: str
+        self, site: Site, clock: IReactorTime, on_rejection: Callable[[str, str], None], wrong_port_message: str
     ) -> None:
         super().__init__(site)
         self.wrong_port_message = wrong_port_message
@@ -355,7 +354,7 @@ class CachedResponse:
     Occasional requests always get a fresh response. Once the budget is exhausted, the previous response is reused.
     """
 
-    def __init__(self, clock: Clock, render: Callable[[], "HttpResponse | Deferred[HttpResponse]"]) -> None:
+    def __init__(self, clock: IReactorTime, render: Callable[[], "HttpResponse | Deferred[HttpResponse]"]) -> None:
         self._clock = clock
         self._render = render
         self._cached: HttpResponse | None = None
@@ -386,7 +385,7 @@ class IncrementalCachedResponse(CachedResponse):
         generate_chunks: Returns an iterator over the body. Each step must be short.
     """
 
-    def __init__(self, clock: Clock, content_type: str, generate_chunks: Callable[[], Iterator[bytes]]) -> None:
+    def __init__(self, clock: IReactorTime, content_type: str, generate_chunks: Callable[[], Iterator[bytes]]) -> None:
         super().__init__(clock, self._start_render)
         self._content_type = content_type
         self._generate_chunks = generate_chunks
@@ -492,7 +491,7 @@ def make_site(
         extra_endpoints: Additional endpoints, by path.
     """
     require_tls, anonymous_read, authorizer = access
-    clock = cast(Clock, reactor)
+    clock = reactor
     admin_handlers = {name: _AdminHandler(name, action, require_tls, authorizer) for name, action in admin.items()}
     root = make_root(clock, registry, status, admin_handlers, info.title)
     for name, endpoint in extra_endpoints.items():
@@ -509,7 +508,11 @@ def make_site(
 
 
 def make_root(
-    clock: Clock, registry: CollectorRegistry, status: StatusProvider, admin: "Mapping[str, _AdminHandler]", title: str
+    clock: IReactorTime,
+    registry: CollectorRegistry,
+    status: StatusProvider,
+    admin: "Mapping[str, _AdminHandler]",
+    title: str,
 ) -> Resource:
     """Build the resource tree. See `make_site` for the parameters."""
 
@@ -543,7 +546,7 @@ def make_root(
 
 
 def _put_child(parent: Resource, name: bytes, endpoint: Resource) -> None:
-    parent.putChild(name, endpoint)  # type: ignore[arg-type]
+    parent.putChild(name, endpoint)
 
 
 def _get_credentials(request: Request) -> tuple[Principal | None, str]:

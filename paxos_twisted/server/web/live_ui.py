@@ -10,6 +10,7 @@ from collections import deque
 from typing import Final
 
 import msgspec
+from twisted.internet.interfaces import IReactorTime
 from twisted.web.server import Request
 
 from paxos_twisted.admin.ui_actions import action_for_rules
@@ -20,7 +21,6 @@ from paxos_twisted.observability.recording import LIVE_UI_CSP, Recording
 from paxos_twisted.observability.recording_segment import RecordingSegment
 from paxos_twisted.server.flight_recorder import FlightRecorder
 from paxos_twisted.server.web.http import HttpEndpoint, HttpResponse
-from paxos_twisted.transport.interfaces import Clock
 
 SEGMENT_DURATION_MIN_S: Final = 0.1
 """Minimum duration of a segment, regardless of the polling rate."""
@@ -37,7 +37,7 @@ TIMESTAMP_DIGITS_MAX: Final = 19
 class LiveUi:
     """The live UI's endpoints and segment caches."""
 
-    def __init__(self, config: Config, clock: Clock) -> None:
+    def __init__(self, config: Config, clock: IReactorTime) -> None:
         self.recorder: FlightRecorder | None = None
         """The flight recorder, or None during log recovery."""
         self.config = config

@@ -4,6 +4,7 @@ import os
 from typing import Any
 
 import msgspec
+from twisted.internet.interfaces import IReactorTime
 
 import paxos_twisted
 from paxos_twisted.admin.admin_client import MemberStatus, SettingsStatus
@@ -22,7 +23,6 @@ from paxos_twisted.server.replica_service import ReplicaService
 from paxos_twisted.server.state_hash import StateHash
 from paxos_twisted.server.storage_service import StorageService
 from paxos_twisted.server.web.http import HttpResponse, json_response, text_response
-from paxos_twisted.transport.interfaces import Clock
 
 
 class NodeStatusProvider:
@@ -31,7 +31,7 @@ class NodeStatusProvider:
     def __init__(
         self,
         cluster: str,
-        clock: Clock,
+        clock: IReactorTime,
         lifecycle: Lifecycle,
         replica: ReplicaService,
         storage: StorageService,

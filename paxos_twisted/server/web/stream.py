@@ -4,9 +4,8 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.web.server import Request
-
-from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 STALL_TIMEOUT_S: Final = 30.0
 """Time after which a client that has stopped reading is disconnected."""
@@ -15,11 +14,11 @@ STALL_TIMEOUT_S: Final = 30.0
 class StreamingBody:
     """An `IPushProducer` that writes one chunk per reactor turn."""
 
-    def __init__(self, clock: Clock, chunks: Iterator[bytes]) -> None:
+    def __init__(self, clock: IReactorTime, chunks: Iterator[bytes]) -> None:
         self._clock = clock
         self._chunks = chunks
         self._request: Request
-        self._timer: DelayedCall | None = None
+        self._timer: IDelayedCall | None = None
 
     def start(self, request: Request) -> None:
         """Start writing to a request whose status and headers are already set."""

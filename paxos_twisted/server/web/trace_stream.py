@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted.common.clock import to_wall_time_ns
@@ -19,7 +20,6 @@ from paxos_twisted.observability.event_log import EventLog
 from paxos_twisted.observability.trace_formatter import TraceFormatter
 from paxos_twisted.observability.trace_types import TraceBatch, TraceLine
 from paxos_twisted.server.assemble import NodeComponents
-from paxos_twisted.transport.interfaces import Clock, DelayedCall
 
 LINES_MAX: Final = 1000
 """Maximum number of lines to buffer between polls. The oldest are dropped first."""
@@ -33,7 +33,7 @@ log = Logger()
 class TraceStream:
     """A node's active message trace, shared by all watchers."""
 
-    def __init__(self, components: NodeComponents, event_log: EventLog, clock: Clock) -> None:
+    def __init__(self, components: NodeComponents, event_log: EventLog, clock: IReactorTime) -> None:
         self.is_stopped = False
         self._stream_id = secrets.token_hex(8)
         self._lines: deque[TraceLine] = deque(maxlen=LINES_MAX)
@@ -41,7 +41,7 @@ class TraceStream:
         self.components = components
         self._event_log = event_log
         self._clock = clock
-        self._idle_timer: DelayedCall | None = None
+        self._idle_timer: IDelayedCall | None = None
         driver = components.driver
         formatter = TraceFormatter(driver.node, driver.state, time.monotonic_ns, self._add)
         self._on_applied = partial(self._call_formatter, formatter.on_applied)
