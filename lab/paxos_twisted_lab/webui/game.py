@@ -219,7 +219,10 @@ class Game:
         elif verb == "wipe":
             cluster.lose_disk(self._resolve_node(target))
         elif verb in PROCESS_ACTIONS:
-            PROCESS_ACTIONS[verb](cluster, self._resolve_node(target))
+            node = self._resolve_node(target)
+            PROCESS_ACTIONS[verb](cluster, node)
+            if verb == "restart" and node in cluster.banned:
+                self._wait_until_fenced(node)
         elif verb == "wait":
             cluster.run(IDLE_MS)
         else:
@@ -230,6 +233,13 @@ class Game:
             for message_id, held in self.held.items()
             if {held.message.src, held.message.dst} <= running
         }
+
+    def _wait_until_fenced(self, node: NodeId) -> None:
+        """Give a node that lost its disk time to reconnect and learn that its peers reject it."""
+        cluster, driver = self.cluster, self.cluster.nodes[node].driver
+        end_ms = cluster.scheduler.now_ms + REPLY_WAIT_MS
+        while driver is not None and not driver.status.metadata.fence_reason and cluster.scheduler.now_ms < end_ms:
+            cluster.run(STEP_MS)
 
     def _set_partitioned(self, node: NodeId, *, is_partitioned: bool) -> None:
         network = self.cluster.network
