@@ -53,6 +53,12 @@ HANDSHAKE_RECORD_TYPE: Final = b"\x16"
 INPUT_CHUNK_BYTES: Final = 16_384
 """Maximum input to pass to OpenSSL at once. Its buffer never shrinks, and the memory budget does not cover it."""
 
+UNAUTHENTICATED_OVERHEAD_BYTES_MAX: Final = 20 * 1024
+"""Limit on the input other than application data from an unauthenticated client, including an incomplete record.
+
+Without it, every read could consist of thousands of key updates, and occupy the reactor for tens of milliseconds.
+"""
+
 HANDSHAKE_STEPS_PER_TURN: Final = 4
 """Maximum number of handshake steps per reactor turn. Each takes up to 1 ms and precedes authentication."""
 
@@ -159,6 +165,9 @@ class TlsProtocol(ProtocolWrapper):
             self._pending_writes.append(data)
         else:
             self._tls.write(data)
+            # Twisted would buffer all further output without backpressure until the peer completes its message.
+            if data and not self._is_closing and self._tls.getHandle().want_read():
+                self._abort("the peer sent an incomplete TLS handshake message")
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
         self.write(b"".join(data))
@@ -182,6 +191,10 @@ class TlsProtocol(ProtocolWrapper):
         self._tls.loseConnection()
         return True
 
+    def _abort(self, error: str) -> None:
+        self._is_closing, self._error = True, error
+        self.transport.abortConnection()
+
     # Called by the transport
 
     def connectionMade(self) -> None:
@@ -191,8 +204,7 @@ class TlsProtocol(ProtocolWrapper):
         """Decrypt one read, and deliver all of its records in one call."""
         if self._is_closing:
             return
-        for offset in range(0, len(data), INPUT_CHUNK_BYTES):
-            self._tls.dataReceived(data[offset : offset + INPUT_CHUNK_BYTES])
+        self._decrypt(data)
         if self.principal is None and self._plaintext.is_handshake_complete:
             self._verify_peer()
         chunks, self._plaintext.chunks = self._plaintext.chunks, []
@@ -208,6 +220,10 @@ class TlsProtocol(ProtocolWrapper):
             self._tls.connectionLost(reason)
         error = self._error or self._plaintext.error
         super().connectionLost(Failure(TlsError(error)) if error else reason)
+
+    def _decrypt(self, data: bytes) -> None:
+        for offset in range(0, len(data), INPUT_CHUNK_BYTES):
+            self._tls.dataReceived(data[offset : offset + INPUT_CHUNK_BYTES])
 
     def _verify_peer(self) -> None:
         try:
@@ -230,6 +246,8 @@ class _ServerProtocol(TlsProtocol):
         super().__init__(factory, protocol)
         self._on_close = on_close
         self._is_plaintext = False
+        self._has_replied = False
+        self._overhead_bytes_left = UNAUTHENTICATED_OVERHEAD_BYTES_MAX
 
     def connectionMade(self) -> None:
         """Wait for the first byte, so that an idle connection allocates no TLS state."""
@@ -246,6 +264,21 @@ class _ServerProtocol(TlsProtocol):
         else:
             self._on_plaintext(data)
 
+    def _decrypt(self, data: bytes) -> None:
+        """Decrypt input, and abort the connection if an unauthenticated client exceeds its overhead limit."""
+        if self.principal is not ANONYMOUS or (self._has_replied and self.factory.authenticates_before_reply):
+            super()._decrypt(data)
+            return
+        chunks = self._plaintext.chunks
+        while data and self._overhead_bytes_left:
+            size, count = min(len(data), self._overhead_bytes_left), len(chunks)
+            super()._decrypt(data[:size])
+            self._overhead_bytes_left -= size - sum(map(len, chunks[count:]))
+            data = data[size:]
+        if data:
+            chunks.clear()
+            self._abort("the peer sent too many empty or tiny TLS records")
+
     def _on_plaintext(self, data: bytes) -> None:
         if self.factory.allows_plaintext:
             self._is_plaintext = True
@@ -259,6 +292,7 @@ class _ServerProtocol(TlsProtocol):
         if self._is_plaintext:
             self.transport.write(data)
         else:
+            self._has_replied = True
             super().write(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -323,6 +357,8 @@ class TlsServerFactory(WrappingFactory[Any]):
 
     noisy = False
     allows_plaintext = False
+    authenticates_before_reply = True
+    """Whether a connection that stays open after the first reply has been authenticated."""
 
     def __init__(
         self, factory: Any, identity: Identity, scheduler: TlsScheduler, plaintext_rejection: bytes = b""
@@ -357,6 +393,7 @@ class OptionalTlsServerFactory(TlsServerFactory):
     """
 
     allows_plaintext = True
+    authenticates_before_reply = False
 
     def encode_rejection(self, reason: str) -> bytes:
         body = f"{reason}\n".encode()
