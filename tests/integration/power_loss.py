@@ -96,6 +96,7 @@ class ProcessGroup:
 
         def run() -> None:
             die_with_parent(parent_pid)
+            os.setsid()  # As in `LocalCluster`, so that Ctrl-C reaches only the parent.
             with (self._directory / f"{name}.log").open("ab") as log:
                 os.dup2(log.fileno(), 1)
                 os.dup2(log.fileno(), 2)
