@@ -18,7 +18,7 @@ from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.types import NO_SLOT, ClientId, Slot
 from paxos_twisted.protocol.command import Command, OpBatch, Rejection, UserChange
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
-from paxos_twisted.statemachine.users import UserChangeOutcome, extract_user_id, implies, make_session_id
+from paxos_twisted.statemachine.users import User, UserChangeOutcome, extract_user_id, implies, make_session_id
 
 
 def make_state() -> ReplicatedState:
@@ -167,3 +167,18 @@ def test_postdated_certificate_stays_revoked_after_its_issue_time(subject: tuple
     with pytest.raises(AuthenticationError, match="has been revoked"):
         users.resolve_user_id(Principal("demo", *subject, 10**9), 2 * 10**9)
     users.resolve_user_id(Principal("demo", *subject, 50), 2 * 10**9)
+
+
+def test_new_password_replaces_only_the_old_password() -> None:
+    users = make_state().users
+    users.apply(UserChange("", 0, "set", "ann"))
+    for kind, token_hash in ("password", "old"), ("token", "first"), ("password", "new"), ("token", "second"):
+        users.apply(UserChange("", 0, kind, "ann", token_hash=token_hash))
+    assert set(dict(users.tokens.items())) == {"first", "new", "second"}
+
+
+def test_user_id_never_wraps_around_to_the_operators() -> None:
+    state, user_id = make_state(), 2**20 - 2
+    state.users.table.writable(user_id)[user_id] = User("ann", ())
+    state.users.rebuild_indexes()
+    assert [change_user(state, "set", name) for name in ("bob", "cleo")] == ["done", "full"]

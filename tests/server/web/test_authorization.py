@@ -1,5 +1,6 @@
-"""Tests for data access on a removed node, which no longer learns of revocations."""
+"""Tests for auditing, and for authorization on a node that is recovering or has been removed."""
 
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -9,6 +10,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.log_tail import LogTail
+from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.authorization import ARCHIVE_GRACE_MS, Authorizer
 from paxos_twisted.server.web.http import AdminRequestError
 from paxos_twisted.statemachine.users import UserTable
@@ -39,3 +41,28 @@ def test_node_that_missed_its_removal_rejects_old_members() -> None:
     status.storage_id = "disk 1"
     with pytest.raises(AdminRequestError, match="is no longer a member"):
         authorizer.check(peer, "", "backup")
+
+
+def test_users_are_rejected_during_recovery() -> None:
+    authorizer = Authorizer(lambda: None, Mock(), UserTable)
+    authorizer.check(Principal("demo", "user", "operator"), "", "read")
+    authorizer.check(Principal("demo", "user", "prometheus"), "", "read")
+    for name, action in ("ann", "read"), ("prometheus", "backup"):
+        with pytest.raises(AdminRequestError, match="recovering its log") as raised:
+            authorizer.check(Principal("demo", "user", name), "", action)
+        assert raised.value.code == 503
+
+
+@pytest.mark.parametrize(
+    ("action", "params", "expected"),
+    [
+        ("handover", {}, ["handover"]),
+        ("users", {"token_hash": "secret", "kind": "token", "name": "bob"}, ['users kind="token" name="bob"']),
+        ("users", {}, []),
+        ("archive", {"slot": 7}, []),
+    ],
+)
+def test_changes_are_audited_without_secrets(tmp_path: Path, action: str, params: dict, expected: list[str]) -> None:
+    audit_log, ann = AuditLog(tmp_path), Principal("demo", "user", "ann")
+    Authorizer(lambda: None, audit_log, UserTable).record(ann, "", "::1", action, params, "done")
+    assert [entry.request for entry in audit_log.accepted] == expected
