@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any
 
+import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import Bank
@@ -14,9 +15,11 @@ from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment, make_initial_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata, select_initial_quorum
 from paxos_twisted.consensus.records import EpochTransitionRecord
-from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
 from paxos_twisted.replica.learner import LOG_BUDGET_FACTOR, Learner, ReconfigurationConfig, StagedSnapshot
+from paxos_twisted.replica.log_tail import TailPage
 from paxos_twisted.replica.peer_requests import (
+    Compute,
     EpochInfo,
     FetchLog,
     FetchState,
@@ -40,6 +43,7 @@ from paxos_twisted.replica.reconfiguration import (
     StopForUpgrade,
     SuspendDriver,
     WriteTransition,
+    may_be_outdated,
 )
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from tests.replica.exchanges import run_exchange
@@ -48,6 +52,7 @@ from tests.replica.test_driver import InMemoryCluster, start_cluster
 MEMBERS = tuple(MemberInfo(NodeId(node), f"db{node}:7101", "", f"disk {node}") for node in (1, 2, 3))
 PEERS = [Peer(member.node) for member in MEMBERS]
 CONFIG = ReconfigurationConfig(NodeId(3), "demo", configured_peers=[*PEERS, Peer(NodeId(7))])
+PROMOTION = DecidedRun(Slot(21), 1, msgspec.msgpack.encode(Reconfiguration(0, MEMBERS, Slot(21), LATEST_FORMAT)))
 
 
 def make_report(
@@ -83,20 +88,46 @@ def serve(reports: Sequence[PeerReport], **backup_overrides: Any) -> Callable[[R
     return execute
 
 
-def poll(*reports: PeerReport, **backup_overrides: Any) -> list[Any]:
-    """Run one poll on node 3, a member of epoch 0, and return the outputs that are not requests."""
+def make_machine(*, is_member: bool = True) -> Reconfigurator:
+    """Build the state machine of node 3, which is either a member of epoch 0 or a new node."""
     driver = InMemoryCluster().drivers[CONFIG.node]
     driver.join_guard.storage_id = "disk 3"
-    driver.join_guard.metadata = NodeMetadata(initial_members=((CONFIG.node, "disk 3"),), is_member=True)
-    machine = Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
-    machine.on_tick(1000, has_epoch_mismatch=True)
+    initial_members = ((CONFIG.node, "disk 3"),) if is_member else ()
+    driver.join_guard.metadata = NodeMetadata(initial_members=initial_members, is_member=is_member)
+    return Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
+
+
+def run_poll(machine: Reconfigurator, now_ms: int, execute: Callable[[Request], object]) -> list[Any]:
+    """Run one poll, and return the outputs that are not requests."""
+    machine.on_tick(now_ms, has_epoch_mismatch=True)
     outputs = []
     while (output := machine.next_output()) is not None:
         if isinstance(output, Request):
-            machine.on_response(output, serve(reports, **backup_overrides)(output))
+            machine.on_response(output, execute(output))
         else:
             outputs.append(output)
     return outputs
+
+
+def poll(*reports: PeerReport, **backup_overrides: Any) -> list[Any]:
+    return run_poll(make_machine(), 1000, serve(reports, **backup_overrides))
+
+
+def start_learner() -> Reconfigurator:
+    """Build a new node that has loaded the snapshot at slot 20 of epoch 0."""
+    machine = make_machine(is_member=False)
+    run_poll(machine, 1000, serve([make_report(1, 20, 0, MEMBERS[:1], is_ready=True)]))
+    assert machine.learner.state is not None
+    return machine
+
+
+def serve_log(*runs: DecidedRun) -> Callable[[Request], object]:
+    def execute(request: Request) -> object:
+        if isinstance(request, Compute):
+            return request.function()
+        return LogSegment(*request.position, 0, [(0, run) for run in runs], True)
+
+    return execute
 
 
 def drain(machine: Reconfigurator) -> list[Any]:
@@ -195,6 +226,50 @@ def test_member_polls_once_for_each_newer_epoch() -> None:
             machine.on_response(query, [])
             assert drain(machine) == []
     assert polled_epochs == [1, 2]
+
+
+def test_removed_node_announces_the_newest_members_that_it_has_seen() -> None:
+    machine = make_machine()
+    for now_ms, epoch, members in (1000, 3, MEMBERS[:1]), (2000, 2, MEMBERS[1:2]):
+        assert run_poll(machine, now_ms, serve([make_report(1, 20, epoch, members)]))[-1].members == MEMBERS[:1]
+
+
+def test_next_driver_inherits_missed_log_with_local_decision_times() -> None:
+    machine, run = make_machine(), DecidedRun(Slot(0), 1, b"command")
+
+    def execute(request: Request) -> object:
+        if isinstance(request, FetchLog):  # The run was decided 700 ms ago.
+            return LogSegment(*request.position, 900, [(200, run)], False, ("next", Slot(0)))
+        return serve([make_report(1, 20)])(request)
+
+    run_poll(machine, 1000, execute)
+    next_driver = InMemoryCluster().drivers[CONFIG.node]
+    machine.on_driver_started(next_driver, PEERS, 1000)
+    assert [log.runs for log in next_driver.tail.closed_logs] == [[(300, run)]]
+
+
+def test_unready_node_serves_only_pages_that_do_not_end_its_log() -> None:
+    (_, ready, _), unready = start_cluster(), InMemoryCluster().drivers[CONFIG.node]
+    pages = None, TailPage([], is_complete=True), TailPage([], is_complete=False)
+    assert [may_be_outdated(ready, page) for page in pages] == [False, False, False]
+    assert [may_be_outdated(unready, page) for page in pages] == [True, True, False]
+
+
+@pytest.mark.parametrize(("is_staged", "expected"), [(True, WriteTransition), (False, ReplaceLog)])
+def test_promotion_uses_staged_snapshot(is_staged: bool, expected: type) -> None:
+    machine = start_learner()
+    if is_staged:
+        assert not machine.prepare(MEMBERS)
+        run_poll(machine, 1200, serve_log())
+        assert machine.prepare(MEMBERS)
+    assert types_of(run_poll(machine, 1400, serve_log(PROMOTION))) == [SuspendDriver, LeaveEpoch, expected]
+
+
+def test_learner_discards_state_after_failed_replay() -> None:
+    machine = start_learner()
+    log = serve_log(PROMOTION)
+    run_poll(machine, 1200, lambda request: RequestError("failed") if isinstance(request, Compute) else log(request))
+    assert (machine.learner.state, machine.learner.status.error) == (None, "failed")
 
 
 def test_learner_rejects_source_with_different_settings() -> None:

@@ -54,6 +54,20 @@ def test_duplicate_returns_cached_result() -> None:
     assert apply(sessions, 1, make_command(7, 1)) == first == "executed in slot 0"
 
 
+def test_retry_returns_cached_rejection() -> None:
+    sessions = SessionManager(str, 1000)
+    for seq, index in enumerate(range(3), 1):
+        sessions.store(Slot(seq), make_command(7, seq), index)
+    assert [classify(sessions.find(make_command(7, seq))) for seq in (1, 2, 3)] == ["failed", "quota", "forbidden"]
+
+
+def test_only_session_of_shard_is_kept_despite_size_limit() -> None:
+    sessions, result = SessionManager(bytes, 1000), bytes(LIMITS.session_bytes + 1)
+    sessions.store(Slot(0), make_command(LIMITS.shards, 1), result)
+    sessions.expire(Slot(0))
+    assert len(sessions) == 1
+
+
 def test_sequence_numbers_are_per_client() -> None:
     sessions = SessionManager(str, 1000)
     apply(sessions, 0, make_command(7, 1))
