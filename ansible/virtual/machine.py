@@ -2,15 +2,17 @@
 
 A machine is a systemd-nspawn container in its own network namespace. A supervisor process restarts it on reboot.
 
-`power_cut` removes the network link and then kills every process, so peers receive no FIN or RST. Unsynced writes
-survive in the host's page cache; only the simulator tests lost writes.
+`power_cut` removes the network link and then kills every process, so peers receive no FIN or RST. The data disk loses
+all writes that are still in the page cache. The root file system is a directory on the host and loses nothing.
 """
 
+import fcntl
 import os
 import secrets
 import shutil
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -30,6 +32,10 @@ REBOOT_CODE = 133
 NSPAWN_RUN_DIR = Path("/run/systemd/nspawn")
 
 APT_ARCHIVES = "var/cache/apt/archives"
+
+EXT4_IOC_SHUTDOWN = 0x8004587D
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
+"""Stop a file system without flushing its data or its journal, as xfstests does to simulate a crash."""
 
 
 def make_disks(machine: Machine, image: Path, data_mb: int, public_key: str) -> None:
@@ -59,8 +65,35 @@ def mount_disks(machine: Machine, image: Path) -> None:
             run("mount", "-t", "overlay", machine.unit, "-o", layers, machine.root)
         except LabError:  # The kernel lacks overlayfs, or the file system cannot be an upper layer.
             run("cp", "-a", "--reflink=auto", f"{image}/.", machine.root)
+    _mount_data_disk(machine)
+
+
+def _mount_data_disk(machine: Machine) -> None:
+    if machine.data.is_mount():
+        return
+    # After a power loss, another mount namespace may still hold the stopped file system. Mounting the same file would
+    # reuse it, along with its page cache, so replace the file with a copy.
+    temp_path = machine.state_dir / "data.new"
+    run("cp", "--sparse=always", machine.data_image, temp_path)
+    temp_path.replace(machine.data_image)
+    run("mount", "-o", "loop", machine.data_image, machine.data)
+
+
+def _discard_unsynced_writes(machine: Machine) -> None:
+    """Unmount the data disk without flushing it. The next mount replays the journal."""
     if not machine.data.is_mount():
-        run("mount", "-o", "loop", machine.data_image, machine.data)
+        return
+    descriptor = os.open(machine.data, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        # The ioctl stops whichever file system the descriptor is on, which must never be one of the host's.
+        device = os.fstat(descriptor).st_dev
+        backing_file = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop/backing_file")
+        if not backing_file.exists() or backing_file.read_text().strip() != str(machine.data_image.resolve()):
+            raise LabError(f"{machine.data} is not mounted from {machine.data_image}; unmount it and try again")
+        fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
+    finally:
+        os.close(descriptor)
+    run("umount", "--lazy", machine.data)
 
 
 def is_running(machine: Machine) -> bool:
@@ -87,6 +120,7 @@ def boot(machine: Machine) -> None:
     machine.lab.run_dir.mkdir(parents=True, exist_ok=True)
     for leftover in ("run", "tmp"):  # These directories do not survive power loss.
         _clear_directory(machine.root / leftover)
+    _mount_data_disk(machine)
     network.attach(machine)
     main = Path(__file__).resolve().parent.parent / "paxoslab"
     with machine.console_log.open("ab") as console:
@@ -116,11 +150,17 @@ def supervise(machine: Machine) -> int:
 
 
 def power_cut(machine: Machine) -> None:
-    """Simulate power loss: disconnect the machine, kill its processes and wait for them to exit.
+    """Simulate power loss: disconnect the machine, kill its processes and discard unsynced writes to its data disk.
 
     Raises:
-        LabError: A process survived SIGKILL.
+        LabError: A process survived SIGKILL, or the data disk could not be unmounted.
     """
+    _halt(machine)
+    _discard_unsynced_writes(machine)
+
+
+def _halt(machine: Machine) -> None:
+    """Disconnect the machine, kill its processes and wait for them to exit."""
     network.detach(machine)  # Disconnect first, or the kernel would send FIN or RST for each socket.
     supervisor = supervisor_pid(machine)
     # Kill the supervisor first, so that it cannot restart the machine.
@@ -139,7 +179,7 @@ def power_cut(machine: Machine) -> None:
 
 def destroy(machine: Machine) -> None:
     """Power off the machine and delete its disks, caching the Debian packages that it downloaded."""
-    power_cut(machine)
+    _halt(machine)
     _save_package_cache(machine)
     if machine.root.is_dir():
         status = machine.root.stat()

@@ -100,9 +100,9 @@ def _status(options: argparse.Namespace, _report: Callable[[str], None]) -> int:
         return 0
     for machine in lab.machines:
         pid = machines.supervisor_pid(machine)
-        free = shutil.disk_usage(machine.data).free // 2**20 if machine.data.is_mount() else 0
+        disk = f"{shutil.disk_usage(machine.data).free // 2**20} MB free" if machine.data.is_mount() else "not mounted"
         state = f"on   (pid {pid})" if pid else "on   (no supervisor)" if machines.is_running(machine) else "off"
-        print(f"{machine.name:<9}{machine.address:<16}{state:<22}data disk: {free} MB free")
+        print(f"{machine.name:<9}{machine.address:<16}{state:<22}data disk: {disk}")
     return 0
 
 
@@ -171,7 +171,7 @@ def _build_parser() -> argparse.ArgumentParser:
     down = add_command("down", _down, "Remove the lab, keeping the image cache.")
     down.add_argument("--cache", action="store_true", help="remove the image cache too")
     add_command("status", _status, "Show the machines.")
-    add_command("power-cut", _power_cut, "Simulate power loss on a machine.", machine=True)
+    add_command("power-cut", _power_cut, "Power off a machine. Its data disk loses unsynced writes.", machine=True)
     boot = add_command("boot", _boot, "Power on a machine.", machine=True)
     boot.add_argument("--no-wait", dest="wait", action="store_false", help="do not wait for ssh")
     ssh = add_command("ssh", _ssh, "Log in, or run a command.", machine=True)
