@@ -28,21 +28,25 @@
   become: true
   tasks:
     - name: Gather host facts
-      paxos_facts:
-        data_dir: /var/lib/paxosnode
-        config: /etc/paxosnode/cluster.yml
-      register: destroy_machine
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: facts
+
+    - name: Require the host's facts
+      ansible.builtin.fail:
+        msg: "{{ inventory_hostname }}: {{ cluster_machine.msg | unreachable_reason }}"
+      when: cluster_machine.facts is not defined
 
     - name: Skip hosts that were never members of this cluster
       ansible.builtin.meta: end_host
-      when: inventory_hostname not in groups['paxosnodes'] and destroy_machine.facts | configured_cluster_name != cluster_name | default('lab') | string
+      when: inventory_hostname not in groups['paxosnodes'] and cluster_machine.facts | configured_cluster_name != cluster_name | default('lab') | string
 
     - name: Stop the node
       ansible.builtin.systemd_service:
         name: paxosnode.service
         enabled: false
         state: stopped
-      when: destroy_machine.facts.unit.exists
+      when: cluster_machine.facts.unit.exists
 
     - name: Find the node's data files
       ansible.builtin.find:
@@ -52,10 +56,12 @@
       register: destroy_data
 
     - name: Remove the node's data, configuration and systemd unit
-      paxos_files:
-        absent: >-
-          {{ destroy_data.files | map(attribute='path') + ([] if destroy_machine.facts.data.is_mount else ['/var/lib/paxosnode'])
-             + ['/etc/paxosnode', '/etc/systemd/system/paxosnode.service', '/run/systemd/system/paxosnode.service.d'] }}
+      ansible.builtin.file:
+        path: "{{ item }}"
+        state: absent
+      loop: >-
+        {{ destroy_data.files | map(attribute='path') + ([] if cluster_machine.facts.data.mount == '/var/lib/paxosnode' else ['/var/lib/paxosnode'])
+           + ['/etc/paxosnode', '/etc/systemd/system/paxosnode.service', '/run/systemd/system/paxosnode.service.d'] }}
 
     - name: Remove the service account
       ansible.builtin.user:
@@ -92,30 +98,34 @@
       ansible.builtin.find:
         paths: "{{ destroy_programs }}"
         file_type: any
-        patterns: ['([0-9a-f]{12}(\.tar\.gz)?|current)$']
+        patterns: ['([0-9a-f]{12}|current)$']
         use_regex: true
       register: destroy_releases
 
     - name: Remove the releases, and the installation directory if it has no other files
-      paxos_files:
-        absent: >-
-          {{ destroy_releases.files | map(attribute='path')
-             + ([destroy_programs] if destroy_releases.matched == destroy_releases.examined > 0 and destroy_programs is search('paxos') else []) }}
+      ansible.builtin.file:
+        path: "{{ item }}"
+        state: absent
+      loop: >-
+        {{ destroy_releases.files | map(attribute='path')
+           + ([destroy_programs] if destroy_releases.matched == destroy_releases.examined > 0 and destroy_programs is search('paxos') else []) }}
 
     - name: Remove the client configuration and the backup jobs
-      paxos_files:
-        absent:
-          - /etc/paxos-twisted
-          - /etc/profile.d/paxos-twisted.sh
-          - /etc/systemd/system/paxos-backup.service
-          - /etc/systemd/system/paxos-backup.timer
-          - /etc/systemd/system/paxos-backup-verify.service
-          - /etc/systemd/system/paxos-backup-verify.timer
-          - /etc/systemd/system/paxos-targets.service
-          - /usr/local/lib/paxos-backup
-          - /usr/local/lib/paxos-backup-verify
-          - /var/lib/prometheus/node-exporter/paxos_backup.prom
-          - /var/lib/prometheus/node-exporter/paxos_backup_verify.prom
+      ansible.builtin.file:
+        path: "{{ item }}"
+        state: absent
+      loop:
+        - /etc/paxos-twisted
+        - /etc/profile.d/paxos-twisted.sh
+        - /etc/systemd/system/paxos-backup.service
+        - /etc/systemd/system/paxos-backup.timer
+        - /etc/systemd/system/paxos-backup-verify.service
+        - /etc/systemd/system/paxos-backup-verify.timer
+        - /etc/systemd/system/paxos-targets.service
+        - /usr/local/lib/paxos-backup
+        - /usr/local/lib/paxos-backup-verify
+        - /var/lib/prometheus/node-exporter/paxos_backup.prom
+        - /var/lib/prometheus/node-exporter/paxos_backup_verify.prom
 
     - name: Reload systemd
       ansible.builtin.systemd_service:

@@ -13,11 +13,9 @@
   become: true
   tasks:
     - name: Read the service state
-      paxos_facts:
-        data_dir: /var/lib/paxosnode/data
-        config: /etc/paxosnode/cluster.yml
-      register: status_machine
-      ignore_unreachable: true
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: facts
 
 - name: Report cluster status
   hosts: clients
@@ -35,7 +33,7 @@
       delegate_to: "{{ (status_reachable + groups['clients']) | first }}"
       vars:
         status_reachable: >-
-          {{ groups['clients'] | map('extract', hostvars) | selectattr('status_machine.facts', 'defined') | map(attribute='inventory_hostname') }}
+          {{ groups['clients'] | map('extract', hostvars) | selectattr('cluster_machine.facts', 'defined') | map(attribute='inventory_hostname') }}
       environment:
         COLUMNS: "120"
 
@@ -46,7 +44,7 @@
       register: status_alerts
       failed_when: false
       check_mode: false
-      when: hostvars[groups['monitoring'] | first].status_machine.facts is defined
+      when: hostvars[groups['monitoring'] | first].cluster_machine.facts is defined
       run_once: true
       delegate_to: "{{ groups['monitoring'] | first }}"
 
@@ -55,7 +53,7 @@
         msg: |-
           {{ status_nodes.stdout }}
           {% for host in groups['paxosnodes'] %}
-          {% set machine = hostvars[host].status_machine | default({}) %}
+          {% set machine = hostvars[host].cluster_machine | default({}) %}
           {% if machine.facts is defined %}
           {% set unit = machine.facts.unit %}
           {{ host }}: service {{ unit.active }} ({{ unit.status or unit.result }}), {{ machine.facts.data.free_mb }} MB free at {{ machine.facts.data.mount }}

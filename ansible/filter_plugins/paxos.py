@@ -3,11 +3,11 @@
 Each `*_problems` filter returns one message per problem, including how to fix it.
 """
 
-import base64
 import difflib
 import ipaddress
 import json
 import re
+import tomllib
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -104,7 +104,7 @@ def inventory_problems(
 
 
 def machine_problems(results: Mapping[str, Mapping[str, Any]], nodes: list[str]) -> list[str]:
-    """Validate the hosts, given each host's paxos_facts result, which may be a failure."""
+    """Validate the hosts, given each host's `host_facts` result, which may be a failure."""
     problems = []
     for host, result in results.items():
         if result.get("unreachable"):
@@ -131,33 +131,9 @@ def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> l
     return sorted(rows, key=lambda row: row["id"])
 
 
-def copies(names: Iterable[str], source: str, directory: str, **keys: str) -> list[dict[str, str]]:
-    """Return `cluster_files` entries that copy the named files from `source` on the controller to `directory`."""
-    return [{"src": f"{source}/{name}", "path": f"{directory}/{name}", **keys} for name in names]
-
-
-def with_parent_dirs(files: list[Mapping[str, str]]) -> list[Mapping[str, str]]:
-    """Prepend entries for the parent directories to a list of `cluster_files` entries."""
-    return [*({"path": directory} for directory in sorted({str(Path(file["path"]).parent) for file in files})), *files]
-
-
-def with_contents(files: Iterable[Mapping[str, str]], sources: Iterable[str]) -> list[dict[str, str]]:
-    """Convert `cluster_files` entries to arguments for the paxos_files module.
-
-    Args:
-        files: Entries as described in roles/cluster/tasks/files.yml.
-        sources: The contents of the entries that have a `src`, in order.
-    """
-    texts, rows = iter(sources), []
-    for file in files:
-        row = dict(file)
-        text = next(texts) if row.pop("src", None) is not None else row.pop("content", None)
-        if text is None:
-            rows.append({"mode": "0755", **row})
-        else:
-            content = text.encode(errors="surrogateescape")
-            rows.append({"mode": "0644", **row, "base64": base64.b64encode(content).decode()})
-    return rows
+def console_scripts(pyproject: str) -> list[str]:
+    """Return the commands that the text of a pyproject.toml declares."""
+    return sorted(tomllib.loads(pyproject)["project"]["scripts"])
 
 
 def change_problems(
@@ -386,6 +362,8 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
         and str(value).lower() not in ("true", "false", "yes", "no", "1", "0")
     ):
         return f"{name} is {value!r}; it must be true or false"
+    if name == "cluster_extra_wheels" and isinstance(value, str):
+        return f"{name} is {value!r}; it must be a list"
     if option["type"] == "dict" and not isinstance(value, Mapping):
         return f"{name} is {value!r}; it must be a mapping"
     return ""
@@ -399,10 +377,8 @@ def _unknown_variable_problem(name: str, options: Iterable[str]) -> str:
 
 def _host_problems(facts: Mapping[str, Any], is_node: bool) -> list[str]:
     problems = []
-    name = facts["os"].get("pretty_name", "an unknown system")
-    family = {facts["os"].get("id"), *facts["os"].get("id_like", "").split()}
-    if not family & {"debian", "ubuntu"}:
-        problems.append(f"runs {name}; only Debian and Ubuntu are supported")
+    if facts["os"]["family"] != "Debian":
+        problems.append(f"runs {facts['os']['name']}; only Debian and Ubuntu are supported")
     if not facts["has_systemd"]:
         problems.append("does not run systemd, which is required")
     if not facts["is_root"]:
@@ -527,9 +503,7 @@ class FilterModule:
             "inventory_problems": inventory_problems,
             "machine_problems": machine_problems,
             "cluster_nodes": cluster_nodes,
-            "copies": copies,
-            "with_parent_dirs": with_parent_dirs,
-            "with_contents": with_contents,
+            "console_scripts": console_scripts,
             "change_problems": change_problems,
             "start_problems": start_problems,
             "changes_members": changes_members,

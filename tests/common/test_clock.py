@@ -49,7 +49,6 @@ ALLOWED_USES = {
     ("paxos_twisted/observability/registry.py", "time.time"): "host boot time",
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time"): "injects clock skew",
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time_ns"): "injects clock skew",
-    ("ansible/library/paxos_facts.py", "time.time"): "compares the hosts' clocks",
 }
 """Permitted uses of the wall clock, with the reason for each. None of them measures a duration."""
 

@@ -154,7 +154,7 @@ def test_primary_backup_may_have_an_even_number_of_nodes() -> None:
 FACTS: dict[str, Any] = {
     "python": [3, 11, 2],
     "python_executable": "/usr/bin/python3",
-    "os": {"id": "debian", "pretty_name": "Debian 12"},
+    "os": {"family": "Debian", "name": "Debian 12"},
     "is_root": True,
     "has_systemd": True,
     "unit": {"pid": 10},
@@ -177,9 +177,7 @@ def make_facts(**changes: Any) -> dict[str, Any]:
         pytest.param({"unreachable": True, "msg": "ssh: Connection timed out"}, "no response", id="off"),
         pytest.param({"msg": "sudo: a password is required"}, "--ask-become-pass", id="sudo wants a password"),
         pytest.param(make_facts(python=[3, 10, 12]), "has Python 3.10.12", id="an old Python"),
-        pytest.param(
-            make_facts(os={"id": "fedora", "pretty_name": "Fedora 43"}), "runs Fedora 43", id="another system"
-        ),
+        pytest.param(make_facts(os={"family": "RedHat", "name": "Fedora 43"}), "runs Fedora 43", id="another system"),
         pytest.param(make_facts(is_root=False), "cannot become root", id="no root"),
         pytest.param(make_facts(has_systemd=False), "does not run systemd", id="no systemd"),
         pytest.param(make_facts(loopback="db1"), "resolves db1 to a loopback address", id="a name in /etc/hosts"),

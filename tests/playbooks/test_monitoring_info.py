@@ -1,22 +1,25 @@
 """Detection of monitoring services and configuration files that the roles do not own."""
 
 import hashlib
+import os
 import socket
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
-from tests.playbooks.test_inventory_checks import load_module
+from tests.playbooks.test_inventory_checks import ANSIBLE
 
-ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
-
-pytestmark = pytest.mark.ansible
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the script runs on Linux hosts")
 
 
-@pytest.fixture(scope="module")
-def module() -> Any:
-    return load_module(ANSIBLE / "library/paxos_monitoring_info.py")
+def inspect(*files: Path, **settings: str) -> Any:
+    environ = {"PATH": os.environ["PATH"], "PACKAGE": "missing", "MARKER": "/missing", "PORT": "0", **settings}
+    script = ANSIBLE / "roles/cluster/files/inspect-service.sh"
+    return yaml.safe_load(subprocess.run(["sh", script, *files], env=environ, capture_output=True, check=True).stdout)
 
 
 @pytest.mark.parametrize(
@@ -29,20 +32,26 @@ def module() -> Any:
         ("", True),
     ],
 )
-def test_only_marked_or_unedited_files_are_replaced(
-    module: Any, tmp_path: Path, content: str, is_foreign: bool
-) -> None:
+def test_only_marked_or_unedited_files_are_replaced(tmp_path: Path, content: str, is_foreign: bool) -> None:
     path = tmp_path / "prometheus.yml"
-    assert not module.is_foreign_file(path, [])
+    assert inspect(path)["foreign_files"] == []
     path.write_text(content)
-    assert module.is_foreign_file(path, [hashlib.md5(b"package default").hexdigest()]) is is_foreign
+    state = inspect(path, CHECKSUM=hashlib.md5(b"package default").hexdigest())
+    assert state["foreign_files"] == ([str(path)] if is_foreign else [])
 
 
-def test_server_without_files_is_detected_by_its_port(module: Any, tmp_path: Path) -> None:
-    service = {"marker": tmp_path / "missing", "names": [], "paths": []}
+def test_installation_is_foreign_unless_marked(tmp_path: Path) -> None:
+    marker = tmp_path / "the owner's flags"
+    for content, evidence in ("ARGS=", [str(tmp_path), str(marker)]), ("# Written by ansible/deploy.yml.", []):
+        marker.write_text(content)
+        state = inspect(MARKER=str(marker), PATHS=str(tmp_path))
+        assert (state["managed"], state["foreign_installation"]) == (not evidence, evidence)
+
+
+def test_server_without_files_is_detected_by_its_port() -> None:
     with socket.socket() as server:
         server.bind(("0.0.0.0", 0))
         port = server.getsockname()[1]
-        assert module.find_installation(service, port) == []
+        assert inspect(PORT=str(port))["foreign_installation"] == []
         server.listen()
-        assert module.find_installation(service, port) == [f"a listener on port {port}"]
+        assert inspect(PORT=str(port))["foreign_installation"] == [f"a listener on port {port}"]

@@ -195,7 +195,8 @@ def test_tools_are_activated_only_after_compatibility_check(tag: str) -> None:
 
 @pytest.mark.ansible
 @pytest.mark.parametrize(
-    ("name", "check"), [("deploy.yml", "cluster : Write "), ("replace.yml", "remaining nodes form a quorum")]
+    ("name", "check"),
+    [("deploy.yml", "Write the node's systemd unit"), ("replace.yml", "remaining nodes form a quorum")],
 )
 def test_no_node_is_stopped_before_the_last_check(name: str, check: str) -> None:
     tasks = run(find_program("ansible-playbook"), name, "--list-tasks", code=0)
@@ -214,12 +215,3 @@ def test_backup_retention_ignores_unrelated_files(tmp_path: Path) -> None:
     assert [name[:4] > "2001" for name in remaining - others] == [True]
     assert subprocess.run(["sh", "-c", paxosctl + script, "paxos-backup", tmp_path, "0"], check=False).returncode == 2
     assert {path.name for path in tmp_path.iterdir()} == remaining
-
-
-@pytest.mark.ansible
-def test_unrelated_directories_are_not_listed_as_releases(tmp_path: Path) -> None:
-    """Old releases are deleted, and cluster_install_dir may be /opt."""
-    find_program("ansible-playbook")
-    for name in ("0123456789ab", "containerd"):
-        (tmp_path / name).mkdir()
-    assert load_module(ANSIBLE / "library/paxos_facts.py").list_releases(str(tmp_path))["releases"] == ["0123456789ab"]

@@ -1,23 +1,62 @@
-"""The release archive that the playbooks install."""
+"""Host facts and the wheelhouse, with this machine as the host."""
 
-import zipfile
+import json
+import os
+import socket
+import sys
 from pathlib import Path
+from typing import Any
 
-from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
+import pytest
 
+from tests.playbooks.test_playbooks import find_program, run
 
-def test_console_scripts_are_read_from_wheel(tmp_path: Path) -> None:
-    wheel = tmp_path / "ours.whl"
-    with zipfile.ZipFile(wheel, "w") as archive:
-        entry_points = "[console_scripts]\npaxosnode = a.b:main\nbankclient = c:main\n\n[other]\nx = y:z\n"
-        archive.writestr("ours-1.dist-info/entry_points.txt", entry_points)
-    assert load_module(ANSIBLE / "tools" / "release.py")._list_console_scripts(wheel) == ["bankclient", "paxosnode"]
+pytestmark = [pytest.mark.ansible, pytest.mark.requires("ss")]
 
 
-def test_release_id_ignores_pip_metadata(tmp_path: Path) -> None:
-    (tmp_path / "lib/ours.dist-info").mkdir(parents=True)
-    release_ids = []
-    for file in ("ours.py", "ours.dist-info/RECORD", "ours.py"):
-        (tmp_path / "lib" / file).write_text(str(release_ids))
-        release_ids.append(load_module(ANSIBLE / "tools" / "release.py")._compute_release_id(tmp_path))
-    assert release_ids[0] == release_ids[1] != release_ids[2]
+def run_tasks(directory: Path, tasks: list[dict[str, Any]], code: int = 0, **variables: object) -> str:
+    variables |= {"ansible_connection": "local", "ansible_python_interpreter": sys.executable}
+    play = directory / "play.yml"
+    play.write_text(json.dumps([{"hosts": "all", "vars": variables, "tasks": tasks}]))
+    return run(find_program("ansible-playbook"), "-i", "localhost,", str(play), code=code)
+
+
+def include(entry_point: str, **variables: object) -> dict[str, Any]:
+    return {"include_role": {"name": "cluster", "tasks_from": entry_point}, "vars": variables}
+
+
+def save(expression: str, path: Path) -> dict[str, Any]:
+    return {"copy": {"content": "{{ " + expression + " | to_json }}", "dest": str(path)}}
+
+
+def test_facts_list_listeners_and_only_real_releases(tmp_path: Path) -> None:
+    """Old releases are deleted, and cluster_install_dir may be /opt."""
+    old, new = "f" * 12, "0" * 12
+    for name in (old, new, "containerd"):
+        (tmp_path / name).mkdir()
+    (tmp_path / old / ".complete").touch()
+    os.utime(tmp_path / old, (1, 1))
+    for name in ("current", "a" * 12):
+        (tmp_path / name).symlink_to(old)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        tasks = [include("facts"), save("cluster_machine.facts", tmp_path / "facts")]
+        run_tasks(tmp_path, tasks, cluster_install_dir=str(tmp_path), cluster_port=port, cluster_http_port=port)
+    facts = json.loads((tmp_path / "facts").read_text())
+    assert (facts["programs"]["releases"], facts["programs"]["current"]) == ([old, new], old)
+    assert {old, new}.intersection(facts["programs"]["complete"]) == {old}
+    assert [(row["port"], row["pid"], row["is_ours"]) for row in facts["listeners"]] == [(port, os.getpid(), False)]
+
+
+def test_release_id_depends_on_the_contents_of_extra_wheels(tmp_path: Path) -> None:
+    contents = {"first": "one", "same": "one", "edited": "two"}
+    tasks = [include("facts")]
+    for name, content in contents.items():
+        wheel = tmp_path / f"{name}.whl"
+        wheel.write_text(content)
+        tasks += [include("build", cluster_extra_wheels=[str(wheel)]), save("cluster_release", tmp_path / name)]
+    output = run_tasks(tmp_path, [*tasks, include("build", cluster_extra_wheels=["/missing.whl"])], code=2)
+    assert "/missing.whl, which is not a .whl file" in " ".join(output.split())
+    first, same, edited = (json.loads((tmp_path / name).read_text()) for name in contents)
+    assert first["release"] == same["release"] != edited["release"]
+    assert {"bankclient", "paxosnode"} < set(first["commands"])

@@ -36,6 +36,5 @@ def test_roles_find_their_files_from_an_external_playbook(tmp_path: Path) -> Non
     assert "+# Usage: paxos-backup DIRECTORY KEEP" in output
     assert '+  - {id: 1, address: "10.0.0.1:7101"' in output
     assert "+ExecStart=/opt/paxos-twisted/0123456789ab/bin/paxosnode" in output
-    assert "Write the node's certificate, configuration and systemd unit" in output
     assert f"cluster_cert_dir: {ANSIBLE}/.secrets/{tmp_path.name}-lab\n" in output
     assert f"cluster_source: {ANSIBLE.parent}\n" in output

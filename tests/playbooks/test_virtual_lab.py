@@ -7,7 +7,6 @@ order.
 import base64
 import json
 import os
-import platform
 import re
 import shlex
 import shutil
@@ -19,8 +18,9 @@ import threading
 import time
 import urllib.error
 import urllib.request
+import zipfile
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from itertools import product
 from pathlib import Path
@@ -43,7 +43,6 @@ from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.monitoring.expressions import dashboard_expressions
 from tests.playbooks.grafana_repository import serve_repository
-from tests.playbooks.test_inventory_checks import load_module
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "ansible"
 
@@ -60,7 +59,7 @@ SO_RCVBUFFORCE = 33
 pytestmark = [pytest.mark.integration, pytest.mark.lab]
 
 Run = Callable[..., str]
-Versions = dict[str, Future[tuple[str, ...]]]
+Versions = dict[str, tuple[str, ...]]
 
 
 def find_skip_reason() -> str | None:
@@ -129,11 +128,12 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     assert _find_leftovers(Lab.from_subnet(SUBNET)) == []
 
 
-@pytest.fixture(scope="module", autouse=True)
-def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Versions]:
-    """Build the "next" and "broken" releases in the background, and yield futures of their deploy options."""
+@pytest.fixture(scope="module")
+def versions(tmp_path_factory: pytest.TempPathFactory) -> Versions:
+    """Return the deploy options of two releases: "next", which has an extra wheel, and "broken"."""
     directory = tmp_path_factory.mktemp("versions")
-    for version, name in product(("next", "broken"), load_module(ANSIBLE / "tools" / "release.py").SOURCES):
+    packages = ("paxos_twisted", "client/paxos_twisted_client", "lab/paxos_twisted_lab")
+    for version, name in product(("next", "broken"), ("pyproject.toml", "README.md", "LICENSE", *packages)):
         path = directory / version / name
         path.parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (ANSIBLE.parent / name).is_dir() else shutil.copy2)(ANSIBLE.parent / name, path)
@@ -144,14 +144,16 @@ def versions(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ver
         file.write("\nfrom paxos_twisted_lab.simulator.mutants import MUTANTS\n")
         file.write("MUTANTS['no-session-table'].patch(setattr)\n")
 
-    def build(source: Path) -> tuple[str, ...]:
-        args = (f"--target=3.11-{platform.machine()}", f"--source={source}", f"--out={source}-built")
-        run("nice", sys.executable, "tools/release.py", *args)
-        return ("-e", f"cluster_source={source}", "-e", f"cluster_build_dir={source}-built")
-
-    with ThreadPoolExecutor(1) as threads:
-        yield {name: threads.submit(build, directory / name) for name in ("next", "broken")}
-        threads.shutdown(cancel_futures=True)
+    wheel = directory / "extra-1-py3-none-any.whl"
+    with zipfile.ZipFile(wheel, "w") as archive:
+        archive.writestr("extra.py", "")
+        archive.writestr("extra-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: extra\nVersion: 1\n")
+        archive.writestr("extra-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        archive.writestr("extra-1.dist-info/RECORD", "")
+    return {
+        "next": ("-e", json.dumps({"cluster_source": str(directory / "next"), "cluster_extra_wheels": [str(wheel)]})),
+        "broken": ("-e", f"cluster_source={directory / 'broken'}"),
+    }
 
 
 def playbook(name: str, *args: str) -> tuple[str, ...]:
@@ -170,6 +172,21 @@ def node_pids(run: Run) -> dict[str, str]:
     """Return each node's PID, for detecting restarts."""
     show = ("sudo", "systemctl", "show", "--property=MainPID", "--value", "paxosnode.service")
     return {name: run("./paxoslab", "ssh", name, *show).strip() for name in ("node1", "node2", "node3")}
+
+
+def test_power_loss_discards_only_unsynced_writes(run: Run) -> None:
+    write = "cd /var/lib/paxosnode; echo old | tee synced unsynced; sync synced unsynced .;"
+    write += "echo new | dd of=synced conv=notrunc,fsync; echo new | dd of=unsynced conv=notrunc; cat unsynced"
+    read = "cd /var/lib/paxosnode; cat synced unsynced; rm synced unsynced; sync ."
+    for _ in range(3):  # The host may write the page back early, for example if another process calls sync.
+        assert run_on_monitor(run, write).split() == ["old", "new"]
+        run("./paxoslab", "power-cut", "monitor")
+        run("./paxoslab", "boot", "monitor")
+        synced, unsynced = run_on_monitor(run, read).split()
+        assert synced == "new"
+        if unsynced == "old":
+            return
+    pytest.fail("an unsynced write survived every power loss")
 
 
 OLD_PYTHON = """\
@@ -545,11 +562,12 @@ def test_upgrade_and_rollback_under_load(run: Run, versions: Versions) -> None:
     status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
     # Finalizing is a no-op for this version, which tests the shortest possible load.
     finalize = ("-e", "upgrade_finalize=yes")
-    for args, loads, count in ((versions["next"].result(), 1, 3), (finalize, 2, 0)):
+    for args, loads, count in ((versions["next"], 1, 3), (finalize, 2, 0)):
         output = run(*playbook("upgrade", *args))
         assert output.count("none failed") == loads
         assert "leadership moved 1 time(s)" in output
         assert run("./paxoslab", "ssh", "node1", status).count('"version": "0.3.0"') == count
+        run("./paxoslab", "ssh", "node1", "/opt/paxos-twisted/current/bin/python -m extra", code=0 if count else 1)
 
 
 def empty_panels(metric_pattern: str, since: float) -> set[str]:
@@ -636,7 +654,7 @@ def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_p
     assert "A backup can only be restored into a new cluster" in " ".join(run(*deploy, code=2).split())
     for name in ("node1", "node2", "node3"):
         run("./paxoslab", "ssh", name, "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
-    run(*deploy, *versions["broken"].result())
+    run(*deploy, *versions["broken"])
     after = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/again.backup"))
     assert after["digest"] == before["digest"]
 

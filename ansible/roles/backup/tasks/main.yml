@@ -1,14 +1,20 @@
 ---
-- name: Install the job
-  ansible.builtin.import_role:
-    name: cluster
-    tasks_from: files
-  vars:
-    cluster_files_description: the job's script, service and timer
-    cluster_files:
-      - {path: "/usr/local/lib/{{ backup_job.name }}", src: "{{ backup_job.name }}", mode: "0755"}
-      - {path: "/etc/systemd/system/{{ backup_job.name }}.service", content: "{{ lookup('ansible.builtin.template', 'job.service.j2') }}"}
-      - {path: "/etc/systemd/system/{{ backup_job.name }}.timer", content: "{{ lookup('ansible.builtin.template', 'job.timer.j2') }}"}
+- name: Install the job's script
+  ansible.builtin.copy:
+    src: "{{ backup_job.name }}"
+    dest: /usr/local/lib/{{ backup_job.name }}
+    owner: root
+    group: root
+    mode: "0755"
+
+- name: Write the job's service and timer
+  ansible.builtin.template:
+    src: job.{{ item }}.j2
+    dest: /etc/systemd/system/{{ backup_job.name }}.{{ item }}
+    owner: root
+    group: root
+    mode: "0644"
+  loop: [service, timer]
 
 - name: Start and enable the timer
   ansible.builtin.systemd_service:

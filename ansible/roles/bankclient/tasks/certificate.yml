@@ -1,7 +1,11 @@
 ---
-- name: Install the operator certificate
-  ansible.builtin.import_role:
-    name: cluster
-    tasks_from: files
-  vars:
-    cluster_files: "{{ bankclient_certificate }}"
+- name: Copy the operator's certificates and private key
+  ansible.builtin.copy:
+    src: "{{ cluster_cert_dir }}/{{ item }}"
+    dest: "{{ cluster_client_certs }}/{{ item }}"
+    owner: "{{ bankclient_user }}"
+    group: root
+    mode: "{{ '0400' if item == 'operator.key' else '0444' }}"
+  loop: "{{ cluster_trust + ['operator.crt', 'operator.key'] }}"
+  diff: false
+  when: cluster_security == 'tls'

@@ -16,6 +16,7 @@ cluster_http_port: 7201
 cluster_security: tls
 cluster_cert_dir: "{{ cluster_repository }}/ansible/.secrets/{{ inventory_dir | basename }}-{{ cluster_name }}"
 cluster_source: "{{ cluster_repository }}"
+cluster_extra_wheels: []
 cluster_build_dir: "{{ cluster_repository }}/ansible/.build"
 cluster_install_dir: /opt/paxos-twisted
 cluster_test_load_enabled: false

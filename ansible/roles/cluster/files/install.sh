@@ -1,20 +1,20 @@
 #!/bin/sh
 # Usage: install.sh PYTHON DIRECTORY PROGRAM...
-# Unpack DIRECTORY.tar.gz, built by tools/release.py, into a new virtual environment.
+# Create a virtual environment in DIRECTORY and install the wheels in DIRECTORY/wheelhouse.
 set -eu
 umask 022
 python=$1 directory=$2
 shift 2
 
-rm -rf "$directory" # an interrupted installation may have left it
-"$python" -m venv --without-pip "$directory"
-tar --extract --file "$directory.tar.gz" --directory "$directory"
-rm "$directory.tar.gz"
 cd "$directory"
-grep --directories=skip --files-with-matches --line-regexp '#!python' bin/* | xargs sed -i "1s|.*|#!$directory/bin/python|"
+rm -rf bin lib # An interrupted installation may have left them.
+"$python" -m venv "$directory"
+bin/python -m pip --isolated install --quiet --no-index --no-cache-dir --no-compile wheelhouse/*.whl
+rm -r wheelhouse
 
-# This directory is read-only for the service, so compile the remaining bytecode and build Twisted's plugin cache now.
-bin/python -m compileall -q -i compile.txt
+# This directory is read-only for the service, so compile the bytecode and build Twisted's plugin cache now. The excluded
+# modules are never imported, yet make up over half of the code.
+bin/python -m compileall -q -x '/(tests?|pygments/lexers|twisted/(conch|mail|names|spread|words))/' lib
 bin/twistd --help >/dev/null
 
 # Smoke-test the commands before any node depends on them.

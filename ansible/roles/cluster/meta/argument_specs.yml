@@ -76,9 +76,15 @@ argument_specs:
       cluster_source:
         type: path
         description: Source tree to build the release from. The default is the repository that contains this role.
+      cluster_extra_wheels:
+        type: list
+        elements: path
+        description: >-
+          Wheel files on the controller to install with the release. Include any dependencies that this project does not
+          have, because the hosts use no package index.
       cluster_build_dir:
         type: path
-        description: Directory on the controller that caches built releases.
+        description: Directory on the controller that caches wheels. It is safe to delete.
       cluster_install_dir:
         type: path
         description: Installation directory on the hosts. Each release gets a subdirectory.

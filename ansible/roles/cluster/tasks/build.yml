@@ -1,20 +1,76 @@
 ---
-# This runs on the controller, even in check mode, because later tasks need the release ID. It writes only to
-# cluster_build_dir.
-- name: Build the release for each target platform
-  ansible.builtin.command:
-    argv: >-
-      {{ [ansible_playbook_python, cluster_repository ~ '/ansible/tools/release.py', '--source', cluster_source, '--out', cluster_build_dir]
-         + (cluster_targets | unique | map('regex_replace', '^', '--target=') | list) }}
-  vars:
-    cluster_targets: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_target') }}"
-  register: cluster_built
-  changed_when: cluster_built.stdout | from_json | dict2items | map(attribute='value.changed') is any
+# These tasks run even in check mode, because later tasks need the release ID. They write only to cluster_build_dir.
+- name: Build the wheelhouse on the controller
   check_mode: false
   run_once: true
   become: false
   delegate_to: localhost
+  vars:
+    cluster_pip: "{{ ansible_playbook_python | quote }} -m pip --disable-pip-version-check --no-input --quiet"
+    cluster_pip_locked: "--require-hashes --only-binary=:all: --no-deps"
+    cluster_backend_dir: "{{ cluster_cache_dir }}/backend"
+  block:
+    - name: Download the build backend
+      ansible.builtin.command:
+        cmd: >-
+          {{ cluster_pip }} download {{ cluster_pip_locked }} --dest {{ cluster_backend_dir | quote }}
+          --requirement {{ cluster_lock_dir | quote }}/build.txt
+        creates: "{{ cluster_backend_dir }}/hatchling-*.whl"
 
-- name: Select the release for the host's platform
+    # One archive uploads much faster than many files. Debian 12, the oldest supported system, has glibc 2.36.
+    - name: Download the dependencies for each target platform
+      ansible.builtin.shell:
+        cmd: |
+          set -e
+          wheels=$(mktemp -d download.XXXXXX)
+          trap 'rm -r "$wheels"' EXIT
+          {{ cluster_pip }} download {{ cluster_pip_locked }} --dest "$wheels" --requirement {{ cluster_lock_dir | quote }}/runtime.txt \
+            --implementation cp --python-version {{ item.split('-')[0] | quote }} --platform manylinux2014_{{ cluster_architecture }} \
+            {% for glibc in range(36, 16, -1) %} --platform manylinux_2_{{ glibc }}_{{ cluster_architecture }}{% endfor +%}
+          (cd "$wheels" && tar -cf wheels.tar *.whl)
+          mv "$wheels/wheels.tar" {{ item | quote }}.tar
+        chdir: "{{ cluster_cache_dir }}"
+        creates: "{{ item }}.tar"
+      vars:
+        cluster_architecture: "{{ item.split('-')[1] | quote }}"
+      loop: "{{ ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts', 'platform']) | unique }}"
+
+    # The build is reproducible, so unchanged sources keep their release ID. The backend runs directly from its wheels.
+    - name: Build the project's wheel
+      ansible.builtin.command:
+        argv:
+          - "{{ ansible_playbook_python }}"
+          - -c
+          - import sys, hatchling.build; print(sys.argv[1], hatchling.build.build_wheel(sys.argv[1]), sep="/")
+          - "{{ cluster_cache_dir }}/source-{{ (cluster_source_dir | hash('sha256'))[:12] }}"
+        chdir: "{{ cluster_source_dir }}"
+      environment:
+        PYTHONPATH: "{{ query('ansible.builtin.fileglob', cluster_backend_dir ~ '/*.whl') | join(':') }}"
+      register: cluster_built
+      changed_when: false
+
+    - name: Compute the wheels' checksums
+      ansible.builtin.stat:
+        path: "{{ item }}"
+        follow: true
+        checksum_algorithm: sha256
+      loop: "{{ [cluster_built.stdout] + cluster_extra_wheels }}"
+      register: cluster_wheels
+
+    - name: Check that the extra wheels exist
+      ansible.builtin.fail:
+        msg: cluster_extra_wheels lists {{ item.item }}, which is not a .whl file on the controller. No changes were made.
+      loop: "{{ cluster_wheels.results[1:] }}"
+      loop_control:
+        label: "{{ item.item }}"
+      when: item.stat.checksum is not defined or not item.item.endswith('.whl')
+
+- name: Identify the release for the host's platform
   ansible.builtin.set_fact:
-    cluster_release: "{{ (cluster_built.stdout | from_json)[cluster_target] }}"
+    cluster_release:
+      release: "{{ (([cluster_machine.facts.platform, cluster_lock_digest] + cluster_checksums) | join(' ') | hash('sha256'))[:12] }}"
+      dependencies: "{{ cluster_cache_dir }}/{{ cluster_machine.facts.platform }}.tar"
+      wheels: "{{ cluster_wheels.results | map(attribute='stat.path') }}"
+      commands: "{{ lookup('ansible.builtin.file', cluster_source_dir ~ '/pyproject.toml') | console_scripts }}"
+  vars:
+    cluster_checksums: "{{ cluster_wheels.results | map(attribute='stat.checksum') | sort }}"

@@ -1,17 +1,6 @@
 ---
 - name: Gather host facts
-  paxos_facts:
-    unit: "{{ cluster_unit }}"
-    data_dir: "{{ cluster_node_data }}"
-    config: "{{ cluster_node_config }}"
-    authority: "{{ cluster_node_certs }}/ca.crt"
-    ports: "{{ [cluster_port | int, cluster_http_port | int] }}"
-    address: "{{ ansible_host | default(inventory_hostname) if groups['all'] | length > 1 else '' }}"
-    install_dir: "{{ cluster_install_dir }}"
-    packages: [prometheus*]
-  register: cluster_machine
-  ignore_unreachable: true
-  failed_when: false
+  ansible.builtin.import_tasks: facts.yml
 
 - name: Run host preflight checks
   ansible.builtin.fail:
@@ -27,7 +16,3 @@
   run_once: true
   become: false
   delegate_to: localhost
-
-- name: Record the host's target platform
-  ansible.builtin.set_fact:
-    cluster_target: "{{ cluster_machine.facts.python[:2] | join('.') }}-{{ cluster_machine.facts.machine }}"

@@ -10,6 +10,12 @@ cluster_node_certs: /etc/paxosnode/certs
 cluster_node_data: /var/lib/paxosnode/data
 cluster_client_config: /etc/paxos-twisted/cluster.yml
 cluster_client_certs: /etc/paxos-twisted/certs
+cluster_source_dir: "{{ [playbook_dir, cluster_source | expanduser] | path_join }}"
+# cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
+cluster_lock_dir: "{{ cluster_source_dir if (cluster_source_dir ~ '/requirements') is directory else cluster_repository }}/requirements"
+cluster_lock_digest: "{{ lookup('ansible.builtin.file', cluster_lock_dir ~ '/runtime.txt', cluster_lock_dir ~ '/build.txt') | hash('sha256') }}"
+cluster_cache_dir: "{{ [playbook_dir, cluster_build_dir | expanduser, cluster_lock_digest[:12]] | path_join }}"
+cluster_inspect_service_script: "{{ lookup('ansible.builtin.file', cluster_repository ~ '/ansible/roles/cluster/files/inspect-service.sh') }}"
 cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
 # The client command: bankclient, kvclient, chatclient, auctionclient or paxosclient NAME.
 cluster_client: >-

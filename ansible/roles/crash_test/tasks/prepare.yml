@@ -12,10 +12,14 @@
   become: true
   block:
     - name: Gather facts about the node
-      paxos_facts:
-        unit: "{{ cluster_unit }}"
-        packages: [nftables]
-      register: cluster_machine  # noqa: var-naming[no-role-prefix]
+      ansible.builtin.import_role:
+        name: cluster
+        tasks_from: facts
+
+    - name: Require the host's facts
+      ansible.builtin.fail:
+        msg: "{{ inventory_hostname }}: {{ cluster_machine.msg | unreachable_reason }}"
+      when: cluster_machine.facts is not defined
 
     - name: Require a deployed node
       ansible.builtin.fail:

@@ -20,11 +20,14 @@
 
 # Grafana polls this directory, so changed dashboards need no restart.
 - name: Copy the dashboards
-  ansible.builtin.import_role:
-    name: cluster
-    tasks_from: files
-  vars:
-    cluster_files: "{{ grafana_dashboard_names | copies(grafana_dashboards, grafana_config_dir ~ '/paxos') | with_parent_dirs }}"
+  ansible.builtin.copy:
+    src: "{{ grafana_dashboards }}/{{ item }}"
+    dest: "{{ [grafana_config_dir, 'paxos', item] | path_join | dirname }}/"
+    owner: root
+    group: root
+    mode: "0644"
+    directory_mode: "0755"
+  loop: "{{ grafana_dashboard_names }}"
 
 - name: Write the provisioning files
   ansible.builtin.template:

@@ -4,7 +4,7 @@
     file: preflight.yml
     apply:
       tags: [verify]
-  when: grafana_state is not defined
+  when: grafana_inspection is not defined
   tags: [verify]
 
 - name: Report that Grafana is unavailable

@@ -16,3 +16,4 @@ grafana_api_url: http://{{ ('127.0.0.1' if grafana_listens_everywhere else grafa
 grafana_dashboard_paths: "{{ grafana_source_dashboards.files | map(attribute='path') | sort }}"
 grafana_dashboard_names: "{{ grafana_dashboard_paths | map('relpath', grafana_dashboards) }}"
 grafana_dashboard_uids: "{{ query('ansible.builtin.file', *grafana_dashboard_paths) | map('from_json') | map(attribute='uid') }}"
+grafana_state: "{{ grafana_inspection.stdout | from_yaml }}"

@@ -1,7 +1,7 @@
 ---
 - name: Run the preflight checks
   ansible.builtin.include_tasks: preflight.yml
-  when: node_exporter_is_managed and node_exporter_state.managed is not defined
+  when: node_exporter_is_managed and node_exporter_inspection.stdout is not defined
 
 - name: Deploy the node exporter
   when: node_exporter_is_managed

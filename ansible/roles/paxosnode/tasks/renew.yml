@@ -10,12 +10,7 @@
   failed_when: false # the old certificate may have expired or been revoked
 
 - name: Install the new certificate
-  ansible.builtin.import_role:
-    name: cluster
-    tasks_from: files
-  vars:
-    cluster_files_description: the node's certificate
-    cluster_files: "{{ paxosnode_certificate }}"
+  ansible.builtin.import_tasks: certificate.yml
 
 - name: Wait until the node loads the new certificate
   ansible.builtin.uri:

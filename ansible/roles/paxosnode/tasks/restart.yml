@@ -1,17 +1,20 @@
 ---
 # Include this from a play with `serial: 1`, so that only one node is down at a time.
 
-- name: Read the running node's deployment hash
-  paxos_facts:
-    unit: "{{ cluster_unit }}"
+- name: Compare the running node's deployment hash
+  ansible.builtin.shell: >-
+    grep -qzx PAXOS_DEPLOYMENT={{ paxosnode_deployment }} "/proc/$(systemctl show --property=MainPID --value {{ cluster_unit }})/environ"
   register: paxosnode_running
+  check_mode: false
+  changed_when: false
+  failed_when: false
   when: not paxosnode_restart | default(false) | bool
 
 - name: Skip the restart if the node is up to date
   ansible.builtin.meta: end_role
   when: >-
     not paxosnode_restart | default(false) | bool
-    and (paxosnode_running.facts.unit.deployment == paxosnode_deployment or ansible_check_mode and not cluster_machine.facts.unit.exists)
+    and (paxosnode_running.rc == 0 or ansible_check_mode and not cluster_machine.facts.unit.exists)
 
 - name: Wait until all other nodes are ready
   ansible.builtin.uri:

@@ -11,22 +11,3 @@ paxosnode_http: "http://{{ cluster_inventory_nodes | selectattr('host', 'equalto
 paxosnode_api_url: "{{ paxosnode_http | replace('http:', 'https:', 1) if cluster_security == 'tls' else paxosnode_http }}"
 paxosnode_cert: "{{ cluster_node_certs ~ '/node-' ~ paxosnode_id ~ '.crt' if cluster_security == 'tls' else '' }}"
 paxosnode_key: "{{ paxosnode_cert | regex_replace('crt$', 'key') }}"
-paxosnode_directories:
-  - {path: "{{ cluster_node_config | dirname }}", group: "{{ paxosnode_user }}", mode: "0750"}
-  - {path: "{{ cluster_node_certs }}", group: "{{ paxosnode_user }}", mode: "0750"}
-  - {path: "{{ cluster_node_data | dirname }}", owner: "{{ paxosnode_user }}", group: "{{ paxosnode_user }}", mode: "0750"}
-paxosnode_certificate: >-
-  {{ (cluster_trust + ['node-%s.crt' % paxosnode_id, 'node-%s.key' % paxosnode_id] if cluster_security == 'tls' else [])
-     | copies(cluster_cert_dir, cluster_node_certs, owner=paxosnode_user, group=paxosnode_user, mode='0400') }}
-paxosnode_settings:
-  - path: "{{ cluster_node_config }}"
-    content: "{{ cluster_config_content }}"
-    group: "{{ paxosnode_user }}"
-    mode: "0640"
-    diff: true
-    validate: "{{ cluster_home }}/bin/paxosctl config check %s --as {{ cluster_node_config }}"
-  - path: "{{ paxosnode_unit_file }}"
-    content: "{{ lookup('ansible.builtin.template', 'paxosnode.service.j2') }}"
-    validate: >-
-      sh -c 'd=$(mktemp -d) && cp %s $d/{{ cluster_unit }} && systemd-analyze verify $d/{{ cluster_unit }}; r=$?; rm -r $d; exit $r'
-    notify: Reload systemd

@@ -2,7 +2,7 @@
 # renew.yml enters the role here. On a first deployment, main.yml has already run the checks.
 - name: Run the preflight checks
   ansible.builtin.include_tasks: preflight.yml
-  when: prometheus_state is not defined
+  when: prometheus_inspection is not defined
 
 # Prometheus picks up a renewed certificate without a reload.
 - name: Provide Prometheus's client certificate

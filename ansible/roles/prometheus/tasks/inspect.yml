@@ -1,16 +1,29 @@
 ---
 - name: Detect an installed Prometheus
-  paxos_monitoring_info:
-    service: prometheus
-    port: "{{ prometheus_port }}"
-    files: [/etc/prometheus/prometheus.yml]
-  register: prometheus_state
+  ansible.builtin.command:
+    argv: [sh, -s, /etc/prometheus/prometheus.yml]
+    stdin: "{{ cluster_inspect_service_script }}"
+  environment:
+    PACKAGE: prometheus
+    MARKER: /etc/default/prometheus
+    NAMES: prometheus
+    PATHS: /etc/prometheus/prometheus.yml
+    PORT: "{{ prometheus_port }}"
+  register: prometheus_inspection
+  check_mode: false
+  changed_when: false
 
 - name: Detect an installed Alertmanager
-  paxos_monitoring_info:
-    service: alertmanager
-    port: "{{ prometheus_alertmanager_port }}"
-    files: [/etc/prometheus/alertmanager.yml]
-    # Earlier releases copied this file without adding a marker.
-    checksums: ["{{ lookup('ansible.builtin.file', prometheus_alertmanager_config, rstrip=false) | hash('sha256') }}"]
-  register: prometheus_alertmanager_state
+  ansible.builtin.command:
+    argv: [sh, -s, /etc/prometheus/alertmanager.yml]
+    stdin: "{{ cluster_inspect_service_script }}"
+  environment:
+    PACKAGE: prometheus-alertmanager
+    MARKER: /etc/default/prometheus-alertmanager
+    NAMES: prometheus-alertmanager alertmanager
+    PATHS: /etc/prometheus/alertmanager.yml
+    CHECKSUM: "{{ lookup('ansible.builtin.file', prometheus_alertmanager_config, rstrip=false) | hash('md5') }}"
+    PORT: "{{ prometheus_alertmanager_port }}"
+  register: prometheus_alertmanager_inspection
+  check_mode: false
+  changed_when: false

@@ -1,7 +1,7 @@
 ---
 - name: Run the preflight checks
   ansible.builtin.include_tasks: preflight.yml
-  when: prometheus_state is not defined
+  when: prometheus_inspection is not defined
 
 - name: Install Prometheus and Alertmanager
   ansible.builtin.import_tasks: install.yml

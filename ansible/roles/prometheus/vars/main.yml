@@ -11,3 +11,5 @@ prometheus_config_text: >-
      | regex_replace('(certs|rules|targets)/', prometheus_directory ~ '/\1/') }}
 prometheus_config: >-
   {{ (prometheus_config_text if cluster_security == 'tls' else prometheus_config_text | regex_replace('.* # TLS\n', '')) | from_yaml }}
+prometheus_state: "{{ prometheus_inspection.stdout | from_yaml }}"
+prometheus_alertmanager_state: "{{ prometheus_alertmanager_inspection.stdout | from_yaml }}"
