@@ -75,9 +75,9 @@ def record_peer_transcript(cluster: LocalCluster) -> list[RecordedFrame]:
     with capture_frames(config) as frames, running_node(config) as node:
         wait_until(
             lambda: (
-                node.not_ready_reason() is None
-                and node.components
-                and node.components.driver.join_guard.is_fully_connected
+                node.status.not_ready_reason() is None
+                and node.replica.components
+                and node.replica.components.driver.status.is_fully_connected
             )
         )
         cluster.kill(*(other for other in others if other != serving))

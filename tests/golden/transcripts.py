@@ -4,8 +4,8 @@
 - Client: with node 1 as the only member, a handshake, a request, a retry, a batch and a read.
 - Learner: requests for status, state and log. Either side can be replayed.
 
-Inbound frames are replayed byte for byte, apart from addresses and the settings digest. Outbound frames must match the
-recording, except for extra trailing fields, which older releases ignore. TLS is disabled.
+Inbound frames are replayed byte for byte, apart from addresses. Outbound frames must match the recording, except for
+extra trailing fields, which older releases ignore. TLS is disabled.
 """
 
 import io
@@ -105,7 +105,7 @@ def read_balance(node: NodeService) -> int:
     """Read the balance of `ACCOUNT` from the node's state machine."""
     assert node.replica.components is not None
     bank = node.replica.components.driver.state.application
-    return int(blockingCallFromThread(node.reactor, bank.apply, BankOp(BALANCE, ACCOUNT), 0).balance)  # type: ignore[no-untyped-call]
+    return int(blockingCallFromThread(node.replica._reactor, bank.apply, BankOp(BALANCE, ACCOUNT), 0).balance)  # type: ignore[no-untyped-call]
 
 
 @contextmanager
