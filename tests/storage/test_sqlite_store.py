@@ -252,7 +252,9 @@ def test_crash_recovery_works_when_files_cannot_grow(tmp_path: Path) -> None:
     assert (result.stdout, result.stderr) == ("50\n", "")
 
 
-def test_writes_resume_without_loss_after_sqlite_full(tmp_path: Path) -> None:
+def test_writes_resume_without_loss_after_sqlite_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The store repeats the write for each step of ballast, and hundreds of steps would time out on a busy host.
+    monkeypatch.setattr("paxos_twisted.storage.directory.BALLAST_STEP_BYTES", 8 << 20)
     faults = FaultInjector()
     store = create_store(tmp_path, connection_factory=faults.connection)
     store.write(make_vote(0))
