@@ -68,6 +68,15 @@ def test_only_session_of_shard_is_kept_despite_size_limit() -> None:
     assert len(sessions) == 1
 
 
+def test_reserved_rows_do_not_cause_evictions() -> None:
+    sessions = SessionManager(str, 1000, uses_generations=True)
+    sessions.expire_all(Slot(0))  # Adds the horizon and generation rows to shard 0.
+    for number in range(1, LIMITS.sessions_per_shard):
+        apply(sessions, 1, make_command(number * LIMITS.shards, 1, session_start=1))
+    sessions.end_generation(0, 1)
+    assert len(sessions) == LIMITS.sessions_per_shard - 1
+
+
 def test_sequence_numbers_are_per_client() -> None:
     sessions = SessionManager(str, 1000)
     apply(sessions, 0, make_command(7, 1))
