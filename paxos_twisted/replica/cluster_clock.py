@@ -7,6 +7,7 @@ nodes' estimates. Timestamps therefore stay correct if one clock is a year ahead
 from collections.abc import Callable, Collection
 from typing import Final
 
+from paxos_twisted.common.limits import CLOCK_SKEW_TOLERANCE_MS
 from paxos_twisted.common.types import NodeId
 
 STEP_TOLERANCE_MS: Final = 1000
@@ -70,6 +71,13 @@ class ClusterClock:
         if len(offsets) % 2 == 0 or len(offsets) + 1 == self._cluster_size:
             offsets.append(local_offset)
         return now + _median(offsets, local_offset)
+
+    def get_agreed_time_ms(self) -> int | None:
+        """Return the cluster time if the clocks of a majority of the members confirm it, and None otherwise."""
+        time_ms, now = self(), self._monotonic_ms()
+        readings = [self.local_time_ms, *(now + offset for offset in self._peer_offsets.values())]
+        confirmations = sum(abs(reading - time_ms) <= CLOCK_SKEW_TOLERANCE_MS for reading in readings)
+        return time_ms if confirmations > self._cluster_size // 2 else None
 
     def _is_confirmed_by_peers(self, offset: int) -> bool:
         return (

@@ -49,8 +49,9 @@ class HealthMonitor:
         # Heartbeats are sent on ticks, so tick lateness is heartbeat lateness.
         self._metrics.heartbeat_lateness.observe(max(now_s - self._last_tick_s - TICK_MS / 1000, 0.0))
         self._last_tick_s = now_s
-        if (identity := components.links.local_node.identity) is not None and components.cluster_clock.is_ready:
-            identity.record_cluster_time(components.cluster_clock())
+        identity = components.links.local_node.identity
+        if identity is not None and (time_ms := components.cluster_clock.get_agreed_time_ms()) is not None:
+            identity.record_cluster_time(time_ms)
         if now_s >= self._next_rtt_sample_s:
             self._next_rtt_sample_s = now_s + RTT_SAMPLE_INTERVAL_S
             for peer, link in components.links.links.items():

@@ -93,3 +93,12 @@ def test_skewed_minority_is_outvoted() -> None:
     assert host.error_ms == 3
     host.clock.on_peer_time(TWO, NOW_MS)
     assert host.error_ms == 0
+
+
+@pytest.mark.parametrize(("local_skew_ms", "peer_skew_ms"), [(0, YEAR_MS), (YEAR_MS, 0)])
+def test_agreed_time_requires_majority(local_skew_ms: int, peer_skew_ms: int) -> None:
+    host = FakeHost(local_skew_ms, members=3)
+    host.clock.on_peer_time(TWO, NOW_MS + peer_skew_ms)
+    assert host.clock.get_agreed_time_ms() is None
+    host.clock.on_peer_time(THREE, NOW_MS)
+    assert host.clock.get_agreed_time_ms() == NOW_MS
