@@ -44,18 +44,6 @@ ROUND_TRIPS_MS: Final = {
 }  # fmt: skip
 """Round-trip times between public cloud regions, rounded to even numbers so that one-way delays are integers."""
 
-WAN_CONFIG: Final = """\
-failure_detector:
-  heartbeat_interval: 200ms
-  timeout: 5s
-timeouts:
-  phase1: 2s
-  phase2: 2s
-"""
-"""Timeouts suited to round trips of up to 250 ms."""
-
-WAN_EPAXOS_CONFIG: Final = "epaxos:\n  answer: 2s\n  recover: 5s\n  thrifty: {thrifty}\n"
-
 
 class Variant(NamedTuple):
     """An engine configuration under test."""
@@ -72,6 +60,14 @@ class Variant(NamedTuple):
     def config(self) -> str:
         """Extra YAML for the cluster configuration."""
         return "" if self.engine == "multipaxos" else f"epaxos:\n  thrifty: {str(self.thrifty).lower()}\n"
+
+    @property
+    def wan_config(self) -> str:
+        """Extra YAML for the cluster configuration, with timeouts suited to round trips of up to 250 ms."""
+        detector = "failure_detector:\n  heartbeat_interval: 200ms\n  timeout: 5s\n"
+        if self.engine == "multipaxos":
+            return f"{detector}timeouts:\n  phase1: 2s\n  phase2: 2s\n"
+        return f"{detector}{self.config}  retransmit_timeout: 2s\n  recovery_timeout: 5s\n"
 
 
 VARIANTS: Final = (Variant("multipaxos"), Variant("epaxos"), Variant("epaxos", thrifty=False))
@@ -201,12 +197,8 @@ def build_delay_rules() -> list[str]:
 
 def run_wan_benchmark(directory: Path, variant: Variant, rounds: int, requests: int) -> tuple[int, list[Summary]]:
     """Return the leader's site index (0 for EPaxos) and the measured commit latency at each site."""
-    extra_config = WAN_CONFIG
-    if variant.engine != "multipaxos":
-        extra_config = extra_config.replace("timeouts:\n  phase1: 2s\n  phase2: 2s\n", "")
-        extra_config += WAN_EPAXOS_CONFIG.format(thrifty=str(variant.thrifty).lower())
     with run_cluster(
-        directory, nodes=len(SITES), engine=variant.engine, application="kv", extra_config=extra_config
+        directory, nodes=len(SITES), engine=variant.engine, application="kv", extra_config=variant.wan_config
     ) as cluster:
         leader = cluster.leader() - 1 if variant.engine == "multipaxos" else 0
         rules = build_delay_rules()

@@ -1,11 +1,20 @@
-"""Tests for the wide-area latency model of the engine benchmark."""
+"""Tests for the configuration and the wide-area latency model of the engine benchmark."""
+
+from pathlib import Path
 
 import pytest
 
-from benchmarks.engines import SITES, Variant, build_delay_rules, predict_latency_ms, round_trip_ms
+from benchmarks.engines import SITES, VARIANTS, Variant, build_delay_rules, predict_latency_ms, round_trip_ms
 from paxos_twisted.server.peers.faults import parse_rule
+from paxos_twisted_lab.local.cluster import LocalCluster
 
 THRIFTY, BROADCAST, MULTI_PAXOS = Variant("epaxos"), Variant("epaxos", thrifty=False), Variant("multipaxos")
+
+
+@pytest.mark.parametrize("variant", VARIANTS, ids=str)
+def test_cluster_configuration_is_valid(variant: Variant, tmp_path: Path) -> None:
+    for name, extra_config in (("lan", variant.config), ("wan", variant.wan_config)):
+        LocalCluster.create(tmp_path / name, engine=variant.engine, application="kv", extra_config=extra_config)
 
 
 def test_round_trip_times_are_symmetric_and_even() -> None:
