@@ -64,7 +64,8 @@ class StorageService(Service):
         self.findings: list[str] = []
         """Problems that the store reported when the current epoch's log was recovered."""
         self._join_times = MemberJoinTimes(path)
-        self._settings = config.shared
+        # The file may describe a membership change that has not been decided yet.
+        self._settings = config.with_members(node, self.members_at_startup).shared
         self._node = node
         self._reactor = reactor
         self._lifecycle = lifecycle
