@@ -30,7 +30,7 @@ from paxos_twisted_lab.simulator.counterexample import (
 from paxos_twisted_lab.simulator.custom_roles import load_custom_roles, summarize_crash
 from paxos_twisted_lab.simulator.gallery import build_entries, render_gallery
 from paxos_twisted_lab.simulator.mutants import MUTANTS, find_failing_run
-from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, run_mutated
+from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, make_mutant_plan, run_mutated
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, SwarmSummary, generate_plan, run_seed, run_swarm
@@ -118,8 +118,10 @@ def cli(context: click.Context, roles_file: Path | None) -> None:
 
 def _test_custom_roles(roles_file: Path, mutant: Mutant) -> NoReturn:
     """Run simulations with custom roles, print the first violation if there is one, and exit."""
-    # Mutant runs disable maintenance operations but `replay` does not, so use only seeds that have none.
-    seeds = islice((seed for seed in count() if not generate_plan(seed).has_maintenance), CUSTOM_ROLE_RUNS)
+    # Mutant runs disable parts of a plan but `replay` does not, so use only seeds whose plan is unaffected.
+    seeds = islice(
+        (seed for seed in count() if make_mutant_plan(mutant, seed) == generate_plan(seed)), CUSTOM_ROLE_RUNS
+    )
     detection = next(filter(None, (find_failing_run(mutant, seed, 1) for seed in seeds)), None)
     if detection is None:
         click.echo(f"All invariants held in {CUSTOM_ROLE_RUNS} runs with {roles_file}.")
