@@ -360,8 +360,9 @@ def _restart_loses_votes(patch: Any) -> None:
 @epaxos(
     "epaxos-corrupt-vote-ignored",
     "A replica with corrupt votes abstains.",
-    stress="corruption",
-    consequence="A replica loses one of its own instances and reuses the slot for a different command.",
+    200,
+    "corruption",
+    consequence="A replica loses its record of an instance and reuses a ballot, so two values can be chosen.",
 )
 def _corrupt_vote_ignored(patch: Any) -> None:
     patch(replica, "count_lost_votes", lambda lost, snapshot, applied, n: 0)
