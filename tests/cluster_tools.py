@@ -31,12 +31,11 @@ def run(
     program: str, *args: object, text: str = "", cwd: Path | None = None, env: Mapping[str, str] | None = None
 ) -> "subprocess.CompletedProcess[str]":
     """Run a console script to completion, with `text` as its standard input."""
-    process = start(program, *args, cwd=cwd, env=env)
-    try:
-        out, err = process.communicate(text, timeout=COMMAND_TIMEOUT_S)
-    finally:
-        process.kill()
-        process.wait()
+    with start(program, *args, cwd=cwd, env=env) as process:
+        try:
+            out, err = process.communicate(text, timeout=COMMAND_TIMEOUT_S)
+        finally:
+            process.kill()
     return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 
 
