@@ -226,7 +226,7 @@ def _lowest_vrnd(patch: Any) -> None:
     _patch_vote_selection(patch, lambda new, old: new < old)
 
 
-@mutant("promise-of-any-round", "Only promises for the current round count.", 120, "late promises")
+@mutant("promise-of-any-round", "Only promises for the current round count.", 400, "late promises")
 def _promise_of_any_round(patch: Any) -> None:
     """Count delayed promises for earlier rounds."""
     handle = Proposer.handle_promise
