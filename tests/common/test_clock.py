@@ -18,7 +18,7 @@ SOURCE_DIRS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafa
 ALLOWED_USES = {
     ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
     ("paxos_twisted/common/clock.py", "twisted.internet.reactor"): "installs the monotonic clock",
-    ("paxos_twisted/server/service.py", "time.time_ns"): "event timestamps",
+    ("paxos_twisted/server/monitor.py", "time.time_ns"): "event timestamps",
     (
         "paxos_twisted/server/web/admin_api.py",
         "time.time_ns",
