@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 from paxos_twisted_lab.backend import RemoteClientRunner, UnsupportedFaultError
 from paxos_twisted_lab.checkers import check_all_completed, check_breakdowns, check_leader_changes, check_one_slot_each
 from paxos_twisted_lab.experiment import Experiment
+from paxos_twisted_lab.load import RELIABLE_LINK, ClientLink
 
 FAULT_AFTER_REPLIES: Final = 400
 """Number of replies after which a fault is injected. Using a count makes this independent of host speed."""
@@ -55,7 +56,7 @@ SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
     "three-clients": ScenarioSpec("Clients on three hosts, 500 commands each", load={"clients": 1, "requests": 0}),
     "lossy-clients": ScenarioSpec(
         "Clients lose 2% of messages and retry",
-        load={"clients": 16, "requests": 60, "loss": 0.02},
+        load={"clients": 16, "requests": 60, "link": ClientLink(loss=0.02)},
     ),
     "leader-killed": ScenarioSpec("The leader's process is killed", "kill-leader", (1, 1), 150),
     "leader-killed-lab": ScenarioSpec(
@@ -115,7 +116,7 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
         await _run_remote_load(experiment)
     if load.requests is not None:
         await experiment.wait_until(lambda: load.is_done)
-    if not spec.fault and not spec.load.get("loss"):
+    if not spec.fault and not spec.load.get("link", RELIABLE_LINK).loss:
         experiment.add_checks(
             [
                 check_one_slot_each(
