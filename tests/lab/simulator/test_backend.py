@@ -56,6 +56,11 @@ def test_crash_test_causes_one_leader_change(tmp_path: Path, name: str) -> None:
     assert report.seconds < QUIESCENCE_TIMEOUT_S, "the experiment timed out waiting for quiescence"
 
 
+@pytest.mark.parametrize("name", ["one-client", "lossy-clients"])
+def test_crash_test_without_node_faults_keeps_the_leader(tmp_path: Path, name: str) -> None:
+    assert run_simulated(tmp_path, partial(run_crash_test, spec=SCENARIOS[name])).leader_changes == 0
+
+
 def test_diverging_replica_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     apply = Bank.apply
     instances: list[Bank] = []
