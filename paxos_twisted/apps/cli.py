@@ -1,21 +1,24 @@
 """The interface through which an application defines its command-line client.
 
-An `AppCli` subclass is enough to generate a complete program with a prompt, subcommands, help and a benchmark. See
+An `AppCli` is enough to generate a complete program with a prompt, subcommands, help and a benchmark. See
 `docs/new-application.md`.
 """
 
-from abc import ABC, abstractmethod
+import inspect
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from random import Random
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import click
+import msgspec
 from click.core import ParameterSource
 
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS, App
+from paxos_twisted.apps.struct_json import get_kind
+from paxos_twisted.statemachine.application import get_union_members
 
 BUILTIN_COMMANDS: Final = {
     "status": "show the connection and round-trip times",
@@ -103,17 +106,18 @@ class BenchOption(click.Option):
     """An option that is valid only with `--bench`. Pass it to `click.option` as `cls`."""
 
 
-class AppCli(ABC):
+class AppCli:
     """The application-specific part of a command-line client.
 
-    Subclasses must define `commands` and `format_result`. Everything else has a default.
+    Everything has a default. Most subclasses override `commands` or `format_result`.
     """
 
     application: str
     """The application's name in the cluster configuration."""
     unit: str = "request"
     """The singular noun for an operation in messages. Its plural is formed by appending "s"."""
-    commands: Sequence[CliCommand]
+    commands: Sequence[CliCommand] = ()
+    """The commands. By default, each operation class is a command whose arguments are its fields."""
 
     @property
     def service_name(self) -> str:
@@ -204,7 +208,6 @@ class AppCli(ABC):
         """
         return not self.is_rejected(op, result)
 
-    @abstractmethod
     def format_result(self, op: Any, result: Any) -> str:
         """Format a result for display.
 
@@ -213,8 +216,12 @@ class AppCli(ABC):
             result: The application's result, which may be a rejection.
 
         Returns:
-            One line, or several for a listing, with no trailing newline.
+            One line, or several for a listing, with no trailing newline. The default shows the result's class and
+            fields, such as "total: value=42".
         """
+        fields = self.result_to_json(result)
+        values = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in fields.items() if name != "kind"]
+        return f"{get_kind(type(result))}: {' '.join(values)}".removesuffix(": ")
 
     def format_note(self, op: Any, result: Any) -> str:
         """Format a supplementary message for stderr, such as how to fetch the next page.
@@ -354,6 +361,38 @@ class AppCli(ABC):
 
 def load_app_cli(app: App) -> AppCli:
     """Create the `AppCli` of a registered application."""
-    app_cli: AppCli = app.require_component("cli", AppCli)()
+    app_cli: AppCli = (app.find_component("cli", AppCli) or AppCli)()
     app_cli.application = app.name
+    if not app_cli.commands:
+        app_cli.commands = [_derive_command(op_class) for op_class in get_union_members(app.state_machine().op_type)]
     return app_cli
+
+
+def _derive_command(op_class: type[msgspec.Struct]) -> CliCommand:
+    """Build the command for an operation class, with its docstring as the help text."""
+    required: list[CliArgument] = []
+    optional: list[CliArgument] = []
+    for field in msgspec.structs.fields(op_class):
+        argument = CliArgument(field.name, field.name.replace("_", " "), partial(_parse_field, field.type))
+        (required if field.required else optional).append(argument)
+    summary = inspect.cleandoc(op_class.__doc__ or f"Send the {op_class.__name__} operation.")
+    return CliCommand(get_kind(op_class), tuple(required), op_class, summary, summary.split("\n")[0], tuple(optional))
+
+
+def _parse_field(field_type: Any, text: str) -> Any:
+    """Parse an argument as a scalar, as UTF-8 bytes or as JSON, whichever `field_type` accepts first."""
+    parsers: tuple[Callable[[], Any], ...] = (
+        lambda: msgspec.convert(text, field_type, strict=False, builtin_types=(bytes,)),
+        lambda: msgspec.convert(text.encode(), field_type),
+        lambda: msgspec.json.decode(text, type=field_type),
+    )
+    errors = []
+    for parse in parsers:
+        try:
+            value = parse()
+            msgspec.msgpack.encode(value)  # Reject integers beyond 64 bits.
+        except (msgspec.DecodeError, OverflowError, UnicodeError) as error:
+            errors.append(error)
+        else:
+            return value
+    raise InputError(f"invalid value {text!r} ({errors[0]})")

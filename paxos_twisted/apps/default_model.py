@@ -73,7 +73,6 @@ class StateMachineModel(CheckerModel[Any, Any]):
     def _load_rows(self, rows: Any) -> None:
         for table, entries in zip(self._machine.tables(), self._decode(rows), strict=True):
             table.replace_contents(table.make_empty())
-            for key, row in entries:
-                table.writable(key)[key] = row
+            table.update(entries)
         self._machine.rebuild_indexes()
         self._loaded_rows = rows

@@ -13,10 +13,14 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
+from paxos_twisted.apps.default_generator import TypeDrivenGenerator
 from paxos_twisted.apps.default_model import StateMachineModel
 from paxos_twisted.apps.generator import OpGenerator
 from paxos_twisted.apps.model import CheckerModel
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.application import Application, get_union_members
+from paxos_twisted.statemachine.table import Table
 
 BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
 """The applications that have a dedicated client program. All others use `paxosclient`."""
@@ -36,7 +40,8 @@ class App:
 
     def state_machine(self) -> Application:
         """Create an empty state machine."""
-        machine_class = self.require_component("state_machine", Application)
+        machine_class = self.find_component("state_machine", Application)
+        assert machine_class is not None
         machine_class.name = self.name
         instance: Application = machine_class()
         return instance
@@ -47,13 +52,13 @@ class App:
         Args:
             fresh: True if the state was empty at the start of the history, False if it is unknown.
         """
-        model_class = _find_component(self._module, "model", CheckerModel)
+        model_class = self.find_component("model", CheckerModel)
         return StateMachineModel(self.state_machine, fresh=fresh) if model_class is None else model_class(fresh=fresh)
 
     def make_generator(self) -> OpGenerator:
-        """Create the random operation generator."""
-        generator: OpGenerator = self.require_component("generator", OpGenerator)()
-        return generator
+        """Create the random operation generator, falling back to `TypeDrivenGenerator`."""
+        generator_class = self.find_component("generator", OpGenerator)
+        return TypeDrivenGenerator(self.state_machine()) if generator_class is None else generator_class()
 
     @property
     def program(self) -> str:
@@ -65,12 +70,9 @@ class App:
         """The application's spec, relative to the working directory where possible."""
         return self.spec.removeprefix(f"{Path.cwd()}/")
 
-    def require_component(self, submodule: str, base: Any) -> type[Any]:
-        """Return the application's subclass of `base`, or raise `LookupError` if it defines none."""
-        component = _find_component(self._module, submodule, base)
-        if component is None:
-            raise LookupError(f"application {self.spec} defines no subclass of {base.__name__}")
-        return component
+    def find_component(self, submodule: str, base: Any) -> type[Any] | None:
+        """Return the application's subclass of `base`, or None if it defines none."""
+        return _find_component(self._module, submodule, base)
 
 
 @cache
@@ -96,6 +98,20 @@ def _find_entry_point(name: str) -> str | None:
     from importlib.metadata import entry_points  # noqa: PLC0415 - slow to import and rarely needed
 
     return next((entry_point.module for entry_point in entry_points(group=ENTRY_POINT_GROUP, name=name)), None)
+
+
+def _check_definition(application: Application) -> None:
+    """Raise `TypeError` for mistakes that would otherwise surface only in a running cluster."""
+    for attribute in ("op_type", "result_type"):
+        members = get_union_members(getattr(application, attribute, None))
+        if not all(inspect.isclass(member) and issubclass(member, msgspec.Struct) for member in members):
+            raise TypeError(f"{attribute} must be a subclass of Message or a union of such classes")
+        msgspec.msgpack.Decoder(getattr(application, attribute))
+    if shared := inspect.getmembers(type(application), lambda value: isinstance(value, Table)):
+        raise TypeError(f"table {shared[0][0]} is a class attribute; create it in __init__")
+    names = [table.name for table in application.tables()]
+    if len(set(names)) < len(names):
+        raise TypeError(f"table names must be unique, got {', '.join(names)}")
 
 
 def find_application(text: str, base_dir: Path = Path()) -> App | None:
@@ -136,9 +152,9 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
     if not hasattr(machine_class, "name"):
         machine_class.name = name
     try:
-        machine_class()
-    except TypeError as error:  # An abstract method is not implemented.
-        raise ValueError(f"{spec} is an incomplete application: {error}") from error
+        _check_definition(machine_class())
+    except TypeError as error:
+        raise ValueError(f"{spec} is not a valid application: {error}") from error
     app = App(machine_class.name, module, spec)
     if APPLICATIONS.setdefault(app.name, app).spec != spec:
         raise ValueError(f"{spec}: application name {app.name} is already in use")

@@ -95,9 +95,9 @@ def import_rows(file: Path, config: Config) -> RestoredState:
                     fail(f"{file}, line {line_number}: application {shared.application} has no table {raw.table!r}")
                 except (msgspec.DecodeError, UnicodeDecodeError, OverflowError, RecursionError) as error:
                     fail(f"{file}, line {line_number}: {error}")
-                if key in (rows := table.writable(key)):
+                if key in table:
                     fail(f"{file}, line {line_number}: duplicate key")
-                rows[key] = row
+                table[key] = row
     except OSError as error:
         exit_with_os_error(error, file)
     if not any(map(len, tables.values())):

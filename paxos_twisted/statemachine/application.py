@@ -4,10 +4,24 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple, Protocol, Self, get_args
 
+import msgspec
+
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
+
+
+class Message(msgspec.Struct, array_like=True, tag=True, frozen=True, forbid_unknown_fields=True):
+    """Base class for operations, results and events. Declare fields with annotations, as in a dataclass.
+
+    The encoding consists of the class name and the field values in order. To keep existing logs readable, do not
+    rename the class, and add fields only at the end, with defaults.
+    """
+
+
+class Record(msgspec.Struct, array_like=True, frozen=True):
+    """Base class for immutable table rows with several fields. Add new fields only at the end, with defaults."""
 
 
 class Footprint(NamedTuple):
@@ -84,7 +98,7 @@ class Application(ABC):
     Report expected failures as results with error codes, and leave messages to the client. An exception is treated as a
     bug: every replica rolls the operation back (see `Table`) and rejects it.
 
-    Subclasses must implement `apply` and `tables`. All other methods have defaults.
+    Subclasses must set `op_type` and `result_type`, and implement `apply`. Everything else has a default.
     """
 
     name: str
@@ -117,9 +131,13 @@ class Application(ABC):
             An instance of `result_type`, never None.
         """
 
-    @abstractmethod
     def tables(self) -> Iterable[Table[Any, Any]]:
-        """Return the tables that make up the entire replicated state, always in the same order."""
+        """Return the tables that make up the entire replicated state, always in the same order.
+
+        The default is every `Table` attribute, in the order in which `__init__` assigns them. Snapshots identify
+        tables by position, so a new version of an application must add its tables at the end.
+        """
+        return [value for value in vars(self).values() if isinstance(value, Table)]
 
     def rebuild_indexes(self) -> None:
         """Recompute derived data after a snapshot was installed or an operation was rolled back.

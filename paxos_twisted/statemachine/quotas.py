@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
-from paxos_twisted.statemachine.table import Table, UndoEntry
+from paxos_twisted.statemachine.table import ABSENT, Table, UndoEntry
 from paxos_twisted.statemachine.users import User
 
 SIZE_BITS: Final = 40
@@ -39,7 +39,7 @@ class QuotaTracker:
     """
 
     def __init__(self, users: Table[int, User], default_quota: int, *, is_ordered: bool) -> None:
-        self.table: Table[bytes, int] = Table("owners", tuple[bytes, int])
+        self.table: Table[bytes, int] = Table("owners", bytes, int, validate=False)
         """Mapping from the hash of a row's table and key to its packed user ID and size."""
         self.used_bytes: Counter[int] = Counter()
         """Usage by user ID."""
@@ -61,15 +61,15 @@ class QuotaTracker:
             return
         for table, key, _ in undo_log:
             row_hash = blake2b(_encode((table.name, key)), digest_size=DIGEST_BYTES).digest()
-            previous, row = self.table.get(row_hash), table.get(key)
+            previous, row = self.table.get(row_hash), table.get(key, ABSENT)
             if previous is not None:
                 self._charge(previous >> SIZE_BITS, -(previous & (1 << SIZE_BITS) - 1))
-            if user_id and row is not None:
+            if user_id and row is not ABSENT:
                 size = ROW_OVERHEAD_BYTES + len(_encode((key, row)))
                 self._charge(user_id, size)
-                self.table.writable(row_hash)[row_hash] = user_id << SIZE_BITS | size
+                self.table[row_hash] = user_id << SIZE_BITS | size
             elif previous is not None:
-                self.table.pop(row_hash)
+                del self.table[row_hash]
 
     def set_default_quota(self, quota_bytes: int) -> None:
         """Change the quota of the users who have none of their own."""
@@ -105,9 +105,7 @@ class QuotaTracker:
         """
         self._dirty_users.add(changed_user)
         for user_id in sorted(self.find_stale_users()):
-            self._users.writable(user_id)[user_id] = replace(
-                self._users[user_id], is_over_quota=not self.is_over_quota(user_id)
-            )
+            self._users[user_id] = replace(self._users[user_id], is_over_quota=not self.is_over_quota(user_id))
 
     def _charge(self, user_id: int, size: int) -> None:
         self.used_bytes[user_id] += size

@@ -14,7 +14,7 @@ class ReplicatedSettings:
     """
 
     def __init__(self, state_quota_bytes: int, session_ttl_slots: int) -> None:
-        self.table: Table[str, int] = Table("settings", tuple[str, int])
+        self.table: Table[str, int] = Table("settings", str, int, validate=False)
         """The values that were set through the log, by name."""
         self.pending_changes: dict[str, Callable[[], object]] = {}
         """Callbacks of local requests that await a change, keyed by `SettingsChange.nonce`."""
@@ -36,6 +36,6 @@ class ReplicatedSettings:
         values = {"state_quota_bytes": change.state_quota_bytes, "session_ttl_slots": change.session_ttl_slots}
         for name, value in values.items():
             if value > 0:
-                self.table.writable(name)[name] = value
+                self.table[name] = value
         if (callback := self.pending_changes.pop(change.nonce, None)) is not None:
             callback()

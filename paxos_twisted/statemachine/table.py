@@ -13,15 +13,15 @@ microseconds.
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import ItemsView, Iterable, Iterator, MutableMapping
 from operator import itemgetter
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Generic, Protocol, Self, TypeVar, get_args, overload
 
 import msgspec
 
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.protocol.command import wrap_in_array
+from paxos_twisted.statemachine.table_schema import make_row_decoder
 
 
 class Comparable(Protocol):
@@ -32,6 +32,7 @@ class Comparable(Protocol):
 
 Key = TypeVar("Key", bound=Comparable)
 Row = TypeVar("Row")
+Default = TypeVar("Default")
 
 _encode = msgspec.msgpack.Encoder().encode
 _get_key = itemgetter(0)
@@ -68,7 +69,7 @@ class ShardedTable(Generic[Key, Row]):
     def __len__(self) -> int:
         return sum(map(len, self.shards))
 
-    def items(self) -> Iterator[tuple[Key, Row]]:
+    def items(self) -> Iterable[tuple[Key, Row]]:
         """Iterate over all rows, shard by shard.
 
         Yields:
@@ -145,77 +146,139 @@ def _encode_shards(shards: deque[dict[Any, Any]]) -> Iterator[EncodedRows]:
                 yield from [(1, _encode(row)) for row in group]
 
 
-class Table(ShardedTable[Key, Row]):
-    """A sorted mapping from keys to rows, with an undo log.
+class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
+    """A replicated mapping that iterates in ascending key order.
 
-    Read with `get(key)`, `table[key]` or `scan(key)`. Write only with `writable(key)[key] = row`, `get_for_update(key)`
-    or `pop(key)`, which log the previous row so that a failed operation can be rolled back.
+    Use it like a `dict`. If an operation raises an exception, its writes are rolled back. Adding or deleting a key
+    during iteration raises `RuntimeError`; assigning to an existing key is allowed.
 
-    A hot path may replace existing rows directly in a shard that is not shared (see `copy_shard`), provided that
-    nothing can raise after its first write. The undo log also drives quota accounting, so whether a write is logged
-    must never depend on `is_shared`, which differs between replicas.
+    Rows are immutable, because a change in place would bypass rollback, quotas and snapshots in progress. To change
+    a field, assign a new row: `table[key] = replace(table[key], balance=0)`. An assignment stores the row exactly as a
+    snapshot would restore it. It raises `TypeError` if the key or row does not match its type, or contains an integer
+    that does not fit in 64 bits.
 
     Args:
         name: A name that is unique within the application.
-        row_type: The type of a `(key, row)` pair, such as `tuple[str, int]`.
+        key_type: The type of the keys: `int`, `str`, `bytes` or a tuple of those, such as `tuple[str, int]`.
+        value_type: The type of the rows: a scalar, a tuple, a `Record` or a union of those.
+        validate: Whether to check the types and every assignment. Without the checks, writes are faster, but a row of
+            the wrong type makes snapshots unusable, and mutable rows must be changed through `get_for_update`.
+
+    Raises:
+        TypeError: `key_type` cannot be sorted, or `value_type` is mutable.
     """
 
-    __slots__ = ("bounds", "shard_rows", "undo_log")
+    # The shard layout and `is_shared` differ between replicas, so no result, exception or undo entry may depend on
+    # them. A hot path may replace existing rows directly in a shard that is not shared (see `copy_shard`), provided
+    # that nothing can raise after its first write.
 
-    def __init__(self, name: str, row_type: Any) -> None:
-        super().__init__(name, row_type, [{}])
+    __slots__ = ("_decode_row", "_key_changes", "bounds", "shard_rows", "undo_log")
+
+    def __init__(self, name: str, key_type: Any, value_type: Any, *, validate: bool = True) -> None:
+        super().__init__(name, tuple[key_type, value_type], [{}])
         self.bounds: list[Any] = []
         """Shard boundaries: keys of shard i < `bounds[i]` <= keys of shard i + 1."""
         self.undo_log: list[UndoEntry] | None = None
         """The list that receives undo entries, or None to disable logging."""
         self.shard_rows = LIMITS.shard_rows
         """Number of rows at which a shard is split."""
+        self._decode_row = make_row_decoder(name, key_type, value_type) if validate else None
+        self._key_changes = 0  # Lets iterators detect insertions and deletions.
 
-    def get(self, key: Key) -> Row | None:
-        """Look up a row for reading.
+    @overload
+    def get(self, key: Key, /) -> Row | None: ...
+
+    @overload
+    def get(self, key: Key, /, default: Row | Default) -> Row | Default: ...
+
+    def get(self, key: Key, /, default: Any = None) -> Any:
+        """Look up a row.
 
         Args:
             key: The row's key.
+            default: The value to return if the key does not exist.
 
         Returns:
-            The row, which the caller must not modify, or None if the key does not exist.
+            The row or `default`.
         """
-        return self.shards[bisect_right(self.bounds, key)].get(key)
+        try:
+            return self.shards[bisect_right(self.bounds, key)].get(key, default)
+        except TypeError:  # A key of another type, which would raise only on replicas that have several shards.
+            return default
 
     def __getitem__(self, key: Key) -> Row:
-        return self.shards[bisect_right(self.bounds, key)][key]
+        try:
+            return self.shards[bisect_right(self.bounds, key)][key]
+        except TypeError:
+            raise KeyError(key) from None
 
-    def scan(self, key: Key) -> Iterator[tuple[Key, Row]]:
-        """Iterate over the rows from `key` onward. The table must not change during iteration.
+    def __contains__(self, key: Any) -> bool:
+        return self.get(key, ABSENT) is not ABSENT
+
+    def __setitem__(self, key: Key, row: Row) -> None:
+        if self._decode_row is not None:
+            key, row = self._validate(key, row)
+        index = bisect_right(self.bounds, key)
+        shard = self.copy_shard(index) if self.is_shared[index] else self.shards[index]
+        previous = shard.get(key, ABSENT)
+        if previous is ABSENT:
+            self._key_changes += 1
+            if len(shard) >= self.shard_rows:
+                shard = self._split_shard(index, key)
+        if self.undo_log is not None:
+            self.undo_log.append((self, key, previous))
+        shard[key] = row
+
+    def __delitem__(self, key: Key) -> None:
+        previous = self[key]
+        if self._decode_row is not None:
+            self._validate(key, previous)  # A rollback could not restore key 1 if it was deleted as 1.0.
+        index = bisect_right(self.bounds, key)
+        shard = self.copy_shard(index) if self.is_shared[index] else self.shards[index]
+        if self.undo_log is not None:
+            self.undo_log.append((self, key, previous))
+        del shard[key]
+        self._key_changes += 1
+        if len(shard) < self.shard_rows // 4 and self.bounds:
+            self._merge_shards(index)
+
+    def __iter__(self) -> Iterator[Key]:
+        return map(_get_key, self.scan())
+
+    def __bool__(self) -> bool:
+        return any(self.shards)
+
+    def __repr__(self) -> str:
+        return f"<Table {self.name!r} with {len(self)} rows>"
+
+    def items(self) -> ItemsView[Key, Row]:
+        """Return a view of the `(key, row)` pairs in ascending key order."""
+        return _TableItems(self)
+
+    def clear(self) -> None:
+        """Delete all rows."""
+        for key in list(self):
+            del self[key]
+
+    def scan(self, start: Key | None = None) -> Iterator[tuple[Key, Row]]:
+        """Iterate over the rows from `start` onward, without visiting the earlier ones.
 
         Args:
-            key: The inclusive lower bound, which need not exist in the table.
+            start: The inclusive lower bound, which need not exist in the table, or None for all rows.
 
         Yields:
             `(key, row)` pairs in ascending key order.
+
+        Raises:
+            RuntimeError: A key was added or deleted during iteration.
         """
-        index = bisect_right(self.bounds, key)
-        rows = sorted(self.shards[index].items(), key=_get_key)
-        yield from islice(rows, bisect_left(rows, key, key=_get_key), None)
-        for shard in islice(self.shards, index + 1, None):
-            yield from sorted(shard.items(), key=_get_key)
-
-    def writable(self, key: Key) -> dict[Key, Row]:
-        """Prepare to write a row, saving its current value in the undo log if there is one.
-
-        Args:
-            key: The row's key.
-
-        Returns:
-            The shard in which to assign `key`. It is valid until the next write.
-        """
-        index = bisect_right(self.bounds, key)
-        shard = self.copy_shard(index) if self.is_shared[index] else self.shards[index]
-        if len(shard) >= self.shard_rows:
-            shard = self._split_shard(index, key)
-        if self.undo_log is not None:
-            self.undo_log.append((self, key, shard.get(key, ABSENT)))
-        return shard
+        shards, key_changes = self.shards, self._key_changes
+        for index in range(0 if start is None else bisect_right(self.bounds, start), len(shards)):
+            keys = sorted(shards[index])
+            for key in keys if start is None else keys[bisect_left(keys, start) :]:
+                yield key, shards[index][key]
+                if self._key_changes != key_changes:
+                    raise RuntimeError(f"the keys of table {self.name!r} changed during iteration")
 
     def copy_shard(self, index: int) -> dict[Key, Row]:
         """Replace a shared shard with a private copy.
@@ -231,7 +294,7 @@ class Table(ShardedTable[Key, Row]):
         return shard
 
     def get_for_update(self, key: Key) -> Row | None:
-        """Replace a row with a shallow copy that may be modified in place.
+        """Replace a mutable row of an unvalidated table with a shallow copy that may be modified in place.
 
         Args:
             key: The row's key.
@@ -239,28 +302,9 @@ class Table(ShardedTable[Key, Row]):
         Returns:
             The copy, or None if the key does not exist.
         """
-        shard = self.writable(key)
-        row = shard.get(key)
+        row = self.get(key)
         if row is not None:
-            shard[key] = row = row.__copy__()  # type: ignore[attr-defined]
-        return row
-
-    def pop(self, key: Key) -> Row:
-        """Remove a row.
-
-        Args:
-            key: The row's key.
-
-        Returns:
-            The removed row.
-
-        Raises:
-            KeyError: The key does not exist.
-        """
-        shard = self.writable(key)
-        row = shard.pop(key)
-        if len(shard) < self.shard_rows // 4 and self.bounds:
-            self._merge_shards(bisect_right(self.bounds, key))
+            self[key] = row = row.__copy__()  # type: ignore[attr-defined]
         return row
 
     def load(self, rows: EncodedRows) -> None:
@@ -278,13 +322,22 @@ class Table(ShardedTable[Key, Row]):
                 self.shards[-1] = shard
 
     def make_empty(self) -> Self:
-        table = type(self)(self.name, self.row_type)
+        table = type(self)(self.name, *get_args(self.row_type), validate=self._decode_row is not None)
         table.shard_rows = self.shard_rows
         return table
 
     def replace_contents(self, other: Self) -> None:
         super().replace_contents(other)
         self.bounds = other.bounds
+
+    def _validate(self, key: Key, row: Row) -> tuple[Key, Row]:
+        """Return the key and row as a snapshot would restore them, or raise `TypeError`."""
+        assert self._decode_row is not None
+        try:
+            pair: tuple[Key, Row] = self._decode_row(_encode((key, row)))
+        except (msgspec.ValidationError, OverflowError, TypeError) as error:
+            raise TypeError(f"invalid (key, row) pair for table {self.name!r}: {error}") from None
+        return pair
 
     def _split_shard(self, index: int, key: Key) -> dict[Key, Row]:
         """Split a shard into half-full shards, and return the one that covers `key`."""
@@ -306,12 +359,22 @@ class Table(ShardedTable[Key, Row]):
                 return
 
 
+class _TableItems(ItemsView[Key, Row]):
+    """An items view that avoids a search for each key."""
+
+    __slots__ = ()
+    _mapping: Table[Key, Row]
+
+    def __iter__(self) -> Iterator[tuple[Key, Row]]:
+        return self._mapping.scan()
+
+
 def roll_back(undo_log: list[UndoEntry]) -> None:
     """Revert all writes in the undo log, and clear it."""
     entries = undo_log.copy()
     for table, key, row in reversed(entries):
         if row is not ABSENT:
-            table.writable(key)[key] = row
-        elif key in table.writable(key):
-            table.pop(key)
+            table[key] = row
+        else:
+            del table[key]
     undo_log.clear()

@@ -144,9 +144,9 @@ class UserTable:
     """The replicated user and token tables, with local change notifications."""
 
     def __init__(self) -> None:
-        self.table: Table[int, User] = Table("users", tuple[int, User])
+        self.table: Table[int, User] = Table("users", int, User, validate=False)
         """Users by ID."""
-        self.tokens: Table[str, TokenInfo] = Table("tokens", tuple[str, TokenInfo])
+        self.tokens: Table[str, TokenInfo] = Table("tokens", str, TokenInfo, validate=False)
         self.has_users = False
         """Whether the table is non-empty, cached for the hot path."""
         self.on_change: Callable[[], object] = lambda: None
@@ -242,7 +242,7 @@ class UserTable:
         if name == OPERATOR:
             # Reset the cutoff, so that a wrong clock cannot lock the operator out.
             row = replace(self.table.get(0) or User(name, (ALL_PERMISSIONS,)), revoked_until_ms=0)
-            self.table.writable(0)[0] = row.revoke_certificates(change)
+            self.table[0] = row.revoke_certificates(change)
             return "done"
         if existing is not None and existing.permissions is not None:
             if change.kind == "set":
@@ -252,7 +252,7 @@ class UserTable:
             else:
                 permissions = None if change.kind == "delete" else existing.permissions
                 row = replace(existing.revoke_certificates(change), permissions=permissions)
-            self.table.writable(user_id)[user_id] = row
+            self.table[user_id] = row
             return "done"
         # A revoked node is stored as a deleted user.
         is_node = change.kind == "revoke" and name.startswith(f"{NODE}-")
@@ -266,7 +266,7 @@ class UserTable:
             if existing is None
             else User(name, None, existing.revoked_until_ms, postdated_ms=existing.postdated_ms)
         )
-        self.table.writable(new_id)[new_id] = (
+        self.table[new_id] = (
             row.revoke_certificates(change) if is_node else replace(row, permissions=change.permissions)
         )
         if existing is not None:  # Delete last, so that the highest ID is always in the table.
@@ -291,7 +291,7 @@ class UserTable:
                     ),
                 )
             )
-        self.tokens.writable(digest)[digest] = token
+        self.tokens[digest] = token
 
     def _list_token_hashes(self, user_id: int) -> list[str]:
         return [digest for digest, token in self.tokens.items() if token.user_id == user_id]

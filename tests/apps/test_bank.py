@@ -24,7 +24,7 @@ def make_bank(**balances: int) -> Bank:
     bank = Bank()
     for name, balance in balances.items():
         account = int(name[1:])
-        bank.accounts.writable(account)[account] = balance
+        bank.accounts[account] = balance
     return bank
 
 

@@ -20,7 +20,7 @@ STATES = st.fixed_dictionaries({1: BALANCES, 2: BALANCES, 1025: BALANCES})
 def execute(balances: dict[int, int], op: BankOp) -> tuple[BankResult, dict[int, int]]:
     bank = Bank()
     for account, balance in balances.items():
-        bank.accounts.writable(account)[account] = balance
+        bank.accounts[account] = balance
     result = bank.apply(op, 0)
     return result, dict(bank.accounts.items())
 

@@ -69,17 +69,18 @@ def test_checker_falls_back_to_state_machine_model(counter: App) -> None:
 
 def test_application_can_be_a_package(counter: App, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "path", [*sys.path])
-    machine_source, cli_source = Path(counter.spec).read_text().split("NAME, BY =")
     (tmp_path / "tally").mkdir()
-    (tmp_path / "tally" / "state_machine.py").write_text(machine_source)
-    (tmp_path / "tally" / "cli.py").write_text(f"from tally.state_machine import *\nNAME, BY ={cli_source}")
+    shutil.copy(counter.spec, tmp_path / "tally" / "state_machine.py")
+    (tmp_path / "tally" / "cli.py").write_text(
+        "from paxos_twisted.api import AppCli\n"
+        "class TallyCli(AppCli):\n"
+        "    def format_result(self, op, result): return f'{op.name} is {result.value}'\n"
+    )
     app = find_application("tally/", tmp_path)
     assert app is not None
     try:
         op = load_app_cli(app).commands[0].make_op("visits", 2)
         assert load_app_cli(app).format_result(op, app.state_machine().apply(op, 1)) == "visits is 2"
-        with pytest.raises(LookupError, match="no subclass of OpGenerator"):
-            app.make_generator()
     finally:
         del APPLICATIONS["tally"]
 
@@ -114,9 +115,31 @@ def test_missing_or_invalid_application_is_rejected(
     (tmp_path / "queue.py").write_text(code)
     with pytest.raises(ValueError, match=r"queue.py conflicts with"):
         find_application("queue.py", tmp_path)
-    (tmp_path / "half.py").write_text(code.replace("def apply", "def something"))
-    with pytest.raises(ValueError, match=r"half.py is an incomplete application: .* apply"):
-        find_application("half.py", tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("def apply", "def something", "abstract.*apply"),
+        ("result_type = Total", "result_type = int", "result_type must be a subclass of Message"),
+        ("op_type =", "ops =", "op_type must be a subclass of Message"),
+        ("str, int)", "str, list[int])", "rows of table 'totals' cannot contain list"),
+        ("def __init__(self):\n        self.", "", "table totals is a class attribute"),
+        ("self.totals = ", "self.alias = self.totals = ", "table names must be unique"),
+    ],
+)
+def test_mistake_in_definition_is_explained(
+    counter: App, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, old: str, new: str, message: str
+) -> None:
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    file = tmp_path / f"{tmp_path.name}.py"
+    file.write_text(Path(counter.spec).read_text().replace(old, new))
+    with pytest.raises(ValueError, match=f"is not a valid application: .*{message}"):
+        find_application(str(file))
+
+
+def test_tutorial_shows_the_example_file(counter: App) -> None:
+    assert Path(counter.spec).read_text() == (GUIDE_PATH.parents[1] / "examples" / "counter.py").read_text()
 
 
 @pytest.mark.integration

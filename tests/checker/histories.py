@@ -83,7 +83,7 @@ def _is_legal_sequence(
 ) -> bool:
     bank = Bank()
     for account, balance in start.items():
-        bank.accounts.writable(account)[account] = balance
+        bank.accounts[account] = balance
     for i in order:
         result = bank.apply(operations[i].op, 0)
         if operations[i].result not in (None, result):

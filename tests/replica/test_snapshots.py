@@ -49,7 +49,7 @@ class SingleNode:
         application = KeyValueStore()
         for number in range(keys):
             key = f"key {number}"
-            application.entries.writable(key)[key] = VALUE
+            application.entries[key] = VALUE
         self.driver = build_replica(
             ReplicaConfig(
                 node=node_id,

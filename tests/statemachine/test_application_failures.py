@@ -204,7 +204,7 @@ class FailingBank(Bank):
     """Bank that logs every write for rollback, and raises on an amount of 13."""
 
     def apply(self, op: BankOp, client: int) -> Any:
-        self.accounts.writable(op.account)
+        self.accounts[op.account] = self.accounts.get(op.account, 0)
         result = super().apply(op, client)
         if op.amount == 13:
             raise InjectedError

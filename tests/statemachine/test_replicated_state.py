@@ -285,7 +285,7 @@ def test_chunks_are_bounded_and_contain_all_rows() -> None:
     state = make_state()
     accounts = state.application.accounts  # type: ignore[attr-defined]
     for account in range(100_000):
-        accounts.writable(account)[account] = 10**12 + account
+        accounts[account] = 10**12 + account
     chunks = list(iter_snapshot_chunks(state))
     assert len(chunks) > 3
     assert all(len(chunk) < 2 * LIMITS.chunk_bytes < SNAPSHOT_CHUNK_BYTES_MAX for chunk in chunks)

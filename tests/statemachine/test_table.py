@@ -10,6 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from paxos_twisted.api import Record
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.protocol.command import wrap_in_array
 from paxos_twisted.statemachine.table import EncodedRows, Table, roll_back
@@ -38,7 +39,7 @@ class TableStateMachine(RuleBasedStateMachine):
 
     @initialize()
     def start(self) -> None:
-        self.table: Table[int, Row] = Table("rows", tuple[int, Row])
+        self.table: Table[int, Row] = Table("rows", int, Row, validate=False)
         self.table.shard_rows = SHARD_ROWS
         self.table.undo_log = []
         self.expected: dict[int, tuple[int, ...]] = {}
@@ -52,7 +53,7 @@ class TableStateMachine(RuleBasedStateMachine):
 
     @rule(key=keys, value=st.integers(0, 99))
     def put(self, key: int, value: int) -> None:
-        self.table.writable(key)[key] = Row([value])
+        self.table[key] = Row([value])
         self.expected[key] = (value,)
 
     @rule(key=keys, value=st.integers(0, 99))
@@ -139,37 +140,37 @@ TestTableStateMachine = TableStateMachine.TestCase
 
 @pytest.mark.parametrize("stride", [1, -1, 1024, 2**32], ids=["up", "down", "1024 apart", "far apart"])
 def test_shard_size_is_bounded_for_any_key_pattern(stride: int) -> None:
-    table: Table[int, int] = Table("rows", tuple[int, int])
+    table: Table[int, int] = Table("rows", int, int)
     for number in range(20_000):
-        table.writable(number * stride)[number * stride] = number
+        table[number * stride] = number
     assert max(map(len, table.shards)) <= LIMITS.shard_rows
     assert len(table.shards) < 50
 
 
 def test_emptied_shards_are_merged() -> None:
-    table: Table[int, int] = Table("rows", tuple[int, int])
+    table: Table[int, int] = Table("rows", int, int)
     for number in range(100_000):  # Queue pattern: append new keys and delete the oldest.
-        table.writable(number)[number] = number
+        table[number] = number
         if number >= 100:
             table.pop(number - 100)
     assert len(table.shards) <= 3
 
 
 def test_shared_shard_is_copied_once_on_first_write() -> None:
-    table: Table[int, int] = Table("rows", tuple[int, int])
-    table.writable(1)[1] = 10
+    table: Table[int, int] = Table("rows", int, int)
+    table[1] = 10
     before = table.shards[0]
     view = table.freeze()
-    table.writable(1)[1] = 20
+    table[1] = 20
     copy = table.shards[0]
     assert copy is not before
-    table.writable(1)[1] = 30
+    table[1] = 30
     assert table.shards[0] is copy
     assert list(view) == [(1, msgspec.msgpack.encode((1, 10)))]
 
 
 def test_load_rejects_unsorted_rows() -> None:
-    table: Table[int, int] = Table("rows", tuple[int, int])
+    table: Table[int, int] = Table("rows", int, int)
     table.load((1, msgspec.msgpack.encode((5, 1))))
     with pytest.raises(ValueError, match="the rows of rows are not in order"):
         table.load((1, msgspec.msgpack.encode((5, 2))))
@@ -185,19 +186,112 @@ def test_load_rejects_unsorted_rows() -> None:
     ],
 )
 def test_load_rejects_rows_of_wrong_type(row: Any) -> None:
-    table: Table[int, int] = Table("rows", tuple[int, int])
+    table: Table[int, int] = Table("rows", int, int)
     with pytest.raises(msgspec.ValidationError):
         table.load((1, msgspec.msgpack.encode(row)))
     assert len(table) == 0
 
 
 def test_bounds_stay_consistent_after_inserts_and_deletes() -> None:
-    table: Table[int, int] = Table("rows", tuple[int, int])
+    table: Table[int, int] = Table("rows", int, int)
     for number in range(5000):
-        table.writable(number)[number] = number
+        table[number] = number
     for number in range(0, 5000, 3):
         table.pop(number)
     assert all(
         max(left) < bound <= min(right)
         for (left, right), bound in zip(pairwise(table.shards), table.bounds, strict=True)
     )
+
+
+def make_table(shard_rows: int) -> Table[int, int]:
+    table: Table[int, int] = Table("rows", int, int)
+    table.shard_rows = shard_rows
+    table.update({number * 7 % 20: 0 for number in range(20)})
+    return table
+
+
+@pytest.fixture(params=["one shard", "many shards", "restored"])
+def table(request: pytest.FixtureRequest) -> Table[int, int]:
+    """The keys 0 to 19, in each of the layouts that replicas with the same rows can have."""
+    table = make_table(100 if request.param == "one shard" else SHARD_ROWS)
+    if request.param != "restored":
+        return table
+    restored = table.make_empty()
+    for rows in table.freeze():
+        restored.load(rows)
+    return restored
+
+
+@pytest.mark.parametrize(
+    ("method", "args"),
+    [
+        ("pop", (3,)),
+        ("pop", (99, "default")),
+        ("pop", ("another type", None)),
+        ("get", (None, 5)),
+        ("setdefault", (3, 5)),
+        ("setdefault", (-1, 5)),
+        ("update", ({3: 1, 50: 2},)),
+        ("clear", ()),
+        ("__contains__", ("another type",)),
+        ("__contains__", (3,)),
+        ("__delitem__", (3,)),
+    ],
+)
+def test_mapping_method_matches_dict_and_is_isolated(table: Table[int, int], method: str, args: Any) -> None:
+    model, snapshot = dict(table), list(table.freeze())
+    pending_snapshot, table.undo_log = table.freeze(), []
+    assert getattr(table, method)(*args) == getattr(model, method)(*args)
+    assert list(zip(table, table.values(), strict=True)) == sorted(model.items())
+    assert bool(table) is bool(model)
+    assert list(pending_snapshot) == snapshot
+    roll_back(table.undo_log)
+    assert table == dict.fromkeys(range(20), 0)
+
+
+def test_iteration_sees_assignments_to_existing_keys(table: Table[int, int]) -> None:
+    table.freeze()
+    for key, row in table.items():
+        if key + 1 in table:
+            table[key + 1] = row + 1
+    assert list(table.values()) == list(range(20))
+
+
+@pytest.mark.parametrize("change", [lambda table: table.pop(19), lambda table: table.setdefault(20, 0)])
+def test_changing_keys_during_iteration_raises(table: Table[int, int], change: Any) -> None:
+    iterator = iter(table)
+    next(iterator)
+    change(table)
+    with pytest.raises(RuntimeError, match="changed during iteration"):
+        next(iterator)
+
+
+class Basket(Record):
+    items: tuple[list[int], ...]
+
+
+@pytest.mark.parametrize("value_type", [list[int], dict[str, int] | None, frozenset[str], bytearray, Any, Row, Basket])
+def test_mutable_row_type_is_rejected(value_type: Any) -> None:
+    with pytest.raises(TypeError, match="rows of table 'rows' cannot contain"):
+        Table("rows", int, value_type)
+
+
+@pytest.mark.parametrize("key_type", [float, int | str, tuple[int, str | None]])
+def test_unsortable_key_type_is_rejected(key_type: Any) -> None:
+    with pytest.raises(TypeError, match="keys of table 'rows' cannot contain"):
+        Table("rows", key_type, int)
+
+
+@pytest.mark.parametrize(("key", "row"), [("1", 1), (1, None), (1, 1.5), (1, 2**64), (1, object())])
+def test_row_that_would_break_a_snapshot_is_rejected(table: Table[int, int], key: Any, row: Any) -> None:
+    with pytest.raises(TypeError, match="pair for table 'rows'"):
+        table[key] = row
+    assert table == dict.fromkeys(range(20), 0)
+
+
+def test_assigned_list_is_stored_as_the_declared_tuple() -> None:
+    table: Table[int, Any] = Table("rows", int, tuple[int, ...])
+    table[1] = numbers = [1]
+    numbers.append(2)
+    assert table[1] == (1,)

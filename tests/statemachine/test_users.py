@@ -179,6 +179,6 @@ def test_new_password_replaces_only_the_old_password() -> None:
 
 def test_user_id_never_wraps_around_to_the_operators() -> None:
     state, user_id = make_state(), 2**20 - 2
-    state.users.table.writable(user_id)[user_id] = User("ann", ())
+    state.users.table[user_id] = User("ann", ())
     state.users.rebuild_indexes()
     assert [change_user(state, "set", name) for name in ("bob", "cleo")] == ["done", "full"]

@@ -230,15 +230,17 @@ class AuctionHouse(Application):
     )
 
     def __init__(self) -> None:
-        self.auctions: Table[str, Auction] = Table("auctions", tuple[str, Auction])
-        self.events: Table[tuple[str, int], AuctionEvent] = Table("events", tuple[tuple[str, int], AuctionEvent])
-        self.watermarks: Table[int, int] = Table("horizons", tuple[int, int])
+        self.auctions: Table[str, Auction] = Table("auctions", str, Auction, validate=False)
+        self.events: Table[tuple[str, int], AuctionEvent] = Table(
+            "events", tuple[str, int], AuctionEvent, validate=False
+        )
+        self.watermarks: Table[int, int] = Table("horizons", int, int, validate=False)
         """The first event position for new auctions in each bucket.
 
         It exceeds all positions used by the bucket's removed auctions, so a subscriber never mistakes the events of a
         recreated auction for old ones.
         """
-        self.deadlines: Table[tuple[int, str], None] = Table("deadlines", None)
+        self.deadlines: Table[tuple[int, str], None] = Table("deadlines", tuple[int, str], None, validate=False)
         """An index of open auctions by deadline. It is derived from the state and not replicated."""
         self.bid_counts: dict[str, int] = {"success": 0, "fail": 0, "exception": 0}
         """Bids applied since this replica started, by outcome.
@@ -250,7 +252,7 @@ class AuctionHouse(Application):
         return self.auctions, self.events, self.watermarks
 
     def rebuild_indexes(self) -> None:
-        self.deadlines = Table("deadlines", None)
+        self.deadlines = Table("deadlines", tuple[int, str], None, validate=False)
         for shard in self.auctions.shards:
             for name, auction in shard.items():
                 if auction.is_live and auction.deadline:
@@ -385,7 +387,7 @@ class AuctionHouse(Application):
             if not is_valid_name(name):
                 return AuctionError("name")
             bucket = hash_bucket(name)
-            oldest = end = self.watermarks.get(bucket) or 0
+            oldest = end = self.watermarks.get(bucket, 0)
             edition = 1
         # Avoid 0, which means "open" in `ended`. The previous edition's clock is ignored.
         timestamp_ms = max(op.timestamp_ms, 1)
@@ -401,7 +403,7 @@ class AuctionHouse(Application):
             oldest=oldest,
             end=end,
         )
-        self.auctions.writable(name)[name] = auction
+        self.auctions[name] = auction
         if auction.deadline:
             self._index_deadline((auction.deadline, name))
         self._append_event("started", name, auction)
@@ -464,11 +466,10 @@ class AuctionHouse(Application):
         if auction.is_live:
             return AuctionError("open")
         for position in range(auction.oldest, auction.end):
-            self.events.pop((name, position))
+            del self.events[name, position]
         bucket = hash_bucket(name)
-        watermarks = self.watermarks.writable(bucket)
-        watermarks[bucket] = max(watermarks.get(bucket, 0), auction.end)
-        self.auctions.pop(name)
+        self.watermarks[bucket] = max(self.watermarks.get(bucket, 0), auction.end)
+        del self.auctions[name]
         return _make_status(name, auction, "")
 
     # Time and events
@@ -482,22 +483,22 @@ class AuctionHouse(Application):
         return not auction.is_live
 
     def _index_deadline(self, deadline: tuple[int, str]) -> None:
-        self.deadlines.writable(deadline)[deadline] = None
+        self.deadlines[deadline] = None
 
     def _finish(self, name: str, auction: Auction) -> None:
         auction.ended = min(auction.clock, auction.deadline or auction.clock)
         if auction.deadline:
-            self.deadlines.pop((auction.deadline, name))
+            del self.deadlines[auction.deadline, name]
         self._append_event("closed", name, auction)
 
     def _append_event(self, kind: Literal["started", "bid", "closed"], name: str, auction: Auction) -> None:
         key = name, auction.end
-        self.events.writable(key)[key] = AuctionEvent(
+        self.events[key] = AuctionEvent(
             kind, auction.ended or auction.clock, auction.edition, auction.highest, auction.bidder, auction.deadline
         )
         auction.end += 1
         if auction.end - auction.oldest > AUCTION_EVENTS_MAX:
-            self.events.pop((name, auction.oldest))
+            del self.events[name, auction.oldest]
             auction.oldest += 1
 
 

@@ -4,7 +4,7 @@ Balances are integers in the smallest currency unit. An account is created with 
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, ClassVar, Final, Self
 
 import msgspec
@@ -135,10 +135,7 @@ class Bank(Application):
     op_batch_type = BankOpBatch
 
     def __init__(self) -> None:
-        self.accounts: Table[int, int] = Table("accounts", tuple[int, int])
-
-    def tables(self) -> Iterable[Table[int, int]]:
-        return (self.accounts,)
+        self.accounts: Table[int, int] = Table("accounts", int, int, validate=False)
 
     def find_invalid_rows(self) -> Iterator[InvalidRow]:
         for account, balance in self.accounts.items():
@@ -212,8 +209,8 @@ class Bank(Application):
             return BankResult(account, stored or 0)
         balance = stored or 0
         if stored is None:
-            shard = accounts.writable(account)
-            shard[account] = balance
+            accounts[account] = balance
+            shard = accounts.shards[bisect_right(accounts.bounds, account)]
         elif accounts.is_shared[shard_index]:
             shard = accounts.copy_shard(shard_index)
         # Nothing below can raise after a write, so the old balance need not be saved for rollback.
@@ -246,10 +243,11 @@ class Bank(Application):
             if DEPOSIT <= kind <= WITHDRAW:
                 balance = (stored or 0) + (amount if kind == DEPOSIT else -amount)
                 if 0 <= balance <= balance_max:
-                    if is_shared[shard_index]:
-                        accounts.copy_shard(shard_index)
-                    shard = accounts.writable(account) if stored is None else shards[shard_index]
-                    shard[account] = balance
+                    if stored is None:
+                        accounts[account] = balance
+                    else:
+                        shard = accounts.copy_shard(shard_index) if is_shared[shard_index] else shards[shard_index]
+                        shard[account] = balance
                     compact_results.append(balance)
                     continue
             compact_results.append(ops.compact_result(self.apply(ops[len(compact_results)], client)))
@@ -257,13 +255,13 @@ class Bank(Application):
 
     def _transfer(self, op: BankOp, balance: int) -> BankResult:
         accounts = self.accounts
-        to_balance = accounts.writable(op.to).setdefault(op.to, 0)
+        accounts[op.to] = to_balance = accounts.get(op.to, 0)
         if op.to == op.account:
             return BankResult(op.account, balance, None, balance)
         if to_balance + op.amount > BANK_BALANCE_MAX:
             return BankResult(op.account, balance, "full", to_balance)
         balance -= op.amount
         to_balance += op.amount
-        accounts.writable(op.account)[op.account] = balance
-        accounts.writable(op.to)[op.to] = to_balance
+        accounts[op.account] = balance
+        accounts[op.to] = to_balance
         return BankResult(op.account, balance, None, to_balance)

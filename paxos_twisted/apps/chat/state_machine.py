@@ -3,9 +3,9 @@
 The first post creates a room. Each room retains only its most recent messages.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
@@ -168,18 +168,15 @@ class Chat(Application):
     )
 
     def __init__(self) -> None:
-        self.rooms: Table[str, Room] = Table("rooms", tuple[str, Room])
-        self.messages: Table[tuple[str, int], Message] = Table("messages", tuple[tuple[str, int], Message])
-        self.ids: Table[tuple[str, bytes], int] = Table("ids", tuple[tuple[str, bytes], int])
-        self.watermark: Table[int, int] = Table("horizon", tuple[int, int])
+        self.rooms: Table[str, Room] = Table("rooms", str, Room, validate=False)
+        self.messages: Table[tuple[str, int], Message] = Table("messages", tuple[str, int], Message, validate=False)
+        self.ids: Table[tuple[str, bytes], int] = Table("ids", tuple[str, bytes], int, validate=False)
+        self.watermark: Table[int, int] = Table("horizon", int, int, validate=False)
         """The first position for new rooms, stored under key 0. The table is empty until a room is removed."""
         self.total_bytes = 0
         """The size of all retained messages. It is derived from the state and not replicated."""
         self.post_count = 0
         """Messages posted since this replica started. The count is only for metrics and is not replicated."""
-
-    def tables(self) -> Iterable[Table[Any, Any]]:
-        return self.rooms, self.messages, self.ids, self.watermark
 
     def rebuild_indexes(self) -> None:
         self.total_bytes = sum(room.bytes for shard in self.rooms.shards for room in shard.values())
@@ -293,12 +290,12 @@ class Chat(Application):
         if room is None:
             if not is_valid_name(name):
                 return ChatError("name")
-            first = self.watermark.get(0) or 0
-            self.rooms.writable(name)[name] = room = Room(first, first, 0, 0)
+            first = self.watermark.get(0, 0)
+            self.rooms[name] = room = Room(first, first, 0, 0)
         message = Message(op.id, op.timestamp_ms, op.author, op.body)
         position = room.end
-        self.messages.writable((name, position))[name, position] = message
-        self.ids.writable((name, op.id))[name, op.id] = position
+        self.messages[name, position] = message
+        self.ids[name, op.id] = position
         room.end += 1
         size = message_size(message)
         room.bytes += size
@@ -319,14 +316,14 @@ class Chat(Application):
         count = room.end - room.oldest
         for _ in range(count):
             self._evict_oldest(name, room)
-        self.watermark.writable(0)[0] = max(self.watermark.get(0) or 0, room.end)
-        self.rooms.pop(name)
+        self.watermark[0] = max(self.watermark.get(0, 0), room.end)
+        del self.rooms[name]
         return Removed(count)
 
     def _evict_oldest(self, name: str, room: Room) -> None:
         key = name, room.oldest
         message = self.messages.pop(key)
-        self.ids.pop((name, message.id))
+        del self.ids[name, message.id]
         size = message_size(message)
         room.bytes -= size
         self.total_bytes -= size

@@ -5,7 +5,7 @@ limits gets an error result. Every operation except `List` touches a single key,
 leaderless engine.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 import msgspec
@@ -119,12 +119,9 @@ class KeyValueStore(Application):
     read_types = (Get, List)
 
     def __init__(self) -> None:
-        self.entries: Table[str, bytes] = Table("entries", tuple[str, bytes])
+        self.entries: Table[str, bytes] = Table("entries", str, bytes, validate=False)
         self.total_bytes = 0
         """The size of all keys and values. It is derived from the state and not replicated."""
-
-    def tables(self) -> Iterable[Table[str, bytes]]:
-        return (self.entries,)
 
     def rebuild_indexes(self) -> None:
         self.total_bytes = sum(
@@ -203,13 +200,12 @@ class KeyValueStore(Application):
     def _set(self, key: str, value: bytes) -> KvResult:
         if len(value) > KV_VALUE_BYTES_MAX:
             return InvalidArgument("value")
-        shard = self.entries.writable(key)
-        current = shard.get(key)
+        current = self.entries.get(key)
         if current is None:
             self.total_bytes += _utf8_length(key) + len(value)
         else:
             self.total_bytes += len(value) - len(current)
-        shard[key] = value
+        self.entries[key] = value
         return _STORED
 
     def _delete(self, key: str) -> Deleted:

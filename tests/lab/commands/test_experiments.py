@@ -116,7 +116,7 @@ INJECTED_BUGS = [
             apply = Bank.apply
             def wrong(self, op, client):
                 if sys.orig_argv[-1] == "2":
-                    self.accounts.writable(999)[999] = 1  # no client has this account
+                    self.accounts[999] = 1  # no client has this account
                 return apply(self, op, client)
             Bank.apply = wrong
         """,

@@ -69,7 +69,7 @@ def test_diverging_replica_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
         if self not in instances:
             instances.append(self)
         if instances.index(self) == 2 and op.amount == 7:
-            self.accounts.writable(23)[23] = 1
+            self.accounts[23] = 1
         return apply(self, op, client)
 
     monkeypatch.setattr(Bank, "apply", faulty_apply)

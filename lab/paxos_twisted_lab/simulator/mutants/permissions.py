@@ -46,9 +46,7 @@ def _user_id_reused(patch: Any) -> None:
         user_id = self._ids_by_name.get(change.name)
         if user_id is None or change.kind != "set":
             return apply(self, change)
-        self.table.writable(user_id)[user_id] = User(
-            change.name, change.permissions, self.table[user_id].revoked_until_ms
-        )
+        self.table[user_id] = User(change.name, change.permissions, self.table[user_id].revoked_until_ms)
         return "done"
 
     patch(UserTable, "_apply", mutated)
