@@ -93,9 +93,11 @@ PYTEST := $(BIN)/pytest --quiet --no-loadscope-reorder
 test: lint ## run before every commit: lint, types, unit tests, the simulator and a failover on each engine
 	@$(PYTEST) --tier=quick -n $(CPUS) --dist worksteal
 
-# The tiers run one at a time, because they share the checkout and each can saturate two cores.
+# The tiers run one at a time, because they share the checkout. To omit some: make test-all SKIP=test-lab
+TIERS := test docs test-extended test-conda test-containers test-integration test-lab
+SKIP :=
 test-all: $(DEV) $(VENV)/.docs $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
-	@status=0; for target in test docs test-extended test-conda test-integration test-containers test-lab; do \
+	@status=0; for target in $(filter-out $(SKIP),$(TIERS)); do \
 	  $(MAKE) --no-print-directory $$target || status=1; \
 	done; echo "test-all finished in $$SECONDS s with exit status $$status"; exit $$status
 
