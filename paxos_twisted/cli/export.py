@@ -4,7 +4,8 @@ Each line is one table row::
 
     {"table": "accounts", "key": 17, "row": 400}
 
-Bytes are base64-encoded. Client sessions and user permissions are not included.
+Bytes are base64-encoded. Idempotency keys follow in the table `paxos.idempotency_keys`, by user name. Client sessions
+and users are not included.
 """
 
 from collections.abc import Iterator
@@ -27,9 +28,11 @@ from paxos_twisted.cli.point_in_time import (
     read_backup,
 )
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.statemachine.idempotency import IdempotencyStore
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.storage.backup import BackupHeader
 
@@ -72,8 +75,9 @@ def export(options: GlobalOptions, file: Path, until: RecoveryTarget | None) -> 
 
 
 def export_rows(restored: RestoredState) -> Iterator[bytes]:
-    """Yield every row of the application's tables as JSON."""
-    for table in ArchiveReplayer(restored).state.application.tables():
+    """Yield every row of the application's tables, and every idempotency key, as JSON."""
+    state = ArchiveReplayer(restored).state
+    for table in (*state.application.tables(), state.idempotency.records):
         for key, row in table.items():
             yield msgspec.json.encode(ExportRow(table.name, key, row))
 
@@ -82,7 +86,8 @@ def import_rows(file: Path, config: Config) -> RestoredState:
     """Build a state from a JSON Lines file, or exit if a row is invalid."""
     shared = config.shared
     application = APPLICATIONS[shared.application].state_machine()
-    tables = {table.name: table for table in application.tables()}
+    idempotency = IdempotencyStore(LIMITS)
+    tables = {table.name: table for table in (*application.tables(), idempotency.records)}
     try:
         with file.open("rb") as lines:
             for line_number, line in enumerate(lines, 1):
@@ -106,7 +111,9 @@ def import_rows(file: Path, config: Config) -> RestoredState:
         for table, key, reason in application.find_invalid_rows():
             fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}")
     application.rebuild_indexes()
+    idempotency.finish_import()
     state = ReplicatedState(application, shared.session_ttl_slots, is_ordered=ENGINES[shared.engine].is_totally_ordered)
+    state.idempotency = idempotency
     state.applied = slot = Slot(0)
     chunks = list(iter_snapshot_chunks(state))
     header = BackupHeader(LATEST_FORMAT, "", shared.cluster, shared.engine, shared.application, slot, 0)

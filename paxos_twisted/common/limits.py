@@ -99,6 +99,15 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """
     sessions_per_barrier: int = 8192
     """Approximate number of sessions swept per EPaxos barrier (10 ms). The next barrier resumes the sweep."""
+    idempotency_keys: int = 100_000
+    """Number of newer idempotency keys of the same user after which a key may be evicted."""
+    idempotency_bytes: int = 32 * 1024 * 1024
+    """Total size of the newer idempotency keys of the same user, with results, after which a key may be evicted."""
+    idempotency_total_bytes: int = 256 * 1024 * 1024
+    """Capacity for the idempotency keys of all users, unless half the state quota is more.
+
+    Above it, a new key is rejected unless its user has reached one of the two limits above.
+    """
 
 
 LIMITS: Final = Limits()
@@ -323,6 +332,9 @@ ROW_OVERHEAD_BYTES: Final = 100
 
 DUE_OPERATIONS_MAX: Final = 256
 """Maximum number of due operations proposed at once. The rest follow 100 ms later."""
+
+IDEMPOTENCY_KEY_CHARACTERS_MAX: Final = 255
+"""Maximum length of an idempotency key."""
 
 TOPIC_CHARACTERS_MAX: Final = 64
 """Maximum length of a subscription topic, such as a chat room or an auction."""

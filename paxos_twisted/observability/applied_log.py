@@ -23,7 +23,7 @@ from paxos_twisted.common.limits import APPLIED_LOG_BYTES_MAX
 from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter
 from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch
 
 _encode = msgspec.json.Encoder().encode
 
@@ -59,6 +59,8 @@ class AppliedLog:
                 line = {"slot": current_slot, "op": None}
             else:
                 line = {"slot": current_slot, "client": command.client, "seq": command.seq, "op": to_json(command.op)}
+                if type(command) is KeyedCommand:
+                    line["idempotency_key"] = command.idempotency_key
             lines.append(escape_json(_encode(line)) + b"\n")
         self.output.write_bytes(b"".join(lines))
 

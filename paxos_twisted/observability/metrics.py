@@ -138,6 +138,10 @@ class LogMetrics(MetricGroup):
         "Commands that are queued or proposed but not yet decided. The node stops reading requests at 50,000.",
     )
     sessions: int = gauge("paxos_sessions", "Client sessions in the replicated state.")
+    idempotency_keys: int = gauge("paxos_idempotency_keys", "Number of stored idempotency keys.")
+    idempotency_size: int = gauge(
+        "paxos_idempotency_size_bytes", "Size that counts against the capacity for idempotency keys."
+    )
     session_ttl: int = gauge("paxos_session_ttl_slots", "Number of slots after which an idle session expires.")
     state_size: int = gauge("paxos_state_size_bytes", "Size of the application state, as counted against the quota.")
     state_quota: int = gauge("paxos_state_quota_bytes", "State size above which writes that grow it are rejected.")

@@ -12,7 +12,7 @@ from msgspec import Meta
 
 from paxos_twisted.common.limits import LIMITS, NODE_ID_MAX, NODES_MAX, REQUEST_BATCH_MAX, TOPIC_CHARACTERS_MAX
 from paxos_twisted.common.types import ClientId, NodeId
-from paxos_twisted.protocol.command import Command, OpBatch, Rejection, Run, wrap_in_array
+from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Rejection, Run, wrap_in_array
 
 Op = TypeVar("Op")
 Result = TypeVar("Result")
@@ -105,6 +105,8 @@ REJECTION_MESSAGES: Final = {
     "quota": "quota exceeded for the cluster or for this user; delete data to free space",
     "failed": "the application raised an exception; nothing was changed",
     "forbidden": "permission denied",
+    "key-reused": "the idempotency key was already used for a different operation or with different arguments",
+    "keys-full": "the cluster has no capacity for more idempotency keys; raise the state quota or delete unused users",
 }
 """Human-readable message for each `Rejection.reason`. The replicated state stores only the codes."""
 
@@ -150,7 +152,7 @@ class RequestBatch(
     Each command is decided and answered independently.
     """
 
-    commands: Annotated[tuple[Command[Op], ...], Meta(min_length=1, max_length=REQUEST_BATCH_MAX)]
+    commands: Annotated[tuple[Command[Op] | KeyedCommand[Op], ...], Meta(min_length=1, max_length=REQUEST_BATCH_MAX)]
 
 
 class ReadRequest(msgspec.Struct, Generic[Op], array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import IDEMPOTENCY_KEY_CHARACTERS_MAX
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 
 Op = TypeVar("Op")
@@ -32,6 +33,15 @@ class Command(msgspec.Struct, Generic[Op], array_like=True, tag=1, frozen=True, 
     """The application's operation."""
 
 
+IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=IDEMPOTENCY_KEY_CHARACTERS_MAX)]
+
+
+class KeyedCommand(Command[Op], Generic[Op], tag=25, frozen=True):
+    """A command that takes effect once per user and key. See `paxos_twisted.statemachine.idempotency`."""
+
+    idempotency_key: IdempotencyKey
+
+
 @final
 class OpBatch(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True, gc=False, forbid_unknown_fields=True):
     """Several operations of one session in one request, applied consecutively and exactly once.
@@ -53,7 +63,8 @@ class OpBatch(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True
 
 def make_request_type(op_type: Any, op_batch_type: Any) -> Any:
     """Return the type for decoding an application's requests. `op_batch_type` is None without batch support."""
-    return Command[op_type] if op_batch_type is None else Command[op_type] | OpBatch[op_batch_type]
+    command_type: Any = Command[op_type] | KeyedCommand[op_type]
+    return command_type if op_batch_type is None else command_type | OpBatch[op_batch_type]
 
 
 NOOP = b"\xc0"

@@ -54,7 +54,7 @@ class ProposerTimeSource:
     def stamp(self, command: Command[Any]) -> Proposal:
         """Return the command with the current cluster time stamped into its operation."""
         op = self._application.stamp(command.op, self.cluster_clock())
-        stamped: Command[Any] = Command(command.client, command.session_start, command.seq, command.ack, op)
+        stamped = msgspec.structs.replace(command, op=op)
         return _encode(stamped), stamped
 
     def poll_due(self, now_ms: int, session_start: Slot) -> list[Proposal]:

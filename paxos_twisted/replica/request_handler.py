@@ -6,7 +6,7 @@ from typing import Any
 from paxos_twisted.common.limits import BYTES_PER_COST_UNIT
 from paxos_twisted.consensus.engine import ReturnedBatch
 from paxos_twisted.protocol.client import OutcomeUnknown, Reply, RequestRejected
-from paxos_twisted.protocol.command import Command, OpBatch, Run, split_run, wrap_in_array
+from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Run, split_run, wrap_in_array
 from paxos_twisted.replica.apply_queue import compute_op_batch_cost
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.flow_control import FlowControl
@@ -111,7 +111,7 @@ class RequestHandler:
         """Reject the commands that need disk space, and return the rest."""
         accepted: list[tuple[bytes, Command[Any]]] = []
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            if self._needs_disk_space(raw, (command.op,)):
+            if type(command) is KeyedCommand or self._needs_disk_space(raw, (command.op,)):
                 self._reject_disk_full(command)
             else:
                 accepted.append((raw, command))

@@ -111,6 +111,8 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
     metrics.buffered_decisions = engine.status()["log"].get("buffered_slots", 0)
     metrics.sessions = len(state.sessions)
     metrics.session_ttl = state.settings.session_ttl_slots
+    metrics.idempotency_keys = len(state.idempotency.records)
+    metrics.idempotency_size = state.idempotency.size
     metrics.state_size = state.measure_size() or 0
     metrics.state_quota = state.settings.state_quota_bytes
     metrics.snapshot_slot = driver.status.snapshot_slot

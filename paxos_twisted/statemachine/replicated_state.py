@@ -15,6 +15,7 @@ from paxos_twisted.protocol.command import (
     CLIENT_ID_MAX,
     Barrier,
     Command,
+    KeyedCommand,
     OpBatch,
     Reconfiguration,
     Rejection,
@@ -25,6 +26,7 @@ from paxos_twisted.protocol.command import (
 )
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import ApplicationFailed
+from paxos_twisted.statemachine.idempotency import IdempotencyStore, compute_fingerprint
 from paxos_twisted.statemachine.permissions import PermissionFilter
 from paxos_twisted.statemachine.quotas import QuotaTracker
 from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, SessionManager
@@ -38,6 +40,9 @@ ENGINE_STATE_ID = 255
 
 USERS_TABLE_ID, TOKENS_TABLE_ID, OWNERS_TABLE_ID, SETTINGS_TABLE_ID = 254, 253, 252, 251
 """Snapshot IDs of the user, token, row ownership and settings tables."""
+
+IDEMPOTENCY_KEYS_TABLE_ID, IDEMPOTENCY_COUNTERS_TABLE_ID = 245, 244
+"""Snapshot IDs of the tables of the `IdempotencyStore`."""
 
 
 class SnapshotError(Exception):
@@ -60,6 +65,14 @@ class _QuotaExceededError(Exception):
 
 class _PermissionDeniedError(Exception):
     """The user lacks a permission that the operation requires."""
+
+
+class _KeyReusedError(Exception):
+    """An idempotency key was first used for a different operation."""
+
+
+class _KeysFullError(Exception):
+    """There is no capacity for a new idempotency key."""
 
 
 class ReplicatedState:
@@ -113,6 +126,8 @@ class ReplicatedState:
             normalize_op=self._normalize_op,
             limits=limits,
         )
+        self.idempotency = IdempotencyStore(limits)
+        self._decode_result = msgspec.msgpack.Decoder(application.result_type).decode
         self.users = UserTable()
         self._permissions = PermissionFilter(application, self.users)
         self._quota_bytes = int((state_quota_mib or limits.state_quota_mib) * 2**20)
@@ -202,6 +217,9 @@ class ReplicatedState:
                 else:
                     self._count_batch_slots(self._batch_progress, 1)
                 results.append(None)
+            elif type(command) is KeyedCommand:
+                self._batch_progress = None
+                results.append(self._apply_slow_path(slot, command))
             elif isinstance(command, Reconfiguration):
                 results.append(self._apply_reconfiguration(command))
                 if self.reconfiguration is not None:
@@ -273,7 +291,10 @@ class ReplicatedState:
         if not should_cache and not self.is_awaited(command.client):
             return None
         try:
-            result = cached = self._select_executor()(command.op, command.client)
+            if type(command) is KeyedCommand and not self.application.is_read(command.op):
+                result = cached = self._execute_once(command)
+            else:
+                result = cached = self._select_executor()(command.op, command.client)
         except Exception as error:
             cached = self._handle_failure(position, command, error)
             result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
@@ -320,6 +341,8 @@ class ReplicatedState:
         self.noops += 1
         if change.kind != "usage":
             self.users.apply(change)
+        if change.kind == "delete" and self.users.get_user_id(change.name):
+            self.idempotency.remove_user(change.name)
         self.quotas.update_quota_flags(self.users.get_user_id(change.name))
 
     def _apply_settings_change(self, change: SettingsChange) -> None:
@@ -351,13 +374,38 @@ class ReplicatedState:
             self.quotas.record_writes(user_id, self._undo_log)
         return self._permissions.redact(user_id, op, result) if user_id else result
 
+    def _execute_once(self, command: KeyedCommand[Any]) -> Any:
+        """Execute a command or return the result stored under its key, subject to the user's current permissions."""
+        op, user_id = command.op, extract_user_id(command.client)
+        if user_id and not self.users.has_permission(user_id, self.application.required_permissions(op)):
+            raise _PermissionDeniedError
+        user = self.users.get_name(user_id)
+        key = user, command.idempotency_key
+        fingerprint = compute_fingerprint(op if self._normalize_op is None else self._normalize_op(op))
+        record = self.idempotency.records.get(key)
+        if record is not None:
+            if record.fingerprint != fingerprint:
+                raise _KeyReusedError
+            return self._permissions.redact(user_id, op, self._decode_result(record.result))
+        if not self.idempotency.can_add(user, self._quota_bytes):
+            raise _KeysFullError
+        if self._is_over_quota(user_id) and self.application.would_grow_state(op):
+            raise _QuotaExceededError
+        result = self.application.apply(op, command.client)
+        # Everything that can raise comes first, because a rollback covers only the application's tables.
+        encoded, redacted = _encode(result), self._permissions.redact(user_id, op, result)
+        self.quotas.record_writes(user_id, self._undo_log)
+        self.idempotency.add(key, fingerprint, encoded)
+        return redacted
+
     def _is_over_quota(self, user_id: int) -> bool:
         """Return whether the state quota or the user's quota is exhausted."""
         return self.is_full or (user_id > 0 and self.quotas.is_over_quota(user_id))
 
     def _run_maintenance(self, slot: Slot) -> None:
-        """Expire sessions and check the state quota. All replicas do this at the same slots."""
+        """Expire sessions and keys, and check the state quota. All replicas do this at the same slots."""
         self.sessions.expire(slot)
+        self.idempotency.end_generation()
         self._update_quota_status()
 
     def _update_quota_status(self) -> None:
@@ -386,6 +434,10 @@ class ReplicatedState:
             return 1
         if isinstance(error, _PermissionDeniedError):
             return 2
+        if isinstance(error, _KeyReusedError):
+            return 3
+        if isinstance(error, _KeysFullError):
+            return 4
         _reraise_if_nondeterministic(error)
         roll_back(self._undo_log)
         self.application.rebuild_indexes()
@@ -431,6 +483,7 @@ class ReplicatedState:
                 self.noops += 1
                 self._slots_since_barrier = 0
                 sessions.end_generation(command.oldest_generation, self.applied + len(results))
+                self.idempotency.end_generation()
                 self.quotas.update_quota_flags()
                 self._update_quota_status()
             elif isinstance(command, Reconfiguration):
@@ -471,13 +524,14 @@ class ReplicatedState:
 
     @property
     def needs_barrier(self) -> bool:
-        """Whether a barrier should be proposed, to sweep sessions or update the quota status."""
+        """Whether a barrier should be proposed, to sweep sessions, evict keys or update the quota status."""
         if self.is_ordered:
             return False
         has_changed = self._is_too_large() is not self.is_full
         return (
             self._slots_since_barrier >= self.sessions.barrier_interval_slots
             or self.sessions.needs_barrier
+            or self.idempotency.needs_barrier
             or has_changed
         )
 
@@ -497,6 +551,8 @@ class ReplicatedState:
             USERS_TABLE_ID: self.users.table,
             TOKENS_TABLE_ID: self.users.tokens,
         }
+        system_tables[IDEMPOTENCY_KEYS_TABLE_ID] = self.idempotency.records
+        system_tables[IDEMPOTENCY_COUNTERS_TABLE_ID] = self.idempotency.counters
         system_tables[OWNERS_TABLE_ID] = self.quotas.table
         system_tables[SETTINGS_TABLE_ID] = self.settings.table
         return {**dict(enumerate((self.sessions.table, *self.application.tables()))), **system_tables}
@@ -524,6 +580,7 @@ class ReplicatedState:
         self.application.rebuild_indexes()
         self.users.rebuild_indexes()
         self.quotas.rebuild_indexes()
+        self.idempotency.rebuild_indexes()
         self._propagate_settings()
         self.is_full = self.sessions.is_full
         self.snapshot_bytes = loader.size

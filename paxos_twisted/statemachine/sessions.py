@@ -44,7 +44,7 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.protocol.command import Command, OpBatch, Rejection
+from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Rejection
 from paxos_twisted.statemachine.table import EncodedRows, ShardedTable
 from paxos_twisted.statemachine.users import extract_user_id, select_evictions
 
@@ -93,7 +93,7 @@ class PackedSession(msgspec.Struct, array_like=True, gc=False):
 
 FAILED: Final = Rejection("failed")
 FORBIDDEN: Final = Rejection("forbidden")
-CACHED_REJECTIONS: Final = (FAILED, Rejection("quota"), FORBIDDEN)
+CACHED_REJECTIONS: Final = (FAILED, Rejection("quota"), FORBIDDEN, Rejection("key-reused"), Rejection("keys-full"))
 """State-dependent rejections, which are cached like results so that a retry has the same outcome."""
 
 
@@ -185,7 +185,8 @@ class SessionManager:
         """Return a checksum that identifies the command's operation."""
         if type(command) is OpBatch:
             return ~crc32(_encode(command.ops))  # Negative, so it never matches a single operation.
-        return crc32(_encode(command.op if self._normalize_op is None else self._normalize_op(command.op)))
+        checksum = crc32(_encode(command.op if self._normalize_op is None else self._normalize_op(command.op)))
+        return crc32(command.idempotency_key.encode(), checksum) if type(command) is KeyedCommand else checksum
 
     def find(self, command: Command[Any] | OpBatch[Any]) -> Any:
         """Return the cached result or a `Rejection` for `command`, or None if it should be applied."""

@@ -165,6 +165,10 @@ class UserTable:
         """Return the latest user ID for `name`, or 0 for the operator and for unknown names."""
         return self._ids_by_name.get(name, 0)
 
+    def get_name(self, user_id: int) -> str:
+        """Return the name of an existing user."""
+        return self.table[user_id].name if user_id else OPERATOR
+
     def revoked_nodes(self) -> tuple[int, ...]:
         """Return the IDs of the nodes whose certificates have been revoked."""
         return tuple(sorted(int(name.partition("-")[2]) for name in self._ids_by_name if name.startswith(f"{NODE}-")))

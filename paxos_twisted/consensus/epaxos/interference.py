@@ -9,11 +9,19 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.protocol.command import Command, InternalCommand, OpBatch, make_request_type, wrap_in_array
+from paxos_twisted.protocol.command import (
+    Command,
+    InternalCommand,
+    KeyedCommand,
+    OpBatch,
+    make_request_type,
+    wrap_in_array,
+)
 from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.users import extract_user_id
 
 Key = Any
-"""A key from `Application.footprint`, or `(client_id,)` for a session. The tuple keeps the two kinds distinct."""
+"""A key from `Application.footprint`, `(client_id,)` for a session, or `(user_id, key)` for an idempotency key."""
 
 
 class AccessSet(msgspec.Struct, frozen=True, gc=False):
@@ -78,7 +86,8 @@ def make_footprint_decoder(application: Application) -> FootprintDecoder:
     def command_access(command: Command[Any] | OpBatch[Any] | InternalCommand) -> AccessSet:
         try:
             if isinstance(command, Command):
-                return _to_access_set(command.client, application.footprint(command.op))
+                access = _to_access_set(command.client, application.footprint(command.op))
+                return _add_idempotency_key(access, command) if type(command) is KeyedCommand else access
             if isinstance(command, OpBatch):
                 footprints = application.batch_footprints(command.ops)
                 return merge_accesses([_to_access_set(command.client, footprint) for footprint in footprints])
@@ -104,6 +113,12 @@ def _to_access_set(client: int, footprint: Footprint) -> AccessSet:
     if footprint.writes:
         return AccessSet(writes=frozenset((client_key, *footprint.keys)), writes_any=bool(footprint.keys))
     return AccessSet(reads=frozenset(footprint.keys), writes=frozenset((client_key,)))
+
+
+def _add_idempotency_key(access: AccessSet, command: KeyedCommand[Any]) -> AccessSet:
+    """Make commands with the same key interfere, so that replicas agree on the first even if the operations commute."""
+    key = extract_user_id(command.client), command.idempotency_key
+    return msgspec.structs.replace(access, writes=access.writes | {key})
 
 
 def merge_accesses(accesses: Sequence[AccessSet]) -> AccessSet:

@@ -23,7 +23,7 @@ from paxos_twisted.protocol.client import (
     Unsubscribe,
     extract_run,
 )
-from paxos_twisted.protocol.command import Command, OpBatch, split_run
+from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, split_run
 from paxos_twisted.protocol.frames import FrameError
 from paxos_twisted.server.clients.admission import FRAMES_PER_TURN_MAX, AdmissionController
 from paxos_twisted.server.clients.codec import RequestCodec
@@ -136,7 +136,7 @@ class ClientProtocol:
             self.fail(f"invalid request for application {codec.application_name!r}: {error}")
             return None
         commands: Sequence[Command[Any]]
-        if type(message) is Command:
+        if type(message) is Command or type(message) is KeyedCommand:
             commands = (message,)
         elif type(message) is RequestBatch:
             self.accepts_batches = True
