@@ -50,6 +50,7 @@ OPERATIONS: dict[str, list[tuple[Any, list[set[str]]]]] = {
         (kv.List("", after="a"), [{"read *"}]),
         (kv.Put("a", b"x"), [WRITE_A]),
         (kv.Delete("a"), [WRITE_A]),
+        (kv.Increment("a"), [READ_A, WRITE_A]),
         (kv.CompareAndSet("a", b"wrong", b"x"), [READ_A, WRITE_A]),
         (kv.CompareAndSet("a", b"", b"x"), [READ_A, WRITE_A]),
         (kv.CompareAndSet("a", None, b"x"), [WRITE_A]),  # Creating a key compares no value.

@@ -74,9 +74,11 @@ class IdempotencyStore:
     """The replicated idempotency keys of all users."""
 
     def __init__(self, limits: Limits) -> None:
-        self.records: Table[ScopedKey, KeyRecord] = Table("paxos.idempotency_keys", tuple[ScopedKey, KeyRecord])
+        self.records: Table[ScopedKey, KeyRecord] = Table(
+            "paxos.idempotency_keys", ScopedKey, KeyRecord, validate=False
+        )
         self.records.shard_rows = limits.shard_rows
-        self.counters: Table[str, int] = Table("paxos.idempotency_counters", tuple[str, int])
+        self.counters: Table[str, int] = Table("paxos.idempotency_counters", str, int)
         """The number of the current generation, once it is above 0."""
         self.size = 0
         """Accounted size of all completed generations in bytes."""
@@ -119,7 +121,7 @@ class IdempotencyStore:
 
     def finish_import(self) -> None:
         """Start a generation after those of the rows that were written directly to `records`."""
-        if len(self.records):
+        if self.records:
             self._start_generation(1 + max(record.generation for _, record in self.records.items()))
         self.rebuild_indexes()
 
@@ -140,7 +142,7 @@ class IdempotencyStore:
 
     @property
     def _generation(self) -> int:
-        return self.counters.get("generation") or 0
+        return self.counters.get("generation", 0)
 
     def _start_generation(self, number: int) -> None:
         self.counters["generation"] = number

@@ -261,6 +261,23 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         for key in list(self):
             del self[key]
 
+    def delete_range(self, start: Key, stop: Key) -> None:
+        """Remove a range of rows, dropping whole shards where possible.
+
+        Args:
+            start: The inclusive lower bound.
+            stop: The exclusive upper bound, which must not be less than `start`.
+        """
+        first, last = bisect_right(self.bounds, start), bisect_right(self.bounds, stop)
+        if self.undo_log is not None:
+            rows = takewhile(lambda item: item[0] < stop, self.scan(start))
+            self.undo_log.extend((self, key, row) for key, row in rows)
+        edges = self.shards[first] | self.shards[last]
+        self.shards[first : last + 1] = [{key: row for key, row in edges.items() if key < start or not key < stop}]
+        self.is_shared[first : last + 1] = [False]
+        del self.bounds[first:last]
+        self._key_changes += 1
+
     def scan(self, start: Key | None = None) -> Iterator[tuple[Key, Row]]:
         """Iterate over the rows from `start` onward, without visiting the earlier ones.
 
@@ -339,22 +356,6 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         except (msgspec.ValidationError, OverflowError, TypeError) as error:
             raise TypeError(f"invalid (key, row) pair for table {self.name!r}: {error}") from None
         return pair
-
-    def delete_range(self, start: Key, stop: Key) -> None:
-        """Remove a range of rows, dropping whole shards where possible.
-
-        Args:
-            start: The inclusive lower bound.
-            stop: The exclusive upper bound, which must not be less than `start`.
-        """
-        first, last = bisect_right(self.bounds, start), bisect_right(self.bounds, stop)
-        if self.undo_log is not None:
-            rows = takewhile(lambda item: item[0] < stop, self.scan(start))
-            self.undo_log.extend((self, key, row) for key, row in rows)
-        edges = self.shards[first] | self.shards[last]
-        self.shards[first : last + 1] = [{key: row for key, row in edges.items() if key < start or not key < stop}]
-        self.is_shared[first : last + 1] = [False]
-        del self.bounds[first:last]
 
     def _split_shard(self, index: int, key: Key) -> dict[Key, Row]:
         """Split a shard into half-full shards, and return the one that covers `key`."""

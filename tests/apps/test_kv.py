@@ -10,12 +10,15 @@ from hypothesis import strategies as st
 
 from paxos_twisted.apps.kv.json import decode_op, decode_result, format_bytes, op_to_json, result_to_json
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_PAGE_BYTES_MAX, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX
+from paxos_twisted.apps.kv.model import KvModel
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
     CompareFailed,
     Delete,
     Deleted,
     Get,
+    Increment,
+    Incremented,
     InvalidArgument,
     KeyValueStore,
     KvOp,
@@ -294,3 +297,29 @@ def test_snapshot_with_removed_table_is_rejected(table: int, row: tuple[object, 
     chunks = [msgspec.msgpack.encode([(table, 1, msgspec.msgpack.encode(row))])]
     with pytest.raises(SnapshotError, match=f"this version does not support table {table}"):
         ReplicatedState(KeyValueStore(), 10**6).install(Slot(5), chunks, compute_snapshot_digest(Slot(5), chunks))
+
+
+@pytest.mark.parametrize(
+    ("before", "amount", "result", "after"),
+    [
+        (None, 0, Incremented(0), b"0"),
+        (b"9", 1, Incremented(10), b"10"),
+        (b"007", -9, Incremented(-2), b"-2"),
+        (b"9223372036854775806", 1, Incremented(2**63 - 1), b"9223372036854775807"),
+        (b"1", 2**63 - 1, InvalidArgument("overflow"), b"1"),
+        (b"-1", -(2**63), InvalidArgument("overflow"), b"-1"),
+        *[(text, 1, InvalidArgument("number"), text) for text in (b"", b"-", b"1\n", b"1_0", b"9" * 19, b"0" * 20)],
+    ],
+)
+def test_increment(before: bytes | None, amount: int, result: KvResult, after: bytes) -> None:
+    store, model, op = KeyValueStore(), KvModel(), Increment("n", amount)
+    if before is not None:
+        store.apply(Put("n", before), 1)
+    assert store.would_grow_state(op) == (len(after) > len(before or b""))
+    assert store.apply(op, 1) == result
+    assert store.apply(Get("n"), 1) == Value(after)
+    assert model.validate_result(op, result) is None
+    assert model.step((before,), op, result) == (after,)
+    assert model.step((before,), op, Incremented(42)) is None
+    assert decode_op(msgspec.json.encode(op_to_json(op))) == op
+    assert decode_result(msgspec.json.encode(result_to_json(result))) == result

@@ -1,5 +1,6 @@
 """Commands, output formatting and benchmark options for `kvclient`."""
 
+import re
 import shlex
 from collections.abc import Mapping
 from typing import Any, Final
@@ -9,13 +10,21 @@ import click
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function, InputError
 from paxos_twisted.apps.kv.error_messages import format_kv_error
 from paxos_twisted.apps.kv.json import format_bytes
-from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX
+from paxos_twisted.apps.kv.limits import (
+    KV_COUNTER_MAX,
+    KV_COUNTER_MIN,
+    KV_KEY_BYTES_MAX,
+    KV_PAGE_KEYS_MAX,
+    KV_VALUE_BYTES_MAX,
+)
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
     CompareFailed,
     Delete,
     Deleted,
     Get,
+    Increment,
+    Incremented,
     InvalidArgument,
     KvOp,
     KvResult,
@@ -46,6 +55,12 @@ def _parse_limit(text: str) -> int:
     return int(text)
 
 
+def _parse_amount(text: str) -> int:
+    if not (re.fullmatch(r"[-+]?[0-9]{1,19}", text) and KV_COUNTER_MIN <= int(text) <= KV_COUNTER_MAX):
+        raise ValueError(f"{text!r} is not a signed 64-bit integer")
+    return int(text)
+
+
 def _make_create(key: str, value: bytes) -> CompareAndSet:
     return CompareAndSet(key, None, value)
 
@@ -55,6 +70,7 @@ VALUE: Final = CliArgument("value", "value", _parse_value, accepts_stdin=True)
 EXPECTED: Final = CliArgument("expected", "expected value", _parse_value)
 PREFIX: Final = CliArgument("prefix", "prefix", _parse_key)
 AFTER: Final = CliArgument("after", "start key", _parse_key)
+AMOUNT: Final = CliArgument("amount", "amount", _parse_amount)
 LIMIT: Final = CliArgument("limit", "limit", _parse_limit)
 
 
@@ -128,6 +144,14 @@ class KvCli(AppCli):
             "list keys and values in order",
             optional=(PREFIX, AFTER, LIMIT),
         ),
+        CliCommand(
+            "increment",
+            (KEY,),
+            Increment,
+            "Add AMOUNT (default 1) to the integer in KEY and print the sum. A missing key counts as 0.",
+            "add to an integer",
+            optional=(AMOUNT,),
+        ),
     )
 
     def split(self, line: str) -> list[str]:
@@ -151,6 +175,8 @@ class KvCli(AppCli):
             case Value(value):
                 assert isinstance(op, Get)
                 return f"{escape_control_chars(op.key)} does not exist" if value is None else format_bytes(value)
+            case Incremented(total):
+                return str(total)
             case Deleted(existed):
                 return "deleted" if existed else "did not exist"
             case CompareFailed(existed):

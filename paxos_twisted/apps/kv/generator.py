@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
-from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KvOp, List, Put
+from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, Increment, KvOp, List, Put
 
 
 class KvOpGenerator(OpGenerator):
@@ -16,6 +16,8 @@ class KvOpGenerator(OpGenerator):
         value, choice = b"%d" % (rand() * 4), rand()
         if choice < profile.transfer_share and not is_private:
             return List("key/" if rand() < 0.5 else "", limit=1 + int(rand() * 5))
+        if 0.38 <= choice < 0.45:
+            return Increment(key, int(value) - 1)
         if choice < 0.45:
             return Put(key, value)
         if choice < 0.65:

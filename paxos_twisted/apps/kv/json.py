@@ -15,6 +15,8 @@ from paxos_twisted.apps.kv.state_machine import (
     Delete,
     Deleted,
     Get,
+    Increment,
+    Incremented,
     InvalidArgument,
     KvOp,
     KvResult,
@@ -44,6 +46,7 @@ class _OpJson(msgspec.Struct):
     prefix: str = ""
     after: str = ""
     limit: int = KV_PAGE_KEYS_MAX
+    amount: int = 1
 
 
 class _ResultJson(msgspec.Struct):
@@ -53,6 +56,7 @@ class _ResultJson(msgspec.Struct):
     existed: bool | None = None
     pairs: tuple[tuple[str, _JsonValue], ...] | None = None
     more: bool = False
+    total: int | None = None
 
 
 _decode_op_json = msgspec.json.Decoder(_OpJson).decode
@@ -80,6 +84,8 @@ def op_to_json(op: KvOp) -> Json:
             return {"kind": "delete", "key": key}
         case CompareAndSet(key, expected, value):
             return {"kind": "cas", "key": key, "expected": value_to_json(expected), "value": value_to_json(value)}
+        case Increment(key, amount):
+            return {"kind": "increment", "key": key, "amount": amount}
         case List(prefix, after, limit):
             return {"kind": "list", "prefix": prefix, "after": after, "limit": limit}
 
@@ -97,6 +103,8 @@ def result_to_json(result: KvResult) -> Json:
             return {"done": False, "existed": existed}
         case Page(pairs, more):
             return {"pairs": [[key, value_to_json(value)] for key, value in pairs], "more": more}
+        case Incremented(total):
+            return {"total": total}
         case InvalidArgument(error):
             return {"error": error}
 
@@ -117,10 +125,12 @@ def decode_op(raw: bytes) -> KvOp:
             return Delete(fields.key)
         case "cas":
             return CompareAndSet(fields.key, _decode_value(fields.expected), _decode_required_value(fields.value))
+        case "increment":
+            return msgspec.convert((Increment.__struct_config__.tag, fields.key, fields.amount), Increment)
         case "list":
             return msgspec.convert((4, fields.prefix, fields.after, fields.limit), List)
     raise msgspec.ValidationError(
-        f"unknown operation kind {fields.kind!r}; expected one of get, put, delete, cas, list"
+        f"unknown operation kind {fields.kind!r}; expected one of get, put, delete, cas, list, increment"
     )
 
 
@@ -133,6 +143,8 @@ def decode_result(raw: bytes) -> KvResult:
     fields = _decode_result_json(raw)
     if fields.error is not None:
         return InvalidArgument(fields.error)
+    if fields.total is not None:
+        return Incremented(fields.total)
     if fields.pairs is not None:
         return Page(tuple((key, _decode_required_value(value)) for key, value in fields.pairs), fields.more)
     if not isinstance(fields.value, msgspec.UnsetType):
@@ -141,7 +153,7 @@ def decode_result(raw: bytes) -> KvResult:
         return Deleted(fields.existed) if fields.done is None else CompareFailed(fields.existed)
     if fields.done:
         return Stored()
-    raise msgspec.ValidationError("a result must have one of the fields error, value, done, existed, pairs")
+    raise msgspec.ValidationError("a result must have one of the fields error, value, done, existed, pairs, total")
 
 
 def format_bytes(value: bytes) -> str:

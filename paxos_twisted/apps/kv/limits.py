@@ -25,6 +25,10 @@ KV_PAGE_BYTES_MAX: Final = 128 * 1024
 JSON escaping can make a page six times larger, and the result must still fit in one line of a history.
 """
 
+KV_COUNTER_MIN: Final = -(2**63)
+KV_COUNTER_MAX: Final = 2**63 - 1
+"""Range of an increment's amount, and of the value before and after it."""
+
 assert 2 * KV_VALUE_BYTES_MAX + KV_KEY_BYTES_MAX < COMMAND_BYTES_MAX
 assert KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX <= KV_PAGE_BYTES_MAX
 assert LIMITS.shards * (KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX + ROW_OVERHEAD_BYTES) <= STATE_QUOTA_OVERSHOOT_MIB * 2**20

@@ -11,13 +11,15 @@ from typing import Final, cast
 
 from paxos_twisted.apps.kv.error_messages import format_kv_error
 from paxos_twisted.apps.kv.json import decode_op, decode_result, format_bytes, op_to_json, result_to_json
-from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
+from paxos_twisted.apps.kv.limits import KV_COUNTER_MAX, KV_COUNTER_MIN, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
     CompareFailed,
     Delete,
     Deleted,
     Get,
+    Increment,
+    Incremented,
     InvalidArgument,
     KeyValueStore,
     KvOp,
@@ -40,6 +42,8 @@ EMPTY_RANGE_KEY: Final = ""
 """The placeholder key for a listing whose range contains no key in the history. The store rejects it as a key."""
 
 VALUE_TOO_LONG: Final = InvalidArgument("value")
+NOT_A_NUMBER: Final = InvalidArgument("number")
+OVERFLOW: Final = InvalidArgument("overflow")
 
 Projection = tuple[KvOp, KvResult | None]
 
@@ -49,6 +53,7 @@ _RESULT_TYPES: Final[dict[type, type | UnionType]] = {
     Delete: Deleted,
     CompareAndSet: Stored | CompareFailed,
     List: Page,
+    Increment: Incremented,
 }
 
 _PREVIEW_BYTES: Final = 40
@@ -145,6 +150,8 @@ class KvModel(CheckerModel[KvOp, KvResult]):
                 return (result.value,)
             missing = isinstance(result, Deleted | CompareFailed) and not result.existed
             return (ABSENT,) if missing else state
+        if isinstance(result, Incremented):
+            return (str(result.total).encode(),)
         if isinstance(op, Put) or isinstance(result, Stored):
             assert isinstance(op, Put | CompareAndSet)
             return (op.value,)
@@ -177,6 +184,8 @@ class KvModel(CheckerModel[KvOp, KvResult]):
             case CompareAndSet(key, expected, value):
                 assert expected is not None
                 return f"cas {key} {_abbreviate(expected)} {_abbreviate(value)}"
+            case Increment(key, amount):
+                return f"increment {key} {amount}"
             case List(prefix, after, _):
                 return " ".join(token for token in ("list", prefix, after) if token)
 
@@ -189,6 +198,8 @@ class KvModel(CheckerModel[KvOp, KvResult]):
             case Value(value):
                 assert value is not None
                 return _abbreviate(value)
+            case Incremented(total):
+                return str(total)
             case Deleted(existed):
                 return "deleted" if existed else "did not exist"
             case CompareFailed(existed):
@@ -205,7 +216,9 @@ class KvModel(CheckerModel[KvOp, KvResult]):
         return f"{key} does not exist" if value is ABSENT else f"{key} is {_abbreviate(value)}"  # type: ignore[arg-type]
 
 
-def _execute(current: bytes | None, op: Get | Put | Delete | CompareAndSet) -> tuple[bytes | None, KvResult]:
+def _execute(
+    current: bytes | None, op: Get | Put | Delete | CompareAndSet | Increment
+) -> tuple[bytes | None, KvResult]:
     """Return the key's new value and the result of `op`."""
     rejection = _validate_op(op)
     if rejection is not None:
@@ -215,6 +228,13 @@ def _execute(current: bytes | None, op: Get | Put | Delete | CompareAndSet) -> t
             return current, Value(current)
         case Delete():
             return ABSENT, Deleted(current is not ABSENT)
+        case Increment(amount=amount):
+            text = b"0" if current is None else current
+            digits, valid = text.removeprefix(b"-"), range(KV_COUNTER_MIN, KV_COUNTER_MAX + 1)
+            if not digits.isdigit() or len(digits) > len(str(KV_COUNTER_MAX)) or int(text) not in valid:
+                return current, NOT_A_NUMBER
+            total = int(text) + amount
+            return (str(total).encode(), Incremented(total)) if total in valid else (current, OVERFLOW)
         case CompareAndSet(expected=expected) if current != expected:
             return current, CompareFailed(current is not ABSENT)
         case Put(value=value) | CompareAndSet(value=value):
@@ -245,6 +265,8 @@ def _validate_result(op: KvOp, result: KvResult) -> str | None:
     rejection = _validate_op(op)
     if rejection is not None:
         return None if result == rejection else f"expected a rejection: {format_kv_error(op, rejection)}"
+    if isinstance(op, Increment) and result in (NOT_A_NUMBER, OVERFLOW):
+        return None
     if isinstance(result, InvalidArgument):
         is_too_long = isinstance(op, CompareAndSet) and len(op.value) > KV_VALUE_BYTES_MAX
         return None if is_too_long and result == VALUE_TOO_LONG else "the operation cannot be rejected this way"

@@ -1,17 +1,25 @@
-"""The key-value state machine, with get, put, delete, compare-and-set and prefix listing.
+"""The key-value state machine, with get, put, delete, compare-and-set, increment and prefix listing.
 
 Keys are strings ordered by code point, which matches the order of their UTF-8 bytes. An operation that exceeds the size
 limits gets an error result. Every operation except `List` touches a single key, so few commands interfere in a
 leaderless engine.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_PAGE_BYTES_MAX, KV_PAGE_KEYS_MAX, KV_VALUE_BYTES_MAX
+from paxos_twisted.apps.kv.limits import (
+    KV_COUNTER_MAX,
+    KV_COUNTER_MIN,
+    KV_KEY_BYTES_MAX,
+    KV_PAGE_BYTES_MAX,
+    KV_PAGE_KEYS_MAX,
+    KV_VALUE_BYTES_MAX,
+)
 from paxos_twisted.apps.row_validation import InvalidRow
 from paxos_twisted.statemachine.application import Application, Footprint
 from paxos_twisted.statemachine.table import Table
@@ -54,8 +62,15 @@ class List(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False, forbid
     limit: Annotated[int, Meta(ge=1, le=KV_PAGE_KEYS_MAX)] = KV_PAGE_KEYS_MAX
 
 
+class Increment(msgspec.Struct, array_like=True, tag=10, frozen=True, gc=False, forbid_unknown_fields=True):
+    """An operation that adds to a signed 64-bit integer stored as decimal text. A missing key counts as 0."""
+
+    key: str
+    amount: Annotated[int, Meta(ge=KV_COUNTER_MIN, le=KV_COUNTER_MAX)] = 1
+
+
 # Do not reuse operation tags 5 to 9 or result tags 6 to 8: old data that contains them must fail to decode.
-KvOp = Get | Put | Delete | CompareAndSet | List
+KvOp = Get | Put | Delete | CompareAndSet | List | Increment
 
 
 class Stored(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False):
@@ -93,17 +108,28 @@ class Page(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
 
 
 class InvalidArgument(msgspec.Struct, array_like=True, tag=5, frozen=True, gc=False):
-    """The result of an operation that was rejected because an argument is empty or too long."""
+    """The result of an operation that was rejected because of an argument or the value that it refers to."""
 
     error: str
-    """The name of the invalid argument: "key", "value", "prefix" or "after"."""
+    """The name of the invalid argument: "key", "value", "prefix" or "after".
+
+    An `Increment` can also fail with "number" if the current value is not a 64-bit integer, or with "overflow".
+    """
 
 
-KvResult = Stored | Value | Deleted | CompareFailed | Page | InvalidArgument
+class Incremented(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
+    """The result of a successful `Increment`."""
 
-_OP_NAMES = {Get: "get", Put: "put", Delete: "delete", CompareAndSet: "cas", List: "list"}
+    total: int
 
-_COSTS = {Get: 6, Put: 1, Delete: 1, CompareAndSet: 1}
+
+KvResult = Stored | Value | Deleted | CompareFailed | Page | InvalidArgument | Incremented
+
+_OP_NAMES = {Get: "get", Put: "put", Delete: "delete", CompareAndSet: "cas", List: "list", Increment: "increment"}
+
+_COSTS = {Get: 6, Put: 1, Delete: 1, CompareAndSet: 1, Increment: 1}
+
+_DECIMAL = re.compile(rb"-?[0-9]{1,19}")
 
 _STORED = Stored()
 _DELETED, _NOT_FOUND = Deleted(True), Deleted(False)
@@ -147,6 +173,8 @@ class KeyValueStore(Application):
                 return (f"read {prefix}*",)
             case CompareAndSet(key, expected) if expected is not None:  # A comparison can reveal the value.
                 return (f"read {key}", f"write {key}")
+            case Increment(key):  # The result reveals the value.
+                return (f"read {key}", f"write {key}")
             case _:
                 return (f"write {op.key}",)
 
@@ -155,10 +183,14 @@ class KeyValueStore(Application):
         return 5 + op.limit // 8 if type(op) is List else _COSTS[type(op)]
 
     def may_grow_state(self, op: KvOp) -> bool:
-        return type(op) is Put or type(op) is CompareAndSet
+        return type(op) in (Put, CompareAndSet, Increment)
 
     def would_grow_state(self, op: KvOp) -> bool:
         """Return whether `op` would create a key or lengthen its value."""
+        if type(op) is Increment:
+            current = self.entries.get(op.key)
+            result = _add(current, op.amount)
+            return type(result) is Incremented and len(b"%d" % result.total) > len(current or b"")
         if type(op) is not Put and type(op) is not CompareAndSet:
             return False
         current = self.entries.get(op.key)
@@ -196,6 +228,11 @@ class KeyValueStore(Application):
                 return self._set(key, value) if current == expected else CompareFailed(current is not None)
             case Delete():
                 return self._delete(key)
+            case Increment(amount=amount):
+                result = _add(self.entries.get(key), amount)
+                if type(result) is Incremented:
+                    self._set(key, b"%d" % result.total)
+                return result
 
     def _set(self, key: str, value: bytes) -> KvResult:
         if len(value) > KV_VALUE_BYTES_MAX:
@@ -231,6 +268,15 @@ class KeyValueStore(Application):
                 return Page(tuple(pairs), True)
             pairs.append((key, value))
         return Page(tuple(pairs), False)
+
+
+def _add(current: bytes | None, amount: int) -> Incremented | InvalidArgument:
+    if current is None:
+        return Incremented(amount)
+    if not (_DECIMAL.fullmatch(current) and KV_COUNTER_MIN <= int(current) <= KV_COUNTER_MAX):
+        return InvalidArgument("number")
+    total = int(current) + amount
+    return Incremented(total) if KV_COUNTER_MIN <= total <= KV_COUNTER_MAX else InvalidArgument("overflow")
 
 
 def _utf8_length(key: str) -> int:
