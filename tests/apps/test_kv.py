@@ -185,7 +185,8 @@ def test_application_is_registered(name: str) -> None:
     application = APPLICATIONS[name].state_machine()
     assert application.name == name
     assert {
-        application.op_name(op) for op in (Get("a"), Put("a", b""), Delete("a"), CompareAndSet("a", None, b""), List())
+        application.op_name(op)
+        for op in (Get("a"), Put("a", b""), Delete("a"), CompareAndSet("a", None, b""), List(), Increment("a"))
     } == {*application.op_names}
 
 

@@ -42,7 +42,7 @@ from paxos_twisted.config.render import make_config
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.protocol.client import ReadRequest, Subscribe, encode_read_batch, encode_request_batch
-from paxos_twisted.protocol.command import NOOP, Command, OpBatch, UserChange, wrap_in_array
+from paxos_twisted.protocol.command import NOOP, Command, KeyedCommand, OpBatch, UserChange, wrap_in_array
 from paxos_twisted.protocol.frames import FrameError, FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PeerHello
 from paxos_twisted.protocol.json_lines import to_json_line
@@ -243,6 +243,9 @@ def request_target(name: str, *, json_lines: bool = False) -> FuzzTarget:
             encode(ReadRequest(item.client, item.seq, item.op)) for item in singles if application.is_read(item.op)
         ]
         seed_inputs += encoded + [encode_request_batch(encoded[offset : offset + 9]) for offset in range(0, 90, 9)]
+        seed_inputs += [
+            encode(KeyedCommand(*msgspec.structs.astuple(item), str(item.seq % 5))) for item in singles[::8]
+        ]
         seed_inputs += [encode_read_batch(0, reads[offset : offset + 3]) for offset in range(0, len(reads), 3)]
     return [*map(to_json_line, seed_inputs)] if json_lines else seed_inputs, feed, check_convergence
 
