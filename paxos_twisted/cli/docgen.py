@@ -12,6 +12,7 @@ from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.protocol import client, handshake
 from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch
+from paxos_twisted.protocol.forwarding import ForwardingMessage
 
 DOC_PATH: Final = Path(__file__).parents[2] / "docs" / "wire.md"
 SECTION_HEADING: Final = "## All messages"
@@ -73,6 +74,7 @@ def message_groups() -> dict[str, list[type[msgspec.Struct]]]:
             *get_args(TransferMessage),
             *get_args(ReadIndexMessage),
         ],
+        "Between nodes: forwarding": list(get_args(ForwardingMessage)),
     }
 
 

@@ -308,6 +308,14 @@ class Engine(Protocol):
         """
         ...
 
+    def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
+        """Send the latest decisions now instead of at the next tick, if this node leads.
+
+        Args:
+            peers: The followers whose clients are waiting for the decisions.
+        """
+        ...
+
     def resign(self, cause: str) -> None:
         """Step down, if leading, and temporarily stop campaigning.
 

@@ -177,6 +177,11 @@ class ClientMetrics(MetricGroup):
     client_redirects: dict[str, int] = counter(
         "paxos_client_redirects_total", "Total client redirects to the leader.", when=("connect", "request")
     )
+    forwarded_requests: dict[str, int] = counter(
+        "paxos_forwarded_requests_total",
+        "Total client requests that this node forwarded to the leader.",
+        outcome=("applied", "rejected", "unknown"),
+    )
     client_connections: int = gauge("paxos_client_connections", "Number of open client connections.")
     connections_rejected: dict[tuple[str, str], int] = counter(
         "paxos_connections_rejected_total",

@@ -11,8 +11,14 @@ from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.multipaxos import messages as paxos
 from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.primary_backup import messages as backup
+from paxos_twisted.protocol import forwarding
 
-UNRECORDED_MESSAGES: Final = (state_transfer.ProgressReport, JoinHandshake, *get_args(read_index.ReadIndexMessage))
+UNRECORDED_MESSAGES: Final = (
+    state_transfer.ProgressReport,
+    JoinHandshake,
+    forwarding.ExpediteDecisions,
+    *get_args(read_index.ReadIndexMessage),
+)
 """Housekeeping messages that are omitted from both traces and recordings."""
 
 ROUTINE_MESSAGES: Final = (
@@ -127,6 +133,9 @@ MESSAGE_TEMPLATES: Final[dict[type, str | Callable[[Any], str]]] = {
     state_transfer.SnapshotData: "sends snapshot chunk {m.index}",
     state_transfer.SnapshotUnavailable: "reports that its snapshot is unavailable",
     state_transfer.Throttle: "requests throttling while it catches up",
+    # Forwarding
+    forwarding.ForwardedRun: "forwards client requests ({m.count})",
+    forwarding.ForwardRejected: "rejects forwarded requests ({m.reason})",
 }
 """A format string or formatting function for each message type. In format strings, `m` is the message."""
 

@@ -199,6 +199,13 @@ class MembershipUpdate(msgspec.Struct, array_like=True, tag=16, frozen=True, gc=
     """Nodes with revoked certificates. A client stops trusting a node once two nodes have listed it."""
 
 
+class EnableForwarding(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
+    """A client's request that the node forward this connection's later requests to the leader instead of redirecting.
+
+    A `Redirect` with `seq` 0 is then only a hint. The node sends one whenever another node has become the leader.
+    """
+
+
 _REQUEST_BATCH_PREFIX = b"\x92\x0d"
 _ARRAY_HEADER_SIZES = {0xDC: 3, 0xDD: 5}
 

@@ -1,11 +1,13 @@
 """Wiring of a replica's components, shared by the server and the simulator."""
 
+from collections import Counter
 from functools import partial
 
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import Driver, ReplicaComponents
 from paxos_twisted.replica.flow_control import FlowControl
+from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
 from paxos_twisted.replica.idle_state_hash import IdleStateHasher, hash_executed_set
 from paxos_twisted.replica.interfaces import NO_OBSERVERS, ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.join_guard import JoinGuard
@@ -104,8 +106,8 @@ def build_replica(
     proposal_queue = ProposalQueue(config, engine, state, io, snapshots.writer.on_proposed)
     # Without a leader, the replicas share the budget.
     flow_control = FlowControl(limits, limits.inflight_cost // (1 if is_ordered else len(config.addresses)))
-    request_handler = RequestHandler(
-        config, state, io, proposals=proposal_queue, flow_control=flow_control, progress=progress
+    make_handler = partial(
+        RequestHandler, config, state, io, proposals=proposal_queue, flow_control=flow_control, progress=progress
     )
     reconfiguration_proposer = ReconfigurationProposer(
         config,
@@ -128,7 +130,11 @@ def build_replica(
         reads=reads,
         proposal_queue=proposal_queue,
         flow_control=flow_control,
-        request_handler=request_handler,
+        request_handler=make_handler(io.clients.reply),
+        forwarder=Forwarder(config, engine, join_guard, io, observers.forwarded_requests or Counter()),
+        forward_receiver=ForwardReceiver(
+            config, engine, state, join_guard, enqueue=io.enqueue_forwarded, make_handler=make_handler
+        ),
         reconfiguration_proposer=reconfiguration_proposer,
     )
     return Driver(config, recovered, state, io, observers=observers, components=components)

@@ -28,9 +28,11 @@ from paxos_twisted.protocol.command import (
     SettingsChange,
     UserChange,
 )
+from paxos_twisted.protocol.forwarding import ExpediteDecisions, ForwardedRun, ForwardingMessage, ForwardRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.flow_control import FlowControl, LoadSample
+from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
 from paxos_twisted.replica.idle_state_hash import IdleStateHasher, hash_executed_set
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.join_guard import JoinGuard
@@ -73,6 +75,8 @@ class ReplicaComponents(msgspec.Struct, frozen=True, kw_only=True):
     proposal_queue: ProposalQueue
     flow_control: FlowControl
     request_handler: RequestHandler
+    forwarder: Forwarder
+    forward_receiver: ForwardReceiver
     reconfiguration_proposer: ReconfigurationProposer
 
 
@@ -98,7 +102,7 @@ class Driver:
         self.engine = recovered.engine
         self.state = state
         self.host = io.host
-        self.message_type: Any = self.engine.message_type | TransferMessage | ReadIndexMessage
+        self.message_type: Any = self.engine.message_type | TransferMessage | ReadIndexMessage | ForwardingMessage
         """Union of all peer message types, for the codec."""
         self.is_ordered = recovered.partial_order_engine is None
         """Whether all replicas apply commands in the same total order."""
@@ -112,6 +116,8 @@ class Driver:
         self.snapshots = components.snapshots
         self.reads = components.reads
         self.proposal_queue = components.proposal_queue
+        self.forwarder = components.forwarder
+        self._forward_receiver = components.forward_receiver
         self._idle_hasher = components.idle_hasher
         self._progress = components.progress
         self._status_reader = components.status_reader
@@ -130,6 +136,9 @@ class Driver:
             **dict.fromkeys(get_args(ReadIndexMessage), self.reads.on_message),
             ProgressReport: self._on_progress,
             Throttle: self._on_throttle,
+            ForwardedRun: self._forward_receiver.on_run,
+            ForwardRejected: self.forwarder.on_rejected,
+            ExpediteDecisions: self._forward_receiver.on_expedite,
         }
 
     # Inputs
@@ -163,6 +172,15 @@ class Driver:
         else:
             self._request_handler.redirect((command,), self.status)
 
+    def forward(self, body: Run, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
+        """Send commands of one user, or a single `OpBatch`, to the leader instead of redirecting their clients."""
+        self.forwarder.submit(body, commands, cost)
+        self.host.flush_soon()
+
+    def on_forwarded(self, run: ForwardedRun, is_draining: bool = False) -> None:
+        """Handle a follower's run that has passed admission control."""
+        self._forward_receiver.on_admitted(run, is_serving=self.accepts_commands and not is_draining)
+
     def on_reads(self, batch: ReadBatch) -> None:
         """Handle reads that bypass the log."""
         if self.join_guard.is_participating:
@@ -188,6 +206,8 @@ class Driver:
         self.now_ms = self.tail.learners.now_ms = now_ms
         self.proposal_queue.on_tick(now_ms)
         self._flow_control.on_tick(now_ms)
+        self.forwarder.on_tick(now_ms)
+        self._forward_receiver.on_tick(now_ms)
         self.join_guard.on_tick(now_ms)
         if not self.join_guard.is_participating:
             return
@@ -214,6 +234,7 @@ class Driver:
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """Handle a state change of the connection to `node`."""
         self.join_guard.on_link(node, state)
+        self.forwarder.on_link(node, state)
         if state is LinkState.UP:
             self._progress.send_soon()  # A newly connected peer needs this node's clock reading.
         self.host.flush_soon()
@@ -356,6 +377,7 @@ class Driver:
             self.writes.queued_bytes,
             self.snapshots.writer.excess_bytes,
             self.engine.accepts_proposals,
+            self.forwarder.pending_cost,
         )
 
     def _on_progress(self, report: ProgressReport) -> None:
@@ -384,12 +406,19 @@ class Driver:
             return
         self.apply_queue.begin_turn()
         self.proposal_queue.flush()
+        if self.forwarder.pending_cost:
+            self.forwarder.flush()
+        receiver = self._forward_receiver
+        if receiver.expedited_peers:
+            receiver.announce_decisions()
         output = self.engine.take_output(urgent_only=True)
         self._process_output(output)
         # If messages are waiting for this write, leave deferred work for the flush that sends them. Doing it now would
         # delay noticing that the write is durable.
         if output.is_partial and not output.sends_after:
             self._process_output(self.engine.take_output())
+        if receiver.expedited_peers and receiver.announce_decisions():  # Taking the output can decide more slots.
+            self.host.flush_soon()
         self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
         self._report_failures()
         if self._subscriptions is not None:
@@ -439,6 +468,8 @@ class Driver:
                     self.call_guarded("log", hook, slot, commands)
                 if subscriptions is not None and subscriptions.has_subscribers:
                     self.call_guarded("subscription", subscriptions.on_applied, commands, results)
+                if self.forwarder.pending_cost:
+                    self.forwarder.on_applied(commands)
                 self._clients.send_results(commands, results)
                 reconfiguration = self.state.reconfiguration
         except UnsupportedCommandError as error:
@@ -469,6 +500,7 @@ class Driver:
         self.flush()
         self._process_output(self.engine.take_output())
         if self.snapshots.install():
+            self.forwarder.abandon_all("installed a snapshot")
             self.tail.reset(self.state.applied)
             if self._subscriptions is not None:
                 self._subscriptions.on_installed()

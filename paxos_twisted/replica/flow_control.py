@@ -30,6 +30,8 @@ class LoadSample(msgspec.Struct, frozen=True, gc=False):
     snapshot_excess_bytes: int = -1
     """Bytes proposed beyond what the snapshot in progress allows. Negative if clients need not wait for it."""
     accepts_proposals: bool = True
+    forwarded_cost: int = 0
+    """The total cost of the commands that this node has forwarded to the leader and not applied yet."""
 
 
 class FlowControl:
@@ -82,7 +84,7 @@ class FlowControl:
         applied, costs = self._admitted_count - load.pending_count, self._costs
         while costs and costs[0][0] <= applied:
             self._inflight_cost -= costs.popleft()[1]
-        budget = self._max_cost - self._inflight_cost - load.read_cost
+        budget = self._max_cost - self._inflight_cost - load.read_cost - load.forwarded_cost
         if is_throttled and self._now_ms < self._throttled_until_ms:
             share = ceil(limits.throttled_cost_per_tick * self._max_cost / limits.inflight_cost)
             budget = min(budget, share - self._tick_cost - CHEAP_RESERVE_COST)

@@ -15,6 +15,7 @@ from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.records import Record
 from paxos_twisted.protocol.client import Reply
 from paxos_twisted.protocol.command import Command, OpBatch, Reconfiguration
+from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica.proposer_time import ProposerTimeSource
 
 
@@ -192,6 +193,8 @@ class ReplicaIO(msgspec.Struct, frozen=True):
     """Returns a random hex string."""
     bootstrap_blocker: Callable[[], str] = lambda: ""
     """Returns the reason the network does not allow a new cluster to bootstrap yet, or "" if it does."""
+    enqueue_forwarded: Callable[[ForwardedRun], None] = lambda _: None
+    """Hands a follower's run to admission control, which later passes it to `Driver.on_forwarded`."""
 
 
 class ReplicaObservers(msgspec.Struct, frozen=True):
@@ -201,6 +204,8 @@ class ReplicaObservers(msgspec.Struct, frozen=True):
     subscriptions: EventPublisher | None = None
     on_applied: Callable[[Slot, Sequence[Command[Any] | OpBatch[Any] | None]], None] | None = None
     """Called with the first slot and the commands of each applied run."""
+    forwarded_requests: dict[str, int] | None = None
+    """Counters of the requests that this node has forwarded, with the keys "applied", "rejected" and "unknown"."""
 
 
 NO_OBSERVERS = ReplicaObservers()

@@ -1,6 +1,6 @@
 """Handling of client commands, which are queued for proposal, rejected or redirected."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from paxos_twisted.common.limits import BYTES_PER_COST_UNIT
@@ -24,7 +24,8 @@ class RequestHandler:
     Args:
         config: The replica's settings.
         state: Decodes commands, and determines whether they may need disk space.
-        io: Provides the reply sink, the event sink and the amount of free space.
+        io: Provides the event sink and the amount of free space.
+        reply: Sends a reply to a client.
         proposals: Receives the accepted commands.
         flow_control: Is charged for the accepted commands.
         progress: Determines whether a majority has free disk space.
@@ -35,6 +36,7 @@ class RequestHandler:
         config: ReplicaConfig,
         state: ReplicatedState,
         io: ReplicaIO,
+        reply: Callable[[int, Reply], None],
         *,
         proposals: ProposalQueue,
         flow_control: FlowControl,
@@ -43,7 +45,7 @@ class RequestHandler:
         self._limits = config.limits
         self._state = state
         self._disk = io.disk
-        self._clients = io.clients
+        self._reply = reply
         self._on_event = io.host.on_event
         self._proposals = proposals
         self._flow_control = flow_control
@@ -67,7 +69,7 @@ class RequestHandler:
         """Handle a single request. This is the path for operation batches and timestamps."""
         if not isinstance(command, OpBatch):
             if (reply := self._proposals.stamp_and_add(raw, command)) is not None:
-                self._clients.reply(command.client, reply)
+                self._reply(command.client, reply)
         elif not self._progress.quorum_has_space and self._needs_disk_space(raw, command.ops):
             self._reject_disk_full(command)
         else:
@@ -78,7 +80,7 @@ class RequestHandler:
     def redirect(self, commands: Sequence[Command[Any] | OpBatch[Any]], status: ReplicaStatus) -> None:
         """Reply to commands that arrived while this node accepts none."""
         for command in commands:
-            self._clients.reply(command.client, status.make_redirect(command.client, command.seq))
+            self._reply(command.client, status.make_redirect(command.client, command.seq))
 
     def on_returned(self, returned: ReturnedBatch, status: ReplicaStatus) -> None:
         """Reply to the clients of commands that the engine has rejected or abandoned."""
@@ -105,7 +107,7 @@ class RequestHandler:
                 )
             else:
                 reply = status.make_redirect(client, seq)
-            self._clients.reply(client, reply)
+            self._reply(client, reply)
 
     def _filter_for_low_space(self, body: Run, commands: Sequence[Command[Any]]) -> tuple[Run, Sequence[Command[Any]]]:
         """Reject the commands that need disk space, and return the rest."""
@@ -131,4 +133,4 @@ class RequestHandler:
 
     def _reject_disk_full(self, command: Command[Any] | OpBatch[Any]) -> None:
         text = "the disks of a majority are nearly full; only reads and operations that free space are accepted"
-        self._clients.reply(command.client, RequestRejected(command.client, command.seq, "disk-full", text))
+        self._reply(command.client, RequestRejected(command.client, command.seq, "disk-full", text))

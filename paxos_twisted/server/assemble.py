@@ -20,6 +20,7 @@ from paxos_twisted.observability.applied_log import AppliedLog
 from paxos_twisted.observability.events import DurationRecorder, EventReporter
 from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.protocol.forwarding import ForwardingMessage
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import ReplicaConfig
@@ -59,7 +60,7 @@ class NodeComponents(NamedTuple):
 
 def peer_message_type(config: Config) -> Any:
     """Return the union of all peer message types for the configured engine."""
-    return ENGINES[config.shared.engine].message_type | TransferMessage | ReadIndexMessage
+    return ENGINES[config.shared.engine].message_type | TransferMessage | ReadIndexMessage | ForwardingMessage
 
 
 class NodeNetwork(NamedTuple):
@@ -185,10 +186,12 @@ class ComponentFactory:
                 clock=time.perf_counter,
                 time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
                 bootstrap_blocker=links.bootstrap_blocker,
+                enqueue_forwarded=clients.admission.enqueue_forwarded,
             ),
             ReplicaObservers(
                 metrics=DurationRecorder(self.metrics, self.events),
                 subscriptions=clients.subscriptions,
+                forwarded_requests=self.metrics.forwarded_requests,
                 on_applied=None
                 if self.runtime_options.applied_log is None
                 else AppliedLog(self.runtime_options.applied_log).on_applied,

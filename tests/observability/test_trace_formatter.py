@@ -19,6 +19,7 @@ from paxos_twisted.observability.trace_formatter import TraceFormatter
 from paxos_twisted.observability.trace_templates import MESSAGE_TEMPLATES, ROUTINE_MESSAGES
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import NOOP, Command
+from paxos_twisted.protocol.forwarding import ForwardingMessage
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -51,6 +52,7 @@ def test_every_message_type_has_template() -> None:
             backup.Message,
             state_transfer.TransferMessage,
             ReadIndexMessage,
+            ForwardingMessage,
         )
         for kind in get_args(messages)
     }

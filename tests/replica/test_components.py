@@ -120,7 +120,7 @@ def test_writes_are_rejected_once_a_majority_is_low_on_space() -> None:
     progress = make_progress(io)
     proposals = ProposalQueue(config, SimpleNamespace(pending_count=0), state, io.io, lambda size: None)
     handler = RequestHandler(
-        config, state, io.io, proposals=proposals, flow_control=FlowControl(LIMITS, 100), progress=progress
+        config, state, io.io, io.reply, proposals=proposals, flow_control=FlowControl(LIMITS, 100), progress=progress
     )
     raw, command = make_deposit(1)
     progress.on_tick(1, spare_bytes=0, last_record=7)

@@ -31,6 +31,7 @@ from paxos_twisted.protocol.client import (
     make_reply,
 )
 from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica import flow_control, proposal_queue
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
@@ -52,6 +53,7 @@ class FakeHost:
         self.node = node
         self.connected: set[int] = {CLIENT}
         self.replies: list[Reply] = []
+        self.forwarded: list[ForwardedRun] = []
         self.records: list[Record] = []
         self.pending: list[int] = []
         self.is_disk_stalled = False
@@ -122,7 +124,7 @@ class InMemoryCluster:
                     engine=MultiPaxos(node, MEMBERS, Settings(limits=limits, **settings), random.Random(node))
                 ),
                 ReplicatedState(Bank(), 10**6),
-                ReplicaIO(disk=host, network=host, clients=host, host=host),
+                ReplicaIO(disk=host, network=host, clients=host, host=host, enqueue_forwarded=host.forwarded.append),
             )
         for node in MEMBERS:
             for other in MEMBERS:

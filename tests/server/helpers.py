@@ -23,6 +23,7 @@ from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest
 from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.observability.metric_types import Histogram
 from paxos_twisted.protocol.command import Command, OpBatch, split_run
+from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
@@ -174,6 +175,8 @@ class FakeRequestSink:
         self.durable_write_no = 0
         self.leader = NODE_1
         self.submitted: list[tuple[bytes, Any]] = []
+        self.forwarded: list[bytes] = []
+        self.is_expedited = False
         self.read_batches: list[ReadBatch] = []
         self.on_command: Callable[[Command[Any] | OpBatch[Any]], None] = lambda command: None
 
@@ -184,6 +187,15 @@ class FakeRequestSink:
     def on_requests(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
             self.on_op_batch(raw, command)
+
+    def forward(self, body: bytes, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
+        self.forwarded.append(body)
+
+    def on_forwarded(self, run: ForwardedRun, *, is_draining: bool) -> None:
+        self.submitted.append((run.body, run))
+
+    def expedite_decisions(self) -> None:
+        self.is_expedited = True
 
     def on_reads(self, batch: ReadBatch) -> None:
         self.read_batches.append(batch)

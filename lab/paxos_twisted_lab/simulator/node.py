@@ -208,6 +208,7 @@ class SimNode:
                 clock=lambda: self.clock.local_ms() / 1000,
                 time=time,
                 make_nonce=lambda: f"{self._rng.getrandbits(32):08x}",
+                enqueue_forwarded=port.admission.enqueue_forwarded,
             ),
             ReplicaObservers(
                 subscriptions=port.subscriptions,

@@ -323,6 +323,9 @@ class EPaxos(BaseReplica):
     def set_initial_leader(self, leader: NodeId) -> None:
         """Do nothing, because EPaxos has no leader."""
 
+    def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
+        """Do nothing, because no replica forwards commands to another."""
+
     def resign(self, cause: str) -> None:
         """Reject proposals for two failure detector timeouts, so that clients move to other replicas."""
         del cause

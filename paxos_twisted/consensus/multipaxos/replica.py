@@ -294,6 +294,13 @@ class MultiPaxos(LogReplica):
         if self.disk is DiskState.FULL and (self.role != LEADER or self.monarchical is not None):
             self._step_down("disk-full")
 
+    def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
+        """Send `adu` to `peers`, after any Accepts that thrifty replication has withheld from them."""
+        if self.role == LEADER:
+            if any(peer not in self.thrifty_sender.receivers for peer in peers):
+                self._flush_thrifty()
+            self.outbox.send(peers, Decided(self.node, self.proposer.crnd, self.adu))
+
     def resign(self, cause: str) -> None:
         """Step down and do not campaign for two failure detector timeouts."""
         self._process_deferred_accepts()

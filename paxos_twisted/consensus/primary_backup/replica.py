@@ -314,6 +314,12 @@ class PrimaryBackup(LogReplica):
         self._start_first_view(leader)
         self._process_new_views()
 
+    def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
+        """Send the commit point to those of `peers` that receive the log, whether or not they are in the view."""
+        if (primary := self.primary) is not None:
+            receivers = tuple(node for node, peer in primary.followers.items() if peer.has_entered and node in peers)
+            self.outbox.send(receivers, Commit(self.node, primary.view.number, self.log.adu))
+
     def resign(self, cause: str) -> None:
         """Step down in favor of the first backup, and do not take over for two failure detector timeouts."""
         self._pause_takeovers(2 * self.failure_detector.delay_ms)

@@ -11,6 +11,7 @@ from typing import Any, Final
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.limits import (
+    BYTES_PER_COST_UNIT,
     CHEAP_REQUEST_COST_MAX,
     CHEAP_RESERVE_COST,
     LIMITS,
@@ -22,11 +23,14 @@ from paxos_twisted.protocol.client import (
     LEADER_ONLY,
 )
 from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
     EncodedOpBatch,
+    PeerSource,
+    QueueSource,
     ReadRun,
     RequestSink,
     RequestSource,
@@ -89,7 +93,7 @@ class AdmissionController:
         self._clock = clock
         self._limits = limits
         self._lost_leader = NO_NODE  # Cleared when the link to that node is restored.
-        self._incoming: deque[tuple[RequestSource, Sized, float]] = deque()  # (source, payload, arrival time)
+        self._incoming: deque[tuple[QueueSource, Sized, float]] = deque()  # (source, payload, arrival time)
         self._read_batches: dict[int, ClientReadBatch] = {}  # This turn's reads, by maximum staleness.
         self._has_full_read_batch = False
         self._queue = FairQueue()
@@ -127,11 +131,11 @@ class AdmissionController:
         return self._pause is not None
 
     @property
-    def queued_frames(self) -> Mapping[RequestSource, Sequence[QueuedFrame]]:
+    def queued_frames(self) -> Mapping[QueueSource, Sequence[QueuedFrame]]:
         """The frames in the fair queue, by source."""
         return self._queue.frames
 
-    def memory_usage(self) -> Iterator[tuple[RequestSource, int]]:
+    def memory_usage(self) -> Iterator[tuple[QueueSource, int]]:
         """Yield (source, bytes) for the frames that have not been admitted yet."""
         for source, payload, _ in self._incoming:
             yield source, len(payload)
@@ -170,6 +174,10 @@ class AdmissionController:
                 break
         return count
 
+    def enqueue_forwarded(self, run: ForwardedRun) -> None:
+        """Buffer a follower's run, which competes for the budget like a frame from its user."""
+        self._incoming.append((PeerSource(run.sender, run.user_id), run, self._turn.now))
+
     def admit_pending(self) -> None:
         """Submit pending requests as far as the driver's budget allows.
 
@@ -202,6 +210,8 @@ class AdmissionController:
         while self._incoming:
             source, payload, received_at = self._incoming.popleft()
             estimated_cost = min(SPLIT_COST // 4 + len(payload) // 32, self._limits.apply_cost_per_turn)
+            if type(payload) is ForwardedRun:
+                estimated_cost = payload.cost
             self._queue.add(source, QueuedFrame(payload, received_at, estimated_cost))
 
     def _admit_batch(self, budget: int, *, cheap_only: bool) -> None:
@@ -209,9 +219,9 @@ class AdmissionController:
         incoming, queue, queued_frames, pending = self._incoming, self._queue, self._queue.frames, self._pending
         bodies: list[bytes] = []
         commands: list[Command[Any]] = []
-        total_cost = decode_cost = 0
-        op_batch: EncodedOpBatch | None = None
-        while total_cost < budget and decode_cost < self._turn_budget:
+        total_cost = decode_cost = forwarded_cost = 0
+        op_batch: tuple[RequestSource, EncodedOpBatch] | None = None
+        while total_cost + forwarded_cost < budget and decode_cost < self._turn_budget:
             if queued_frames:
                 if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
                     break
@@ -224,6 +234,11 @@ class AdmissionController:
                 estimated_cost = self._limits.apply_cost_per_turn
             else:
                 break
+            if type(source) is PeerSource:
+                assert isinstance(payload, ForwardedRun)
+                forwarded_cost += payload.cost
+                self._request_sink.on_forwarded(payload, is_draining=self.availability.is_draining)
+                continue
             if source.is_closed:
                 queue.remove_source(source)
                 continue
@@ -234,10 +249,13 @@ class AdmissionController:
                 if request is None:
                     decode_cost += 1
                 elif isinstance(request, EncodedOpBatch):
-                    op_batch = request
+                    op_batch = source, request
                     break
                 elif request.cost > estimated_cost:
                     self._requeue(source, payload, request, received_at)
+                elif source.uses_forwarding and isinstance(request, CommandRun) and self._is_serving_follower:
+                    forwarded_cost += request.cost
+                    self._forward(source, request, received_at)
                 else:
                     total_cost += request.cost
                     if isinstance(request, ReadRun):
@@ -252,7 +270,7 @@ class AdmissionController:
             if self._has_full_read_batch:
                 self._submit_reads()
         queue.commit_pop()
-        self._turn_budget -= decode_cost + total_cost
+        self._turn_budget -= decode_cost + total_cost + forwarded_cost
         if self._read_batches:
             self._submit_reads()
         if commands:
@@ -260,7 +278,18 @@ class AdmissionController:
                 pending.observer.on_calls_submitted(commands)
             self._request_sink.on_requests(b"".join(bodies), commands, total_cost)
         if op_batch is not None:  # An OpBatch can be very slow, so earlier commands are submitted first.
-            self._admit_op_batch(source, op_batch, received_at)
+            self._admit_op_batch(*op_batch, received_at)
+
+    @property
+    def _is_serving_follower(self) -> bool:
+        availability = self.availability
+        return self._request_sink.leader not in (NO_NODE, availability.node) and not availability.is_draining
+
+    def _forward(self, source: RequestSource, run: CommandRun, received_at: float) -> None:
+        if self._pending.add_commands(source, run.commands, received_at):
+            if self._pending.observer is not None:
+                self._pending.observer.on_calls_submitted(run.commands)
+            self._request_sink.forward(run.body, run.commands, run.cost)
 
     def _requeue(
         self, source: RequestSource, payload: Sized, request: CommandRun | ReadRun, received_at: float
@@ -281,7 +310,10 @@ class AdmissionController:
         if not self._pending.check_reads(source, run.reads):
             return
         max_staleness_ms = run.max_staleness_ms
-        if max_staleness_ms == LEADER_ONLY:
+        if source.uses_forwarding and max_staleness_ms in (0, LEADER_ONLY):
+            max_staleness_ms = 0
+            self._request_sink.expedite_decisions()  # The read waits until this node has applied its read index.
+        elif max_staleness_ms == LEADER_ONLY:
             leader, max_staleness_ms = self._request_sink.leader, 0
             if leader != self.availability.node:
                 for read in run.reads:
@@ -311,7 +343,11 @@ class AdmissionController:
             self._turn_budget -= request.cost
             if self._pending.observer is not None:
                 self._pending.observer.on_calls_submitted((request.op_batch,))
-            self._request_sink.on_op_batch(request.body, request.op_batch)
+            if source.uses_forwarding and self._is_serving_follower:
+                cost = request.cost + len(request.body) // BYTES_PER_COST_UNIT
+                self._request_sink.forward(request.body, (request.op_batch,), cost)
+            else:
+                self._request_sink.on_op_batch(request.body, request.op_batch)
 
     def _reject_draining(self, source: RequestSource, calls: Sequence[Command[Any] | OpBatch[Any]]) -> None:
         for call in calls:

@@ -11,6 +11,7 @@ from paxos_twisted.common.limits import (
     BYTES_PER_COST_UNIT,
 )
 from paxos_twisted.protocol.client import (
+    EnableForwarding,
     ReadRequest,
     ReadRequestBatch,
     RequestBatch,
@@ -37,7 +38,7 @@ class RequestCodec:
     """
 
     def __init__(self, application: Application, *, supports_read_index: bool) -> None:
-        frame_type = make_request_type(application.op_type, application.op_batch_type)
+        frame_type = make_request_type(application.op_type, application.op_batch_type) | EnableForwarding
         frame_type |= RequestBatch[application.op_type]  # type: ignore[name-defined]
         if supports_read_index:
             frame_type |= ReadRequestBatch[application.op_type]  # type: ignore[name-defined]

@@ -20,7 +20,7 @@ from collections.abc import Sized
 from heapq import heapify, heappop, heappush
 from typing import NamedTuple
 
-from paxos_twisted.server.clients.interfaces import RequestSource
+from paxos_twisted.server.clients.interfaces import QueueSource
 
 
 class QueuedFrame(NamedTuple):
@@ -40,17 +40,17 @@ class FairQueue:
     """
 
     def __init__(self) -> None:
-        self.frames: dict[RequestSource, deque[QueuedFrame]] = {}
+        self.frames: dict[QueueSource, deque[QueuedFrame]] = {}
         """The queued frames of each connection, in arrival order."""
-        self._heap: list[tuple[float, int, RequestSource]] = []  # (finish time, tiebreaker, connection)
+        self._heap: list[tuple[float, int, QueueSource]] = []  # (finish time, tiebreaker, connection)
         self._virtual_time = 0.0
         self._flow_sizes: dict[object, int] = {}  # Number of queued connections per flow.
         self._draining_flows: list[float] = []  # Heap of finish times of flows that are active only in the model.
         self._sequence = 0
-        self._current_source: RequestSource | None = None  # Last popped; not in the heap until `commit_pop`.
+        self._current_source: QueueSource | None = None  # Last popped; not in the heap until `commit_pop`.
         self._current_finish_time = 0.0
 
-    def add(self, source: RequestSource, frame: QueuedFrame) -> None:
+    def add(self, source: QueueSource, frame: QueuedFrame) -> None:
         """Append a frame to a connection's queue."""
         frames = self.frames.get(source)
         if frames is None:
@@ -62,7 +62,7 @@ class FairQueue:
         else:
             frames.append(frame)
 
-    def requeue(self, source: RequestSource, frames: list[QueuedFrame]) -> None:
+    def requeue(self, source: QueueSource, frames: list[QueuedFrame]) -> None:
         """Replace a frame whose cost was underestimated with `frames`, at the front of its connection's queue."""
         if self._current_source is source and source in self.frames:
             self.frames[source].extendleft(reversed(frames))
@@ -89,7 +89,7 @@ class FairQueue:
             ]
             heapify(self._heap)
 
-    def pop(self) -> tuple[RequestSource, QueuedFrame] | None:
+    def pop(self) -> tuple[QueueSource, QueuedFrame] | None:
         """Remove and return the next frame with its connection, or None if the queue is empty."""
         if not self.next_cost:
             return None
@@ -118,7 +118,7 @@ class FairQueue:
             else:
                 self._draining_flows.clear()  # The queue is idle, so reset the model.
 
-    def remove_source(self, source: RequestSource) -> None:
+    def remove_source(self, source: QueueSource) -> None:
         """Drop all frames of a closed connection."""
         if self.frames.pop(source, None) is None:
             return
@@ -127,11 +127,11 @@ class FairQueue:
             self._heap = [entry for entry in self._heap if entry[2] in self.frames]
             heapify(self._heap)
 
-    def _schedule(self, source: RequestSource, start_time: float, cost: int) -> None:
+    def _schedule(self, source: QueueSource, start_time: float, cost: int) -> None:
         self._sequence += 1
         heappush(self._heap, (start_time + cost * self._flow_sizes[source.user_id or source], self._sequence, source))
 
-    def _leave_flow(self, source: RequestSource) -> bool:
+    def _leave_flow(self, source: QueueSource) -> bool:
         """Remove a connection from its flow, and return whether the flow is now empty."""
         flow = source.user_id or source
         self._flow_sizes[flow] -= 1

@@ -4,7 +4,7 @@ A client API implements `RequestSource`. The driver implements `RequestSink`.
 """
 
 from collections.abc import Sequence, Sized
-from typing import Any, Protocol
+from typing import Any, Protocol, final
 
 import msgspec
 
@@ -15,6 +15,7 @@ from paxos_twisted.protocol.client import (
     Reply,
 )
 from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica.reads import ReadBatch
 
 
@@ -78,6 +79,13 @@ class RequestSource(ReplyChannel, Protocol):
     an application failure and fails the source.
     """
 
+    uses_forwarding: bool
+    """Whether a follower forwards this source's commands to the leader instead of redirecting them.
+
+    A result is sent once this node has applied the command. As on the leader, the source must resubmit a command after
+    `OutcomeUnknown`, `NoLeader`, a retryable rejection, or the `Redirect` that ends an epoch.
+    """
+
     def decode(self, payload: Any) -> Request | None:
         """Decode and validate a payload, or return None if the source has handled or rejected it."""
         ...
@@ -92,6 +100,20 @@ class RequestSource(ReplyChannel, Protocol):
     def set_queued(self, is_queued: bool) -> None:
         """Apply or release backpressure. A queued source may add only a bounded number of payloads."""
         ...
+
+
+@final
+class PeerSource(msgspec.Struct, frozen=True, gc=False):
+    """The origin of the runs that one follower forwards for one user. The fair queue treats it as a connection."""
+
+    node: NodeId
+    user_id: int
+
+    def set_queued(self, is_queued: bool) -> None:
+        """Do nothing, because the follower's own admission budget applies the backpressure."""
+
+
+QueueSource = RequestSource | PeerSource
 
 
 class RequestSink(Protocol):
@@ -132,6 +154,18 @@ class RequestSink(Protocol):
 
     def on_op_batch(self, raw: bytes, op_batch: OpBatch[Any]) -> None:
         """Submit an `OpBatch` with its encoding. It gets exactly one reply."""
+        ...
+
+    def forward(self, body: bytes, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
+        """Submit commands of one user, or a single `OpBatch`, through the leader."""
+        ...
+
+    def on_forwarded(self, run: ForwardedRun, *, is_draining: bool) -> None:
+        """Submit a follower's run, or reject it if the node is draining."""
+        ...
+
+    def expedite_decisions(self) -> None:
+        """Have this follower learn decisions without delay for at least half a second. Repeated calls are cheap."""
         ...
 
     def on_reads(self, batch: ReadBatch) -> None:

@@ -223,6 +223,17 @@ class ClientPort:
                 assert isinstance(subscriber, ClientProtocol)
                 yield subscriber.connection, sum(SUBSCRIPTION_BYTES + 4 * len(topic) for topic in topics)
 
+    def _update_forwarding_streams(self) -> None:
+        """Announce a new leader to the clients that use forwarding, and keep their subscriptions prompt."""
+        leader = self.request_sink.leader
+        if leader not in self.availability.addresses:
+            return
+        for stream in self.streams:
+            if stream.uses_forwarding:
+                stream.announce_leader(leader)
+                if self.subscriptions is not None and stream in self.subscriptions.subscribers:
+                    self.request_sink.expedite_decisions()
+
     def send_busy_keepalives(self) -> None:
         """Send keepalives to clients whose requests are delayed only by load. Call this on every tick.
 
@@ -232,20 +243,25 @@ class ClientPort:
         Keepalives are sent only while this node makes progress, since otherwise another node may do better. Progress
         means that replies were sent, or that disk writes completed while requests were queued, as happens during a
         snapshot.
+
+        At the same interval, a follower updates the clients that use forwarding.
         """
         now = self.connections.clock.seconds()
         if now - self._last_keepalive_at < KEEPALIVE_INTERVAL_S:
             return
         self._last_keepalive_at = now
         request_sink = self.request_sink
+        is_leader = request_sink.leader == self.local_node.node
+        if not is_leader:
+            self._update_forwarding_streams()
         has_written = request_sink.durable_write_no != self._last_durable_write_no
         has_replied = self.pending.progress_count != self._last_progress_count
         is_progressing = has_replied or (has_written and bool(self.admission.queued_frames))
         self._last_progress_count = self.pending.progress_count
         self._last_durable_write_no = request_sink.durable_write_no
-        if not is_progressing or not request_sink.is_busy or request_sink.leader != self.local_node.node:
+        if not is_progressing or not request_sink.is_busy:
             return
         awaiting_reply = self.pending.find_waiting(now, KEEPALIVE_INTERVAL_S / 2)
         for stream in dict.fromkeys((*self.admission.queued_frames, *awaiting_reply)):
-            if isinstance(stream, ClientProtocol) and not stream.is_blocked:
+            if isinstance(stream, ClientProtocol) and not stream.is_blocked and (is_leader or stream.uses_forwarding):
                 stream.connection.send(BUSY_KEEPALIVE)

@@ -10,8 +10,9 @@ from paxos_twisted.common.limits import (
     COMMAND_BYTES_MAX,
     SUBSCRIPTION_BUFFER_BYTES,
 )
-from paxos_twisted.common.types import NO_NODE, ClientId
+from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.protocol.client import (
+    EnableForwarding,
     OpReply,
     ProtocolError,
     ReadRequestBatch,
@@ -79,6 +80,8 @@ class ClientProtocol:
         self.is_closed = False
         self.accepts_batches = False
         """Whether the client has sent a batch, and can therefore decode batched replies."""
+        self.uses_forwarding = False
+        self._announced_leader = NO_NODE
         self._client_id = login.client
         self._codec = codec
         self._admission = admission
@@ -148,6 +151,9 @@ class ClientProtocol:
         elif type(message) is OpBatch:
             cost = len(message.ops) // BATCH_OPS_PER_COST_UNIT
             return EncodedOpBatch(body, message, cost) if self._check_size(body, message) else None
+        elif type(message) is EnableForwarding:
+            self.uses_forwarding = True
+            return None
         else:
             self._update_subscription(message)
             return None
@@ -210,6 +216,12 @@ class ClientProtocol:
                 reply = RequestRejected(reply.client, reply.seq, "overloaded", detail)
         connection.send(self._codec.encode(reply))
         return reply
+
+    def announce_leader(self, leader: NodeId) -> None:
+        """Send the address of a new leader, which a forwarding client may be able to reach directly."""
+        if leader != self._announced_leader:
+            self._announced_leader = leader
+            self.send(self._admission.availability.make_redirect(leader, self._client_id, 0))
 
     def mark_active(self) -> None:
         """Mark the connection as the most recently active in its pool."""

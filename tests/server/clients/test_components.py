@@ -8,9 +8,10 @@ import pytest
 from twisted.internet.task import Clock
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankResult
-from paxos_twisted.common.types import ClientId
+from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.protocol.client import NoLeader, OpReply, ReadRequest, Reply, encode_request_batch
 from paxos_twisted.protocol.command import Command
+from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.server.clients.admission import SPLIT_COST, AdmissionController
 from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.codec import RequestCodec
@@ -38,7 +39,7 @@ class TextSource:
 
     def __init__(self, user_id: int = 0) -> None:
         self.user_id = user_id
-        self.is_closed = self.is_queued = self.accepts_batches = False
+        self.is_closed = self.is_queued = self.accepts_batches = self.uses_forwarding = False
         self.replies: list[Reply] = []
         self.error = ""
 
@@ -159,3 +160,36 @@ def test_protocol_splits_frame_into_parts_that_are_not_split_again() -> None:
         assert part.cost <= cost <= SPLIT_COST + 1
         seqs += [command.seq for command in part.commands]
     assert seqs == list(range(1, 501))
+
+
+@pytest.mark.parametrize("leader", [1, 2])
+@pytest.mark.parametrize("uses_forwarding", [False, True])
+def test_follower_forwards_only_for_sources_that_ask(leader: NodeId, uses_forwarding: bool) -> None:
+    pipeline, source = Pipeline(), TextSource()
+    pipeline.sink.leader, source.uses_forwarding = leader, uses_forwarding
+    pipeline.admission.on_frames(source, iter(["deposit", "balance"]))
+    pipeline.admission.admit_pending()
+    is_forwarded = uses_forwarding and leader != NODE_1
+    assert (len(pipeline.sink.forwarded), len(pipeline.sink.submitted)) == (is_forwarded, not is_forwarded)
+    assert pipeline.sink.is_expedited is uses_forwarding
+
+
+def test_session_of_another_user_is_not_forwarded() -> None:
+    pipeline, source = Pipeline(), TextSource(user_id=5)
+    pipeline.sink.leader, source.uses_forwarding = NodeId(2), True
+    pipeline.admission.on_frames(source, iter(["deposit"]))
+    pipeline.admission.admit_pending()
+    assert "another user" in source.error
+    assert not pipeline.sink.forwarded
+
+
+def test_forwarded_runs_wait_for_the_budget_and_are_queued_fairly() -> None:
+    pipeline = Pipeline()
+    pipeline.sink.is_congested = True
+    for run_id, user_id in enumerate([1, 1, 1, 2]):
+        pipeline.admission.enqueue_forwarded(ForwardedRun(NodeId(2), run_id, user_id, b"body", 1, 100))
+    pipeline.admission.admit_pending()
+    assert not pipeline.sink.submitted
+    pipeline.sink.is_congested = False
+    pipeline.admission.admit_pending()
+    assert [run.user_id for _, run in pipeline.sink.submitted] == [1, 2, 1, 1]

@@ -485,7 +485,7 @@ def _reply_without_decision(patch: Any) -> None:
         for command in commands:
             if isinstance(command, Command):
                 result = BankResult(command.op.account, 0)
-                self._clients.reply(command.client, OpReply(command.client, command.seq, result))
+                self._reply(command.client, OpReply(command.client, command.seq, result))
 
     patch(RequestHandler, "on_returned", mutated)
 

@@ -1,0 +1,327 @@
+"""Forwarding of client commands from a follower to the leader, for clients that cannot reach the leader.
+
+::
+
+    client         follower (Forwarder)          leader (ForwardReceiver)
+      │ ─ Command ─> │ ────── ForwardedRun ───────> │   fair queue, admission budget, proposal
+      │              │ <──── the decided log ────── │
+      │ <─ OpReply ─ │   applies the command
+
+Commands travel unchanged. The session ID names the user, so the state machine checks the caller's permissions and
+discards duplicates as it does for any command. Results are not relayed: the follower computes them when it applies the
+log, so its state includes every write that it has acknowledged.
+
+The follower does not retransmit. If it loses track of a command, it replies `OutcomeUnknown`, as a deposed leader does.
+It reports that a command was not applied only if it never sent the command or the leader rejected that very attempt.
+"""
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import msgspec
+
+from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX, CHEAP_RESERVE_COST
+from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, ClientId, NodeId
+from paxos_twisted.consensus.engine import Engine, LinkState
+from paxos_twisted.protocol.client import NoLeader, OutcomeUnknown, Reply, RequestRejected
+from paxos_twisted.protocol.command import Command, OpBatch, Run, wrap_in_array
+from paxos_twisted.protocol.forwarding import UNAVAILABLE, ExpediteDecisions, ForwardedRun, ForwardRejected
+from paxos_twisted.replica.config import ReplicaConfig
+from paxos_twisted.replica.interfaces import Network, ReplicaIO
+from paxos_twisted.replica.join_guard import JoinGuard
+from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.status import RETRY_AFTER_MS
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.users import extract_user_id
+
+FORWARD_TIMEOUT_MS: Final = 2000
+"""Time after which a follower abandons a forwarded command that it has not applied."""
+
+EXPEDITE_DURATION_MS: Final = 1000
+"""Duration of the effect of `ExpediteDecisions`. An active follower repeats the message after half of it."""
+
+QUEUED_BUDGETS_MAX: Final = 4
+"""Maximum cost that the leader queues per follower, in admission budgets.
+
+A follower forwards about one budget at a time, so only runs that it has abandoned can fill the queue.
+"""
+
+RECENT_RUNS_MAX: Final = 8192
+"""Number of run IDs that the leader remembers in order to discard duplicated messages."""
+
+RequestId = tuple[int, int]
+"""A client ID and a sequence number."""
+
+
+@dataclass(slots=True)
+class _PendingRun:
+    run_id: int
+    user_id: int
+    deadline_ms: int
+    cost: int = 0
+    requests: dict[RequestId, None] = field(default_factory=dict)
+    """The unanswered requests whose latest attempt is in this run, as an ordered set."""
+
+
+class Forwarder:
+    """The follower's side of forwarding, which sends commands to the leader and tracks them until they are applied.
+
+    Args:
+        config: The replica's settings.
+        engine: Provides the current leader and round.
+        join_guard: Transport to the established peers.
+        io: Provides the reply sink and the random source.
+        counts: Incremented for each finished request, under "applied", "rejected" or "unknown".
+    """
+
+    def __init__(
+        self, config: ReplicaConfig, engine: Engine, join_guard: JoinGuard, io: ReplicaIO, counts: dict[str, int]
+    ) -> None:
+        self.pending_cost = 0
+        """Total cost of the unfinished runs. It is charged to this node's admission budget, which bounds it."""
+        self._node = config.node
+        self._run_cost_max = config.limits.inflight_cost
+        self._engine = engine
+        self._join_guard = join_guard
+        self._clients = io.clients
+        self._make_nonce = io.make_nonce
+        self._counts = counts
+        self._now_ms = self._expedited_until_ms = self._last_run_id = 0
+        self._leader, self._round = NO_NODE, NO_ROUND  # The destination of all pending runs.
+        self._runs: dict[int, _PendingRun] = {}  # By ID, oldest first.
+        self._requests: dict[RequestId, _PendingRun] = {}
+        self._unsent: _PendingRun | None = None
+        self._unsent_bodies: list[Run] = []
+        self._unsent_count = 0
+
+    def submit(self, body: Run, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
+        """Forward commands of one user, or a single `OpBatch`. Call `flush` at the end of the turn."""
+        self.expedite()
+        if problem := self._describe_problem():
+            text = f"node {self._node} cannot forward requests: {problem}"
+            for command in commands:
+                self._clients.reply(command.client, NoLeader(command.client, command.seq, RETRY_AFTER_MS, text))
+            return
+        user_id, is_op_batch = extract_user_id(commands[0].client), type(commands[0]) is OpBatch
+        cost, run = max(1, min(cost, self._run_cost_max)), self._unsent
+        # Merging must not make cheap requests expensive, because a throttled leader admits only cheap ones.
+        if run is None or is_op_batch or run.user_id != user_id or run.cost + cost > CHEAP_REQUEST_COST_MAX:
+            run = self._start_run(user_id)
+        run.cost += cost
+        self.pending_cost += cost
+        self._unsent_bodies.append(body)
+        self._unsent_count += len(commands)
+        for command in commands:
+            request = command.client, command.seq
+            if self._requests.get(request, run) is not run:
+                self._finish(request, "unknown")  # The client has given up on the earlier attempt.
+            self._requests[request] = run
+            run.requests[request] = None
+        if is_op_batch:
+            self._send_run()
+
+    def expedite(self) -> None:
+        """Ask the leader to announce its decisions to this node immediately instead of at its next tick."""
+        self._check_leader()
+        if self._now_ms >= self._expedited_until_ms and not self._describe_problem():
+            self._expedited_until_ms = self._now_ms + EXPEDITE_DURATION_MS // 2
+            self._join_guard.send((self._leader,), ExpediteDecisions(self._node))
+
+    def flush(self) -> None:
+        """Send this turn's commands, and abandon those that went to a former leader."""
+        self._send_run()
+        self._check_leader()
+
+    def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> None:
+        """Stop tracking the commands whose results the driver is delivering."""
+        requests = self._requests
+        for command in commands:
+            if command is not None and (request := (command.client, command.seq)) in requests:
+                self._finish(request, "applied")
+
+    def on_rejected(self, message: ForwardRejected) -> None:
+        """Pass a rejection on to the clients, unless they have retried since."""
+        run = self._runs.get(message.run_id)
+        if run is None:
+            return
+        for client, seq in [(message.client, message.seq)] if message.seq else list(run.requests):
+            if (client, seq) in run.requests:
+                self._finish((client, seq), "rejected")
+                self._clients.reply(
+                    client,
+                    NoLeader(ClientId(client), seq, RETRY_AFTER_MS, message.text)
+                    if message.reason == UNAVAILABLE
+                    else RequestRejected(ClientId(client), seq, message.reason, message.text),
+                )
+
+    def on_link(self, node: NodeId, state: LinkState) -> None:
+        """Abandon all commands if the connection to the leader is lost."""
+        if node == self._leader and state is not LinkState.UP:
+            self.abandon_all("lost its connection to the leader")
+
+    def on_tick(self, now_ms: int) -> None:
+        """Abandon overdue commands."""
+        self._now_ms = now_ms
+        while self._runs and (run := next(iter(self._runs.values()))).deadline_ms <= now_ms:
+            self._abandon(run, "timed out")
+
+    def abandon_all(self, cause: str) -> None:
+        """Reply `OutcomeUnknown` to all pending commands. `cause` is a verb phrase whose subject is this node."""
+        for run in list(self._runs.values()):
+            self._abandon(run, cause)
+
+    def _describe_problem(self) -> str:
+        if not self._join_guard.is_participating:
+            return self._join_guard.describe_problem()
+        if self._leader in (NO_NODE, self._node):
+            return self._engine.not_ready_reason or "no leader is known"
+        if not self._join_guard.is_established(self._leader):
+            return "it has no connection to the leader"
+        return self._engine.not_ready_reason
+
+    def _check_leader(self) -> None:
+        leader, rnd = self._engine.leader, self._engine.round
+        if leader != self._leader or rnd != self._round:
+            self.abandon_all("saw the leader change")
+            self._leader, self._round, self._expedited_until_ms = leader, rnd, 0
+
+    def _start_run(self, user_id: int) -> _PendingRun:
+        self._send_run()
+        self._last_run_id = (self._last_run_id or int(self._make_nonce(), 16) << 30) + 1
+        run = _PendingRun(self._last_run_id, user_id, self._now_ms + FORWARD_TIMEOUT_MS)
+        self._runs[run.run_id] = self._unsent = run
+        return run
+
+    def _send_run(self) -> None:
+        if (run := self._unsent) is not None:
+            body = b"".join(self._unsent_bodies)
+            message = ForwardedRun(self._node, run.run_id, run.user_id, body, self._unsent_count, run.cost)
+            self._join_guard.send((self._leader,), message)
+        self._unsent, self._unsent_bodies, self._unsent_count = None, [], 0
+
+    def _abandon(self, run: _PendingRun, cause: str) -> None:
+        text = f"node {self._node} {cause} after forwarding the request; retry it with the same seq"
+        for client, seq in list(run.requests):
+            self._finish((client, seq), "unknown")
+            self._clients.reply(client, OutcomeUnknown(ClientId(client), seq, text))
+
+    def _finish(self, request: RequestId, outcome: str) -> None:
+        run = self._requests.pop(request)
+        del run.requests[request]
+        self._counts[outcome] += 1
+        if not run.requests:
+            del self._runs[run.run_id]
+            self.pending_cost -= run.cost
+            if run is self._unsent:
+                self._unsent = None
+
+
+class ForwardReceiver:
+    """The leader's side of forwarding, which passes forwarded commands through admission control and proposes them.
+
+    Args:
+        config: The replica's settings.
+        engine: Announces decisions.
+        state: Decodes commands.
+        network: Transport to peers.
+        enqueue: Hands a run to admission control, which later calls `on_admitted`.
+        make_handler: Builds a request handler that sends its replies to the given function.
+    """
+
+    def __init__(
+        self,
+        config: ReplicaConfig,
+        engine: Engine,
+        state: ReplicatedState,
+        network: Network,
+        *,
+        enqueue: Callable[[ForwardedRun], None],
+        make_handler: Callable[[Callable[[int, Reply], None]], RequestHandler],
+    ) -> None:
+        self.expedited_peers: dict[NodeId, int] = {}
+        """The peers that receive each decision immediately, with the time at which that ends."""
+        self._node = config.node
+        self._queued_cost_max = QUEUED_BUDGETS_MAX * (config.limits.inflight_cost + CHEAP_RESERVE_COST)
+        self._engine = engine
+        self._state = state
+        self._network = network
+        self._enqueue = enqueue
+        self._rejections: list[Reply] = []
+        self._handler = make_handler(lambda _, reply: self._rejections.append(reply))
+        self._now_ms = 0
+        self._announced_slot = NO_SLOT
+        self._recent: OrderedDict[tuple[NodeId, int], None] = OrderedDict()
+        self._queued: set[tuple[NodeId, int]] = set()
+        self._queued_cost: Counter[NodeId] = Counter()
+
+    def on_run(self, run: ForwardedRun) -> None:
+        """Queue a run for admission, or reject it if its sender has too many queued."""
+        key = run.sender, run.run_id
+        if key in self._recent or key in self._queued:  # One copy must not be rejected if another is proposed.
+            return
+        self._recent[key] = None
+        if len(self._recent) > RECENT_RUNS_MAX:
+            self._recent.popitem(last=False)
+        if self._queued_cost[run.sender] >= self._queued_cost_max:
+            self._reject(run, "overloaded", f"node {self._node} has too many forwarded requests queued")
+            return
+        self._queued.add(key)
+        self._queued_cost[run.sender] += run.cost
+        self._enqueue(run)
+
+    def on_admitted(self, run: ForwardedRun, *, is_serving: bool) -> None:
+        """Propose an admitted run, and report the commands that cannot be proposed to its sender."""
+        key = run.sender, run.run_id
+        if key not in self._queued:  # It arrived in an earlier epoch, and its clients may know that it was not applied.
+            return
+        self._queued.remove(key)
+        self._queued_cost[run.sender] -= run.cost
+        if not is_serving:
+            self._reject(run, UNAVAILABLE, f"the request was forwarded to node {self._node}, which no longer leads")
+            return
+        try:
+            commands = self._decode(run)
+        except (ValueError, msgspec.DecodeError, RecursionError) as error:
+            self._reject(run, UNAVAILABLE, f"node {self._node} cannot accept the forwarded request: {error}")
+            return
+        if type(commands[0]) is OpBatch:
+            self._handler.on_request(run.body, commands[0])
+        else:
+            self._handler.on_requests(run.body, commands, run.cost)
+        for reply in self._rejections:
+            assert isinstance(reply, RequestRejected | NoLeader)
+            reason = reply.reason if isinstance(reply, RequestRejected) else UNAVAILABLE
+            self._reject(run, reason, reply.text, (reply.client, reply.seq))
+        self._rejections.clear()
+
+    def on_expedite(self, message: ExpediteDecisions) -> None:
+        """Start announcing decisions to the sender, beginning with those already made."""
+        self.expedited_peers[message.sender] = self._now_ms + EXPEDITE_DURATION_MS
+        self._announced_slot = NO_SLOT
+
+    def on_tick(self, now_ms: int) -> None:
+        """Expire requests for immediate decisions."""
+        self._now_ms = now_ms
+        self.expedited_peers = {peer: end_ms for peer, end_ms in self.expedited_peers.items() if end_ms > now_ms}
+
+    def announce_decisions(self) -> bool:
+        """Have the engine announce new decisions to the expedited peers, and return whether there were any."""
+        if self._engine.adu <= self._announced_slot:
+            return False
+        self._announced_slot = self._engine.adu
+        self._engine.announce_decisions(tuple(self.expedited_peers))
+        return True
+
+    def _decode(self, run: ForwardedRun) -> list[Any]:
+        commands: list[Any] = self._state.decoder.decode(wrap_in_array(run.body, run.count))
+        for command in commands:
+            if command is None or command.client < 0 or extract_user_id(command.client) != run.user_id:
+                raise ValueError(f"it is not a command of user {run.user_id}")
+            if type(command) is OpBatch and run.count > 1:
+                raise ValueError("an operation batch must be forwarded on its own")
+        return commands
+
+    def _reject(self, run: ForwardedRun, reason: str, text: str, request: RequestId = (0, 0)) -> None:
+        self._network.send((run.sender,), ForwardRejected(self._node, run.run_id, reason, text, *request))
