@@ -195,8 +195,9 @@ REQUESTS_BY_NODE = timeseries_panel(
 )
 REDIRECTS = timeseries_panel(
     "Redirects",
-    "Redirects to the leader per second.",
+    "Redirects to the leader, and requests forwarded to it instead, per second.",
     q.REDIRECTS,
+    q.FORWARDED,
     unit="ops",
 )
 REQUESTS_UNSERVED = timeseries_panel(

@@ -129,6 +129,7 @@ LATENCY_BUCKETS: Final = Query(
     f"sum by (le) (increase(paxos_client_request_duration_seconds_bucket{{{NODES}}}[{RATE}]))", "{{le}}"
 )
 REDIRECTS: Final = rate("paxos_client_redirects_total", "when", "on {{when}}")
+FORWARDED: Final = rate("paxos_forwarded_requests_total", "outcome", "forwarded, {{outcome}}")
 CONNECTIONS: Final = gauge("paxos_client_connections")
 REJECTED: Final = rate("paxos_connections_rejected_total", "reason", "{{reason}}")
 PENDING_PROPOSALS: Final = gauge("paxos_proposals_pending")

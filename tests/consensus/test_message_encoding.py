@@ -13,6 +13,7 @@ from paxos_twisted.consensus import state_transfer
 from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.multipaxos import messages as multipaxos
 from paxos_twisted.consensus.node_metadata import JoinHandshake
+from paxos_twisted.protocol import forwarding
 
 NODE_1, NODE_2, NODE_3 = map(NodeId, (1, 2, 3))
 DEPS = (3, -1, 7)
@@ -83,8 +84,11 @@ GOLDEN = [
     (state_transfer.ProgressReport(NODE_1, 16, 99, "ab", "c", True, 5), "98 cc cb 01 10 63 a2 61 62 a1 63 c3 05"),
     (state_transfer.SnapshotUnavailable(NODE_1, 99), "93 cc cc 01 63"),
     (state_transfer.Throttle(NODE_1), "92 cc ce 01"),
+    (forwarding.ForwardedRun(NODE_1, 9, 5, b"a", 2, 3), "97 cc dc 01 09 05 c4 01 61 02 03"),
+    (forwarding.ForwardRejected(NODE_1, 9, "a", "b", 7, 2), "97 cc dd 01 09 a1 61 a1 62 07 02"),
+    (forwarding.ExpediteDecisions(NODE_1), "92 cc de 01"),
 ]
-UNIONS = (multipaxos.Message, epaxos.Message, state_transfer.TransferMessage)
+UNIONS = (multipaxos.Message, epaxos.Message, state_transfer.TransferMessage, forwarding.ForwardingMessage)
 
 
 @pytest.mark.parametrize(("message", "golden"), GOLDEN, ids=lambda value: getattr(type(value), "__name__", None))

@@ -18,6 +18,7 @@ from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol import client, handshake
 from paxos_twisted.protocol.client import (
     FINAL_REJECTIONS,
+    EnableForwarding,
     Events,
     MembershipUpdate,
     NoLeader,
@@ -125,6 +126,7 @@ GOLDEN = [
     ),
     pytest.param(Subscribe("hall", -10), Subscribe | Unsubscribe, "93 08 a468616c6c f6", id="Subscribe"),
     pytest.param(Unsubscribe("hall"), Subscribe | Unsubscribe, "92 09 a468616c6c", id="Unsubscribe"),
+    pytest.param(EnableForwarding(), EnableForwarding, "91 14", id="EnableForwarding"),
     pytest.param(
         Events("hall", 17, 3, (Message(bytes(16), 5, "a", "b"),)),
         Events[Message],
