@@ -203,6 +203,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     settings: dict[str, str] = {}
     """The configured settings that a joining node must match, by configuration key."""
     replicated_settings: SettingsStatus | None = None
+    incarnation: str = ""
+    """The cluster incarnation, or "" until the node has joined; see `paxos_twisted.common.incarnation`."""
     recovery_id: str = ""
     """The timestamp and nonce of the last forced recovery, or "" if there was none."""
     members: list[MemberStatus] = []

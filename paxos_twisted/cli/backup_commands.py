@@ -37,15 +37,12 @@ from paxos_twisted.cli.point_in_time import (
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError
-from paxos_twisted.consensus.exported_state import InitialState
-from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.consensus.exported_state import InitialState, make_recovery_state
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotError,
     SnapshotLoader,
-    compute_snapshot_digest,
-    iter_snapshot_chunks,
 )
 from paxos_twisted.storage.archive import UNFINISHED_SUFFIX
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader, ByteSource
@@ -242,7 +239,10 @@ def restore(options: GlobalOptions, file: Path, node: str, until: RecoveryTarget
     for node_id in nodes:
         path = config.node(node_id).data_dir
         try:
-            created[node_id] = path, create(path, config.shared.cluster, node_id, initial_state)
+            created[node_id] = (
+                path,
+                create(path, config.shared.cluster, node_id, initial_state, restored.header.wall_time_ms),
+            )
         except StoreError as error:
             fail(f"node {node_id}: {error}")
         except (OSError, sqlite3.Error) as error:
@@ -295,13 +295,11 @@ def _build_initial_state(config: Config, restored: RestoredState, file: Path) ->
         loader.verify(digest)
     except SnapshotError as error:
         fail(f"{file}: {error}")
+    state.install_from(loader)
     if header.engine not in ENGINES or ENGINES[header.engine].is_totally_ordered != is_ordered:
         # Ordered and unordered engines track sessions differently, so expire all sessions.
-        state.install_from(loader)
         state.sessions.expire_all(restored.slot)
-        chunks = list(iter_snapshot_chunks(state))
-        digest = compute_snapshot_digest(restored.slot, chunks)
-    return InitialState(SnapshotCompleteRecord(restored.slot, len(chunks), digest), chunks, header.format)
+    return make_recovery_state(state)
 
 
 def _print_summary(options: GlobalOptions, file: Path, reader: BackupReader, outcome: str) -> None:

@@ -14,16 +14,17 @@ import click
 from paxos_twisted.admin.admin_client import MemberStatus, NodeStatus, fetch_statuses
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
+from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import LogCorruptError, StoredState
-from paxos_twisted.consensus.exported_state import make_initial_state
+from paxos_twisted.consensus.exported_state import make_recovery_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
-from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, read_metadata
+from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_storage_id, read_metadata
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.member_cache import MemberJoinTimes, load_initial_members, load_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
@@ -259,7 +260,7 @@ def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, s
     now = time.gmtime()
     old_log_path = path / time.strftime("before-recovery-%Y%m%d-%H%M%S.db", now)
     os.link(path / DATABASE_FILE, old_log_path)
-    storage_id = secrets.token_hex(16)
+    storage_id = make_storage_id(extract_start_ms(state.incarnation))
     member = MemberInfo(node_id, str(node.address), str(node.http or ""), storage_id)
     metadata = NodeMetadata(
         initial_members=((node_id, storage_id),),
@@ -268,5 +269,5 @@ def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, s
         members=(member,),
         forced_recovery_id=f"{time.strftime('%Y-%m-%d %H:%M:%S UTC', now)} {secrets.token_hex(4)}",
     )
-    enter_epoch(path, config.shared.cluster, node_id, storage_id, metadata, make_initial_state(state))
+    enter_epoch(path, config.shared.cluster, node_id, storage_id, metadata, make_recovery_state(state))
     return old_log_path

@@ -31,6 +31,15 @@ def make_initial_state(state: ReplicatedState) -> InitialState:
     )
 
 
+def make_recovery_state(state: ReplicatedState) -> InitialState:
+    """Serialize `state` as the start of a new cluster incarnation, whose nodes will call `Application.on_recovery`.
+
+    Every procedure that can lose acknowledged writes must use this, and store the result under a new storage ID.
+    """
+    state.settings.is_recovery_pending = True
+    return make_initial_state(state)
+
+
 class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="segment"):
     """Consecutive runs that were applied after `slot`."""
 

@@ -9,6 +9,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from paxos_twisted.common.incarnation import derive_incarnation
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.protocol.command import MemberInfo
 
@@ -71,6 +72,15 @@ class NodeMetadata(msgspec.Struct, array_like=True, frozen=True, kw_only=True, t
     """
     epoch_base_slot: Slot = NO_SLOT
     """The last slot of the previous epoch. An `EpochTransitionRecord` covers the gap from an older snapshot."""
+    inherited_incarnation: ShortStr = ""
+    """The cluster incarnation, or "" in the epoch that founded it."""
+
+    @property
+    def cluster_incarnation(self) -> str:
+        """The ID of the cluster's history, or "" before the node has joined. See `paxos_twisted.common.incarnation`."""
+        if self.inherited_incarnation or not self.is_member:
+            return self.inherited_incarnation
+        return derive_incarnation([storage_id for _, storage_id in self.initial_members])
 
     @property
     def has_participated(self) -> bool:
@@ -111,6 +121,7 @@ def metadata_for_epoch(
         epoch=epoch,
         members=members,
         forced_recovery_id=previous.forced_recovery_id,
+        inherited_incarnation=previous.cluster_incarnation,
     )
 
 

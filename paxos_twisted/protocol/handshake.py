@@ -37,6 +37,11 @@ class ClientWelcome(msgspec.Struct, array_like=True, tag=101, frozen=True):
     """Maximum number of unacknowledged requests per session."""
     supports_read_index: bool = False
     """Whether reads may bypass the log, in a `ReadRequestBatch`."""
+    incarnation: Name = ""
+    """ID of the cluster's history, which changes whenever acknowledged writes may have been lost. IDs sort by age.
+
+    It is "" if the node has not joined a cluster. The node closes the connection when the value changes.
+    """
 
 
 class UserWelcome(ClientWelcome, array_like=True, tag=105, frozen=True):

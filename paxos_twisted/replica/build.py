@@ -58,6 +58,7 @@ def build_replica(
         host=io.host,
         make_nonce=io.make_nonce,
         bootstrap_blocker=io.bootstrap_blocker,
+        on_joined=state.enter_incarnation,
     )
     apply_queue = ApplyQueue(state, limits, clock, observers.metrics)
     tail = LogTail(engine.adu, join_guard, state)

@@ -118,6 +118,7 @@ class JoinGuard:
         host: Receives events, and stops the process if it is fenced after it has participated.
         make_nonce: Returns a random hex string for use in incarnation IDs.
         bootstrap_blocker: Returns the reason a new cluster cannot bootstrap yet, or "" if it can.
+        on_joined: Receives the cluster incarnation just before the node starts to participate.
     """
 
     def __init__(
@@ -130,6 +131,7 @@ class JoinGuard:
         host: DriverHost,
         make_nonce: Callable[[], str],
         bootstrap_blocker: Callable[[], str] = lambda: "",
+        on_joined: Callable[[str], None] = lambda incarnation: None,
     ) -> None:
         peers, metadata, file_id = config.peers, recovered.metadata, recovered.file_id
         is_epoch_transition = recovered.is_epoch_transition
@@ -149,6 +151,7 @@ class JoinGuard:
         self._stop = host.stop
         self._make_nonce = make_nonce
         self._bootstrap_blocker = bootstrap_blocker
+        self._on_joined = on_joined
         self._is_epoch_transition = is_epoch_transition
         self.awaits_first_peer = is_epoch_transition and bool(peers) and not metadata.peers
         """Whether to defer the engine's first write, so that the first peer record can be piggybacked on it."""
@@ -496,6 +499,7 @@ class JoinGuard:
     def _join(self) -> None:
         self.state, self.is_participating = JoinState.MEMBER, True
         metadata = msgspec.structs.replace(self.metadata, is_member=True, file_id=self.file_id)
+        self._on_joined(metadata.cluster_incarnation)
         self._incarnation_version = self._save(_append_incarnation(metadata, self._make_nonce()))
 
     def _fence(self, reason: str) -> None:

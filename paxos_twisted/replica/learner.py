@@ -117,7 +117,7 @@ class Learner:
         self._config = config
         self._is_staging = False
         self._staged: StagedSnapshot | None = None
-        self._forced_recovery_id = ""
+        self._forced_recovery_id = self._incarnation = ""
         self._position: LogPosition = ("", NO_SLOT)
         self._sources: list[Peer] = []  # The source that responded most recently comes first.
         self._failures = 0
@@ -149,6 +149,7 @@ class Learner:
         node, epoch = self._config.node, source.epoch
         self._sources = merge_peers(node, [source.peer, *peers], epoch.members)
         self._forced_recovery_id, self._failures = epoch.forced_recovery_id, 0
+        self._incarnation = epoch.incarnation
         try:
             state, self._position = yield FetchState(self._sources[0], partial(self._load, epoch.number), node)
         except RequestError as error:
@@ -202,7 +203,7 @@ class Learner:
                 )
                 staged = self._staged
                 self.cancel_staging()
-                return EpochInfo.after(command, self._forced_recovery_id), staged
+                return EpochInfo.after(command, self._forced_recovery_id, self._incarnation), staged
             if segment.is_complete:
                 break
         return None

@@ -34,11 +34,20 @@ class EpochInfo(NamedTuple):
     """The initial leader named by the reconfiguration, if this node applied it."""
     is_applied: bool = False
     """Whether this node applied the reconfiguration itself, rather than discovering it from a peer."""
+    incarnation: str = ""
+    """The cluster incarnation to which the epoch belongs."""
 
     @classmethod
-    def after(cls, command: Reconfiguration, forced_recovery_id: str) -> "EpochInfo":
+    def after(cls, command: Reconfiguration, forced_recovery_id: str, incarnation: str) -> "EpochInfo":
         """Describe the epoch that follows a reconfiguration that this node has applied."""
-        return cls(command.epoch + 1, command.members, forced_recovery_id, command.leader, is_applied=True)
+        return cls(
+            command.epoch + 1,
+            command.members,
+            forced_recovery_id,
+            command.leader,
+            is_applied=True,
+            incarnation=incarnation,
+        )
 
     def admits(self, storage_id: str) -> bool:
         """Return whether a data directory is a member of this epoch."""

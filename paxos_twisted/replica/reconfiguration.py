@@ -376,7 +376,7 @@ class Reconfigurator:
         yield FinishTurn()
         last_slot, formats = state.applied, (state.application.format, command.format)
         state.finish_epoch(command)
-        epoch = EpochInfo.after(command, driver.join_guard.metadata.forced_recovery_id)
+        epoch = EpochInfo.after(command, driver.join_guard.metadata.forced_recovery_id, state.incarnation)
         metadata = yield from self._leave_epoch(epoch, driver.tail.close_epoch(last_slot, state.applied))
         if (written := switch_epoch(driver, metadata, formats)) is None:
             yield ReplaceLog(metadata, partial(make_initial_state, state))
@@ -426,7 +426,9 @@ class Reconfigurator:
         self._handover = _Handover(join_guard.metadata, epoch.leader, closed_logs)
         self._is_writing_chunks = False
         self._seed_members = ()
-        previous = msgspec.structs.replace(join_guard.metadata, forced_recovery_id=epoch.forced_recovery_id)
+        previous = msgspec.structs.replace(
+            join_guard.metadata, forced_recovery_id=epoch.forced_recovery_id, inherited_incarnation=epoch.incarnation
+        )
         metadata = metadata_for_epoch(
             epoch.number, epoch.members, node, join_guard.storage_id, previous, join_guard.file_id
         )

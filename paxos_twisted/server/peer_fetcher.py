@@ -84,7 +84,7 @@ class PeerFetcher:
             PeerReport(
                 peer,
                 status.cluster,
-                EpochInfo(status.epoch, status.member_infos, status.recovery_id),
+                EpochInfo(status.epoch, status.member_infos, status.recovery_id, incarnation=status.incarnation),
                 status.applied,
                 is_ready=status.ready,
                 is_leader=status.role == "leader",

@@ -59,6 +59,7 @@ class StateHasher:
         The previous hash is used during the cooldown, after `WAIT_TIMEOUT_S`, or if `may_compute` is false.
         """
         latest = self._latest
+        may_compute &= not self._state.settings.is_recovery_pending  # Such a state changes without a new slot.
         is_fresh = latest.digest and latest.slot == self._state.applied
         is_cooling_down = latest.digest and self._clock.seconds() < self._cooldown_until
         if self._is_stopped or is_fresh or is_cooling_down or not may_compute:

@@ -146,6 +146,18 @@ class Application(ABC):
         """
         return
 
+    def on_recovery(self, time_ms: int) -> None:
+        """Adjust the tables after a restore, import or forced recovery, which may have lost acknowledged writes.
+
+        Use this to advance counters whose values must never be issued twice, such as fencing tokens. It runs before
+        the first operation of the new incarnation, and must be deterministic. An exception stops the node.
+
+        Args:
+            time_ms: The Unix time of the recovery. It is the same on all replicas, and differs each time that a backup
+                is restored.
+        """
+        return
+
     def op_name(self, op: Any) -> str:
         """Return the name of `op` for metrics and histories, such as "deposit".
 

@@ -9,6 +9,7 @@ from zlib import crc32
 import msgspec
 from msgspec import Meta
 
+from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.protocol.command import (
@@ -146,6 +147,9 @@ class ReplicatedState:
         self.noops = 0
         self.engine_state = b""
         """The engine state from the last installed snapshot."""
+        self.incarnation = ""
+        """The cluster incarnation, or "" until the node has joined a cluster."""
+        self.on_incarnation_change: Callable[[], None] = lambda: None
         self.epoch = 0
         """Number of reconfigurations so far."""
         self.reconfiguration: Reconfiguration | None = None
@@ -513,6 +517,24 @@ class ReplicatedState:
             self.slots_from_snapshot += reconfiguration.position - self.applied
             self.applied = reconfiguration.position
 
+    def enter_incarnation(self, incarnation: str) -> None:
+        """Set the cluster incarnation. This must precede the first command."""
+        if incarnation != self.incarnation:
+            self.incarnation = incarnation
+            self._complete_recovery()
+            self.on_incarnation_change()
+
+    def _complete_recovery(self) -> None:
+        """Notify the application if this is the first state of a recovered cluster.
+
+        The recovery tools cannot do this, because nodes that are restored separately agree on the incarnation only
+        when they meet. The stored snapshot stays marked, so the step is repeated whenever that snapshot is loaded.
+        """
+        if self.incarnation and self.settings.is_recovery_pending:
+            self.settings.is_recovery_pending = False
+            self.application.on_recovery(extract_start_ms(self.incarnation))
+            self._undo_log.clear()
+
     def start_epoch(self, epoch: int) -> None:
         """Resume applying commands in `epoch`."""
         self.epoch, self.reconfiguration = epoch, None
@@ -588,6 +610,7 @@ class ReplicatedState:
         self._batch_progress = None
         self.applied = loader.slot
         self.engine_state = loader.engine_state
+        self._complete_recovery()
 
 
 class SnapshotLoader:

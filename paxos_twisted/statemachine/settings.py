@@ -5,6 +5,8 @@ from collections.abc import Callable
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.statemachine.table import Table
 
+_RECOVERY_PENDING = "recovery_pending"
+
 
 class ReplicatedSettings:
     """The state quota and session TTL in effect.
@@ -30,6 +32,18 @@ class ReplicatedSettings:
     def session_ttl_slots(self) -> int:
         """The number of idle slots after which a session expires."""
         return self.table.get("session_ttl_slots") or self._initial_ttl_slots
+
+    @property
+    def is_recovery_pending(self) -> bool:
+        """Whether the state was recovered from an earlier incarnation, and the application has yet to be told."""
+        return bool(self.table.get(_RECOVERY_PENDING))
+
+    @is_recovery_pending.setter
+    def is_recovery_pending(self, is_pending: bool) -> None:
+        if is_pending:
+            self.table.writable(_RECOVERY_PENDING)[_RECOVERY_PENDING] = 1
+        else:
+            del self.table.writable(_RECOVERY_PENDING)[_RECOVERY_PENDING]
 
     def apply(self, change: SettingsChange) -> None:
         """Store the values of a decided change, and notify the local request that awaits it."""

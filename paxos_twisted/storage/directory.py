@@ -4,6 +4,7 @@ import fcntl
 import os
 import secrets
 import sqlite3
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.incarnation import format_storage_id
 from paxos_twisted.common.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
 from paxos_twisted.common.portability import preallocate, read_inode_generation, sync_file
 from paxos_twisted.common.types import NodeId
@@ -39,7 +41,14 @@ def _check_empty(path: Path) -> None:
         )
 
 
-def create(path: Path, cluster: str, node: NodeId, initial_state: InitialState | None = None) -> str:
+def make_storage_id(after_ms: int = 0) -> str:
+    """Generate a storage ID. Its creation time is later than `after_ms` even if the local clock is slow."""
+    return format_storage_id(secrets.token_hex(16), max(time.time_ns() // 1_000_000, after_ms + 1))
+
+
+def create(
+    path: Path, cluster: str, node: NodeId, initial_state: InitialState | None = None, backup_time_ms: int = 0
+) -> str:
     """Durably initialize the data directory of a new node.
 
     A crash partway through leaves a directory that the operator must empty before it can be used.
@@ -49,6 +58,7 @@ def create(path: Path, cluster: str, node: NodeId, initial_state: InitialState |
         cluster: The cluster name.
         node: The node's ID.
         initial_state: The state restored from a backup, or None to start empty.
+        backup_time_ms: The Unix time of that backup.
 
     Returns:
         The new random storage ID.
@@ -63,7 +73,9 @@ def create(path: Path, cluster: str, node: NodeId, initial_state: InitialState |
     lock = DirectoryLock(path)
     try:
         _check_empty(path)  # Another process may have initialized it before the lock was acquired.
-        storage_id = secrets.token_hex(16) + (f"+{initial_state.snapshot.digest}" if initial_state is not None else "")
+        storage_id = make_storage_id(backup_time_ms) + (
+            f"+{initial_state.snapshot.digest}" if initial_state is not None else ""
+        )
         codec = ChecksumCodec(
             cluster, node, storage_id, LATEST_FORMAT if initial_state is None else initial_state.format
         )

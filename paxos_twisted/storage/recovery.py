@@ -115,6 +115,7 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             SnapshotError: The snapshot is intact but cannot be decoded by this version.
         """
+        state.enter_incarnation(self.metadata.cluster_incarnation)
         if self.transition is not None and self.transition.format_versions is not None:
             state.application.format, _ = self.transition.format_versions
         if self.snapshot is not None:

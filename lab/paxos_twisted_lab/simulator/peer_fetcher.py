@@ -67,7 +67,9 @@ class SimPeerFetcher:
         return PeerReport(
             peer,
             self._cluster_name,
-            EpochInfo(metadata.epoch, metadata.members, metadata.forced_recovery_id),
+            EpochInfo(
+                metadata.epoch, metadata.members, metadata.forced_recovery_id, incarnation=metadata.cluster_incarnation
+            ),
             driver.state.applied,
             is_ready=not driver.not_ready_reason,
             is_leader=driver.leader == peer.node,

@@ -113,6 +113,7 @@ class ClientPort:
         self._members = MembershipUpdate((), self._revoked_nodes())
         self._last_keepalive_at = 0.0
         self._last_progress_count = self._last_durable_write_no = 0  # As of the last keepalive check.
+        state.on_incarnation_change = self._close_streams
         self.users.on_change = self._reauthorize_streams
         connections.limiter.external_memory_usage = self._memory_usage
 
@@ -148,6 +149,7 @@ class ClientPort:
             self._state.session_start,
             self._limits.session_window,
             self.codec.supports_read_index,
+            self._state.incarnation,
         )
         connection.send(
             self.codec.encode(UserWelcome(*welcome_fields, user_id) if user_id else ClientWelcome(*welcome_fields))
@@ -190,6 +192,12 @@ class ClientPort:
     def _revoked_nodes(self) -> tuple[int, ...]:
         """Return the IDs of revoked nodes, excluding members, since a restored cluster may reuse a revoked ID."""
         return tuple(node for node in self.users.revoked_nodes() if node not in self.availability.addresses)
+
+    def _close_streams(self) -> None:
+        """Make all clients reconnect, so that none is served by an incarnation that its handshake did not name."""
+        for stream in list(self.streams):
+            stream.is_closed = True
+            stream.connection.finish()
 
     def _reauthorize_streams(self) -> None:
         """Close the connections whose credentials or subscriptions are invalid after a user table change."""

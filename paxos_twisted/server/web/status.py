@@ -121,6 +121,7 @@ class NodeStatusProvider:
             "newest_format": LATEST_FORMAT,
             "settings": config.shared.join_settings,
             "replicated_settings": SettingsStatus.from_state(driver.state.settings),
+            "incarnation": driver.state.incarnation,
             "recovery_id": driver.status.metadata.forced_recovery_id,
             "address": str(config.node(driver.node).address),
             "http": str(config.node(driver.node).http or ""),

@@ -146,7 +146,7 @@ def test_json_client_receives_json_lines() -> None:
     assert [command.op for _, command in server.requests.submitted] == [Put("k", b"v")]
     assert [read.op for batch in server.requests.read_batches for read in batch.reads] == [Get("k")]
     welcome, result_line, error_line = b"".join(client.written).splitlines()
-    assert welcome == b'[101,2,"demo",1,99,1024,true]'
+    assert welcome == b'[101,2,"demo",1,99,1024,true,""]'
     assert result_line == b'[2,7,1,[1,"dg=="]]'
     assert error_line.startswith(b'[7,"invalid or unexpected JSON message')
     assert client.is_half_closed
@@ -183,7 +183,7 @@ def test_user_is_limited_to_own_sessions_and_disconnected_on_deletion() -> None:
 
     attacker = connect_as_ann()
     handshake_reply, _ = read_handshake(attacker)
-    assert handshake_reply == UserWelcome(PROTOCOL_VERSION, "demo", NODE_1, 99, LIMITS.session_window, True, 1)
+    assert handshake_reply == UserWelcome(PROTOCOL_VERSION, "demo", NODE_1, 99, LIMITS.session_window, True, user=1)
     for payload in (
         deposit_request(client=7),
         encode(ReadRequestBatch(0, (ReadRequest(CLIENT_ID, 1, BankOp(BALANCE, 17)),))),
