@@ -352,6 +352,8 @@ class AdminClient:
             response = connection.getresponse()
             if response.status >= 300:
                 message = response.read(2000).decode(errors="replace").strip() or response.reason
+                if response.status == 403 and isinstance(self._identity, Identity):
+                    message = self._identity.explain_rejection(message)
                 raise NodeRejectedError(message, response.status)
             yield response
         except TimeoutError as error:

@@ -19,14 +19,16 @@ import ipaddress
 import os
 import secrets
 import sys
+import tempfile
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxos_twisted.common.principal import NODE, OPERATOR, USER
@@ -36,6 +38,8 @@ from paxos_twisted.security.identity import (
     SERIAL_RANDOM_BITS,
     USER_NAME_PATTERN,
     IdentityError,
+    load_credentials,
+    parse_trust_anchors,
 )
 
 VALIDITY_DAYS: Final = 365
@@ -57,6 +61,14 @@ class CertificateInfo(NamedTuple):
     """File name without the suffix, such as "ca", "node-1" or "operator"."""
     uri: str
     expires_at: dt.datetime
+
+
+class _Authority(NamedTuple):
+    """A CA that is ready to sign."""
+
+    certificate: x509.Certificate
+    key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey
+    trust_domain: str
 
 
 def issue_certificates(
@@ -82,13 +94,15 @@ def issue_certificates(
         The names of the issued certificates.
 
     Raises:
-        IdentityError: The CA key is missing, or a user name is invalid.
+        IdentityError: The CA is unusable, its key is missing, or a user name is invalid.
         OSError: The directory cannot be written.
     """
     directory.mkdir(mode=0o755, parents=True, exist_ok=True)
     cert_file, key_file = directory / f"{CA_NAME}.crt", directory / f"{CA_NAME}.key"
     issued_names = []
     if not cert_file.exists():
+        if key_file.exists():
+            raise IdentityError(f"{cert_file} not found; add it, or delete {key_file} to create a new CA")
         _create_ca(cert_file, key_file, cluster)
         issued_names.append(CA_NAME)
     subjects = {f"{NODE}-{node}": (NODE, str(node), [SHARED_NODE_HOSTNAME, *hosts]) for node, hosts in nodes.items()}
@@ -97,14 +111,17 @@ def issue_certificates(
         if not USER_NAME_PATTERN.fullmatch(user):
             raise IdentityError(f"invalid user name {user!r}; use lowercase letters and digits")
         subjects[user] = USER, user, []
-    to_issue = [name for name in subjects if force or _needs_issuing(directory / f"{name}.crt")]
-    if to_issue and not key_file.exists():
-        raise IdentityError(
-            f"{key_file} not found; issue certificates on the host that has the CA key and copy them here"
-        )
+    anchors = parse_trust_anchors(cert_file, cert_file.read_bytes())
+    issuers = [x509.load_pem_x509_certificate(anchor.pem) for anchor in anchors]
+    to_issue = [name for name in subjects if force or _needs_issuing(directory / f"{name}.crt", issuers)]
+    if not to_issue:
+        return issued_names
+    authority = _load_authority(key_file, issuers[0], anchors[0].trust_domain)
+    if CA_NAME not in issued_names:
+        _check_authority(cert_file, authority, [host for name in to_issue for host in subjects[name][2]])
     for name in to_issue:
         kind, principal_name, hosts = subjects[name]
-        _issue_certificate(directory, name, f"{kind}/{principal_name}", hosts, days)
+        _issue_certificate(authority, directory, name, f"{kind}/{principal_name}", hosts, days)
         issued_names.append(name)
     return issued_names
 
@@ -113,16 +130,75 @@ def list_certificates(directory: Path) -> list[CertificateInfo]:
     """List the certificates in `directory`, with the CA first."""
     certificates = []
     for file in sorted(directory.glob("*.crt"), key=lambda file: (file.stem != CA_NAME, file.stem)):
-        certificate = x509.load_pem_x509_certificate(file.read_bytes())
-        certificates.append(CertificateInfo(file.stem, _get_uri(certificate), certificate.not_valid_after_utc))
+        if file.stem == CA_NAME:
+            for anchor in parse_trust_anchors(file, file.read_bytes()):
+                expires_at = dt.datetime.fromtimestamp(anchor.expires_s, dt.UTC)
+                certificates.append(CertificateInfo(CA_NAME, f"spiffe://{anchor.trust_domain}", expires_at))
+        else:
+            certificate = _read_chain(file)[0]
+            certificates.append(
+                CertificateInfo(file.stem, _get_uri(file, certificate), certificate.not_valid_after_utc)
+            )
     return certificates
 
 
-def _needs_issuing(file: Path) -> bool:
+def _read_chain(file: Path) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(file.read_bytes())
+    except ValueError as error:
+        raise IdentityError(f"{file} is not a PEM certificate") from error
+
+
+def _needs_issuing(file: Path, issuers: list[x509.Certificate]) -> bool:
     if not (file.exists() and file.with_suffix(".key").exists()):
         return True
-    expires_at = x509.load_pem_x509_certificate(file.read_bytes()).not_valid_after_utc
-    return expires_at - dt.datetime.now(dt.UTC) < dt.timedelta(days=RENEWAL_THRESHOLD_DAYS)
+    chain = _read_chain(file)
+    if not any(_is_issued_by(certificate, issuer) for certificate in chain for issuer in issuers):
+        return True
+    return chain[0].not_valid_after_utc - dt.datetime.now(dt.UTC) < dt.timedelta(days=RENEWAL_THRESHOLD_DAYS)
+
+
+def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
+
+
+def _load_authority(key_file: Path, certificate: x509.Certificate, trust_domain: str) -> _Authority:
+    try:
+        key = serialization.load_pem_private_key(key_file.read_bytes(), None)
+    except FileNotFoundError as error:
+        raise IdentityError(
+            f"{key_file} not found; issue certificates on the host that has the CA key and copy them here"
+        ) from error
+    except TypeError as error:
+        raise IdentityError(f"{key_file} has a passphrase; decrypt it with `openssl pkey`") from error
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise IdentityError(f"{key_file} is not a supported PEM private key") from error
+    if not isinstance(key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey):
+        raise IdentityError(f"{key_file} must be an RSA, EC or Ed25519 key")
+    if key.public_key() != certificate.public_key():
+        raise IdentityError(
+            f"{key_file} does not match {certificate.subject.rfc4514_string()}, the first issuing CA in {CA_NAME}.crt"
+        )
+    return _Authority(certificate, key, trust_domain)
+
+
+def _check_authority(cert_file: Path, authority: _Authority, hosts: list[str]) -> None:
+    """Issue and verify a trial certificate, so that a weak or constrained CA never replaces working certificates."""
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        (directory / cert_file.name).write_bytes(cert_file.read_bytes())
+        _issue_certificate(authority, directory, "trial", f"{USER}/-", hosts, 0)
+        try:
+            load_credentials(directory / "trial.crt")
+        except IdentityError as error:
+            cause = getattr(error.__cause__, "verify_message", None) or error.__cause__ or error
+            raise IdentityError(
+                f"{cert_file} cannot issue usable certificates ({cause}); see docs/security.md#use-your-own-ca"
+            ) from error
 
 
 def _create_ca(cert_file: Path, key_file: Path, cluster: str) -> None:
@@ -141,19 +217,22 @@ def _create_ca(cert_file: Path, key_file: Path, cluster: str) -> None:
     )
 
 
-def _issue_certificate(directory: Path, name: str, uri_path: str, hosts: list[str], days: int) -> None:
-    ca_certificate = x509.load_pem_x509_certificate((directory / f"{CA_NAME}.crt").read_bytes())
-    ca_key = serialization.load_pem_private_key((directory / f"{CA_NAME}.key").read_bytes(), None)
-    assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
+def _issue_certificate(
+    authority: _Authority, directory: Path, name: str, uri_path: str, hosts: list[str], days: int
+) -> None:
+    ca_certificate, ca_key, trust_domain = authority
     private_key = ec.generate_private_key(ec.SECP256R1())
-    uri = f"{_get_uri(ca_certificate)}/{uri_path}"
+    uri = f"spiffe://{trust_domain}/{uri_path}"
     builder = _make_builder(_make_x509_name(name), ca_certificate.subject, private_key.public_key(), uri, hosts, days)
     builder = builder.add_extension(x509.BasicConstraints(False, None), True)
     builder = builder.add_extension(_make_key_usage(signs_certificates=False), True)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     builder = builder.add_extension(x509.ExtendedKeyUsage(usages), False)
-    builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), False)
-    certificate = builder.sign(ca_key, hashes.SHA256())
+    for extension in ca_certificate.extensions:
+        if isinstance(extension.value, x509.SubjectKeyIdentifier):  # CAs differ in how they compute it.
+            key_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(extension.value)
+            builder = builder.add_extension(key_id, False)
+    certificate = builder.sign(ca_key, None if isinstance(ca_key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
     with (directory / ISSUE_LOG_FILE).open("a", encoding="ascii") as issue_log:
         issue_log.write(f"{name} {certificate.serial_number >> SERIAL_RANDOM_BITS}\n")
     _write_key(directory / f"{name}.key", private_key)
@@ -201,9 +280,12 @@ def _make_x509_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
 
 
-def _get_uri(certificate: x509.Certificate) -> str:
-    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    return names.get_values_for_type(x509.UniformResourceIdentifier)[0]
+def _get_uri(file: Path, certificate: x509.Certificate) -> str:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return names.get_values_for_type(x509.UniformResourceIdentifier)[0]
+    except (x509.ExtensionNotFound, IndexError) as error:
+        raise IdentityError(f"{file} identifies neither a node nor a user of a cluster") from error
 
 
 def _write_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
@@ -222,7 +304,10 @@ def _write_atomically(file: Path, data: bytes, mode: int) -> None:
 def main(directory: str, cluster: str, *args: str) -> None:
     """Issue missing and expiring certificates, or all of them with `--force`, and print their names."""
     hosts = {int(arg.partition("=")[0]): arg.partition("=")[2].split(",") for arg in args if arg != "--force"}
-    print(" ".join(issue_certificates(Path(directory), cluster, hosts, force="--force" in args)))
+    try:
+        print(" ".join(issue_certificates(Path(directory), cluster, hosts, force="--force" in args)))
+    except IdentityError as error:
+        sys.exit(str(error))
 
 
 if __name__ == "__main__":

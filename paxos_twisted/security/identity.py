@@ -9,6 +9,8 @@ An identity consists of NAME.crt, NAME.key and ca.crt in the `certs` directory n
 have a one-line NAME.token, which `paxos_twisted.server.clients.authentication` verifies.
 """
 
+import hashlib
+import logging
 import math
 import os
 import re
@@ -16,7 +18,8 @@ import ssl
 import stat
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -37,6 +40,9 @@ USER_NAME_PATTERN: Final = re.compile(rf"(?!{CA_NAME}$|{NODE}-)[a-z0-9][a-z0-9._
 
 NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
 """X509_V_FLAG_NO_CHECK_TIME. Expiry is checked by `Identity.verify`, which gives nodes a grace period."""
+
+VERIFY_FLAGS: Final = NO_CHECK_TIME | ssl.VERIFY_X509_PARTIAL_CHAIN
+"""OpenSSL's verification flags. Partial chains allow an intermediate CA to be the trust anchor."""
 
 SERIAL_RANDOM_BITS: Final = 64
 """Number of random low bits in a certificate's serial number.
@@ -61,7 +67,7 @@ EXPIRY_WARNING_S: Final = 30 * DAY_S
 """Remaining validity at which expiry warnings start."""
 
 RELOAD_INTERVAL_S: Final = 10.0
-"""Minimum interval between checks for changed credential files. Checks happen when credentials are used."""
+"""Minimum interval between a node's checks for changed credential files. Clients check whenever they connect."""
 
 
 class IdentityError(ValueError):
@@ -102,7 +108,17 @@ class PemBundle:
     key: bytes = b""
 
 
-class Credentials(NamedTuple):
+class TrustAnchor(NamedTuple):
+    """A CA that may issue the cluster's certificates."""
+
+    pem: bytes
+    trust_domain: str
+    """The host part of the SPIFFE URIs that it issues."""
+    expires_s: float
+
+
+@dataclass(frozen=True, repr=False)  # Keep the token out of logs.
+class Credentials:
     """An immutable, validated set of TLS credentials."""
 
     file: Path
@@ -112,18 +128,23 @@ class Credentials(NamedTuple):
     pem: PemBundle
     client_context: ssl.SSLContext
     """Context for standard library clients. It is built at load time, because `ssl` reads keys only from files."""
+    anchors: tuple[TrustAnchor, ...]
     revoked: frozenset[str] = frozenset()
     """The `Principal.name` of each node whose certificate is revoked."""
+    token: str = ""
+    """The contents of `file`, if it is a token file."""
 
     @property
     def expiry_warning(self) -> str:
-        """A warning if the certificate has expired or expires soon, and otherwise an empty string."""
-        remaining_s = self.expires_s - time.time()
-        if remaining_s > EXPIRY_WARNING_S:
-            return ""
-        return (
-            f"{self.file} {'expires' if remaining_s > 0 else 'expired'} on {format_date(self.expires_s)}; {RENEW_HINT}"
-        )
+        """A warning if the certificate or the CA has expired or expires soon, and otherwise an empty string."""
+        ca_file, ca_expires_s = self.file.with_name(f"{CA_NAME}.crt"), max(anchor.expires_s for anchor in self.anchors)
+        for file, expires_s, hint in (
+            (self.file, self.expires_s, RENEW_HINT),
+            (ca_file, ca_expires_s, "replace the CA (docs/security.md#replace-the-ca)"),
+        ):
+            if (remaining_s := expires_s - time.time()) <= EXPIRY_WARNING_S:
+                return f"{file} {'expires' if remaining_s > 0 else 'expired'} on {format_date(expires_s)}; {hint}"
+        return ""
 
 
 ISSUE_HINT: Final = (
@@ -140,6 +161,45 @@ def parse_principal(certificate: Certificate) -> Principal | None:
         return None
     issued_ms = certificate.serial_number >> SERIAL_RANDOM_BITS
     return Principal(parts[0], parts[1], parts[2], issued_ms if issued_ms < 1 << 48 else 0)
+
+
+def parse_trust_anchors(file: Path, pem: bytes) -> tuple[TrustAnchor, ...]:
+    """Return the trusted CAs in the contents of ca.crt, in order.
+
+    Of a chain, only the lowest CA is trusted. Otherwise, any other intermediate CA of the same organization could issue
+    an operator certificate. A CA without a SPIFFE URI gets a trust domain that is derived from its subject.
+
+    Raises:
+        IdentityError: The file is malformed or contains no CA certificate.
+    """
+    authorities: list[tuple[bytes, Any]] = []
+    blocks = re.findall(rb"-----BEGIN CERTIFICATE-----[^-]*(?:-----END CERTIFICATE-----)?", pem)
+    if not blocks:
+        raise IdentityError(f"{file} contains no certificate")
+    for block in blocks:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        try:
+            context.load_verify_locations(cadata=block.decode("ascii"))
+        except (ssl.SSLError, ValueError) as error:
+            raise IdentityError(f"{file} contains a corrupt certificate") from error
+        authorities += [(block + b"\n", fields) for fields in context.get_ca_certs()]
+    parents = {fields["issuer"] for _, fields in authorities if fields["issuer"] != fields["subject"]}
+    anchors = tuple(
+        TrustAnchor(block, _get_trust_domain(fields), ssl.cert_time_to_seconds(fields["notAfter"]))
+        for block, fields in authorities
+        if fields["subject"] not in parents
+    )
+    if not anchors:
+        raise IdentityError(f"{file} is not a CA certificate; it needs basicConstraints CA:TRUE and keyCertSign")
+    return anchors
+
+
+def _get_trust_domain(fields: dict[str, Any]) -> str:
+    for kind, value in fields.get("subjectAltName", ()):
+        if kind == "URI" and (match := re.fullmatch(r"spiffe://([^/]+)/?", value)):
+            return match[1]
+    subject = "/".join(value for attributes in fields["subject"] for _, value in attributes)
+    return f"{CA_NAME}-{hashlib.sha256(subject.encode()).hexdigest()[:16]}"
 
 
 def read_issue_times(directory: Path, name: str) -> list[int]:
@@ -178,7 +238,7 @@ def describe_tls_error(reason: str) -> str:
     """Explain an OpenSSL error reason, given as a mnemonic (`HTTP_REQUEST`) or as text (`http request`)."""
     reason = reason.upper().replace(" ", "_")
     if reason == "CERTIFICATE_VERIFY_FAILED":
-        return "the remote certificate was signed by a different CA and belongs to another cluster"
+        return "the remote certificate has an unknown CA: it belongs to another cluster, or ca.crt is outdated"
     if "UNKNOWN_CA" in reason or ("CERTIFICATE" in reason and "ALERT" in reason):
         return f"the remote end rejected our certificate ({_format_reason(reason)})"
     if reason in ("WRONG_VERSION_NUMBER", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"):
@@ -190,30 +250,48 @@ def _format_reason(reason: str) -> str:
     return reason.lower().replace("_", " ")
 
 
+def _log_warning(text: str) -> None:
+    """Log a warning at most once a day, however often a program loads the same credentials."""
+    _log_once(text, int(time.time() // DAY_S))
+
+
+@lru_cache(maxsize=64)
+def _log_once(text: str, day: int) -> None:
+    logging.getLogger(__name__).warning("%s", text)
+
+
 class Identity:
     """The credentials of a node or user, reloaded when their files change.
 
     If the new files are invalid, the previous credentials remain in use.
 
     Args:
-        file: The certificate, or the CA certificate if `token` is given.
+        file: The certificate or token file, or the CA certificate if `token` is given.
         on_warning: Receives reload errors, and a daily warning when the certificate is about to expire.
-        token: The authentication token of a user without a certificate.
+        token: An authentication token that does not come from a file.
 
     Raises:
         IdentityError: The credentials cannot be loaded.
     """
 
-    def __init__(self, file: Path, on_warning: Callable[[str], object] = lambda text: None, *, token: str = "") -> None:
-        self.token = token
-        self.on_warning = on_warning
+    def __init__(self, file: Path, on_warning: Callable[[str], object] = _log_warning, *, token: str = "") -> None:
+        self._token = token
+        self._on_warning = on_warning
         self._file = file
         self._file_stats = _stat_files(file)
         self._credentials = load_credentials(file)
-        self._next_check_s = time.monotonic() + RELOAD_INTERVAL_S
+        self._check_interval_s = RELOAD_INTERVAL_S if self._credentials.principal.kind == NODE else 0.0
+        self._next_check_s = time.monotonic() + self._check_interval_s
+        self._next_retry_s = math.inf
+        self._reload_error = ""
         self._next_warning_s = 0.0
         self._cluster_offset_s: float | None = None  # The cluster time minus the monotonic time.
         self._first_reporters: dict[int, str] = {}  # Node -> first node to report its revocation.
+
+    @property
+    def token(self) -> str:
+        """The current authentication token, or "" if the identity has a certificate."""
+        return self._token or self.credentials.token
 
     @property
     def user(self) -> str:
@@ -227,18 +305,32 @@ class Identity:
     def credentials(self) -> Credentials:
         """The current credentials, reloaded first if a periodic check finds that the files have changed."""
         if time.monotonic() >= self._next_check_s:
-            self._next_check_s = time.monotonic() + RELOAD_INTERVAL_S
-            file_stats = _stat_files(self._file)
-            if file_stats != self._file_stats:
-                self._file_stats = file_stats
-                try:
-                    self._credentials = _reload_credentials(self._credentials)
-                except IdentityError as error:
-                    self.on_warning(f"ignoring new certificates: {error}")
+            self._next_check_s = time.monotonic() + self._check_interval_s
+            self._reload_if_changed()
             if time.monotonic() >= self._next_warning_s and (warning := self._credentials.expiry_warning):
                 self._next_warning_s = time.monotonic() + DAY_S
-                self.on_warning(warning)
+                self._on_warning(warning)
         return self._credentials
+
+    def _reload_if_changed(self) -> None:
+        file_stats = _stat_files(self._file)
+        if file_stats == self._file_stats and time.monotonic() < self._next_retry_s:
+            return
+        try:
+            self._credentials = _reload_credentials(self._credentials)
+            self._reload_error, self._next_retry_s = "", math.inf
+        except IdentityError as error:
+            if str(error) != self._reload_error:
+                self._on_warning(f"ignoring new credentials: {error}")
+            # The cause may be temporary, such as a lack of file descriptors.
+            self._reload_error, self._next_retry_s = str(error), time.monotonic() + RELOAD_INTERVAL_S
+        self._file_stats = file_stats  # Set last, so that no other thread takes the old credentials for current.
+
+    def explain_rejection(self, reason: str) -> str:
+        """Add the credential's file, and any failure to reload it, to a node's reason for rejecting it."""
+        if self._reload_error:
+            return f"{reason} (new credentials were ignored: {self._reload_error})"
+        return reason if self._token else f"{reason} (using {self._file})"
 
     def now_s(self) -> float:
         """Return the Unix time for expiry checks: the cluster time if it is known, and otherwise the local time."""
@@ -259,10 +351,11 @@ class Identity:
         principal = parse_principal(certificate)
         if principal is None:
             raise AuthenticationError("the certificate identifies neither a node nor a user")
-        if principal.cluster != self.credentials.principal.cluster:
+        own = self.credentials
+        if principal.cluster not in (own.principal.cluster, *(anchor.trust_domain for anchor in own.anchors)):
             raise AuthenticationError(
                 f"the certificate belongs to cluster {escape_control_chars(principal.cluster)}, "
-                f"not to {self.credentials.principal.cluster}"
+                f"not to {own.principal.cluster}"
             )
         expires_s, now_s = certificate.expires_s, self.now_s()
         if principal.kind == NODE:
@@ -298,7 +391,7 @@ class Identity:
         key could make a client distrust the legitimate nodes.
         """
         confirmed = {str(node) for node in nodes if self._first_reporters.setdefault(node, reporter) != reporter}
-        self._credentials = self._credentials._replace(revoked=self._credentials.revoked | confirmed)
+        self._credentials = replace(self._credentials, revoked=self._credentials.revoked | confirmed)
 
 
 def _reload_credentials(old: Credentials) -> Credentials:
@@ -311,9 +404,11 @@ def _reload_credentials(old: Credentials) -> Credentials:
     new = load_credentials(old.file)
     if str(new.principal) != str(old.principal):
         raise IdentityError(f"{new.file} identifies {escape_control_chars(str(new.principal))}, not {old.principal}")
+    if new.token.partition(":")[0] != (user := old.token.partition(":")[0]):
+        raise IdentityError(f"{new.file} does not contain a token for {user}")
     if new.expires_s < min(old.expires_s, time.time()):
         raise IdentityError(new.expiry_warning)
-    return new._replace(revoked=old.revoked | new.revoked)
+    return replace(new, revoked=old.revoked | new.revoked)
 
 
 def load_client_identity(directory: Path, path: str | None = None) -> Identity:
@@ -329,8 +424,7 @@ def load_client_identity(directory: Path, path: str | None = None) -> Identity:
     path = path or os.environ.get("PAXOS_IDENTITY")
     if not path and (token := os.environ.get("PAXOS_TOKEN")):
         return make_token_identity(directory, token)
-    file = Path(path) if path else _find_default_credentials(directory)
-    return make_token_identity(file.parent, _read_token(file)) if file.suffix == TOKEN_SUFFIX else Identity(file)
+    return Identity(Path(path) if path else _find_default_credentials(directory))
 
 
 def make_token_identity(directory: Path, token: str) -> Identity:
@@ -346,9 +440,12 @@ def _read_token(file: Path) -> str:
     try:
         if (mode := stat.S_IMODE(file.stat().st_mode)) & 0o027:
             raise IdentityError(f"{file} is accessible to other users (mode {mode:04o}); run: chmod 600 {file}")
-        return file.read_text("ascii", "replace")
+        token = file.read_text("ascii", "replace").strip()
     except OSError as error:
         raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
+    if not re.fullmatch(r"[!-9;-~]{1,63}:[!-~]{1,192}", token):
+        raise IdentityError(f"{file} does not contain a token; create one with `paxosctl user token`")
+    return token
 
 
 def _find_default_credentials(directory: Path) -> Path:
@@ -383,9 +480,10 @@ def load_credentials(file: Path) -> Credentials:
         IdentityError: A file is missing, invalid or insufficiently protected.
     """
     key, ca_file = file.with_suffix(".key"), file.with_name(f"{CA_NAME}.crt")
-    is_token_user = file == ca_file  # Token users have no certificate of their own.
+    is_token_user = file == ca_file or file.suffix == TOKEN_SUFFIX  # Token users have no certificate of their own.
     file_stats, contents = _stat_files(file), {}
-    for path in (file,) if is_token_user else (file, key, ca_file):
+    token = _read_token(file) if file.suffix == TOKEN_SUFFIX else ""
+    for path in (ca_file,) if is_token_user else (file, key, ca_file):
         try:
             mode = stat.S_IMODE(path.stat().st_mode)
             contents[path] = path.read_bytes()
@@ -395,22 +493,15 @@ def load_credentials(file: Path) -> Credentials:
             raise IdentityError(f"{path} cannot be read: {error.strerror}") from error
         if path is key and mode & 0o027:
             raise IdentityError(f"{key} is accessible to other users (mode {mode:04o}); run: chmod 600 {key}")
-    try:
-        client_context = _make_context(ssl.PROTOCOL_TLS_CLIENT, ca_file)
-        server_context = _make_context(ssl.PROTOCOL_TLS_SERVER, ca_file)
-        server_context.verify_mode = ssl.CERT_OPTIONAL
-    except (ssl.SSLError, ValueError) as error:
-        raise IdentityError(f"{ca_file} contains no certificate") from error
+    anchors = parse_trust_anchors(ca_file, contents[ca_file])
+    ca_pem = b"".join(anchor.pem for anchor in anchors)
+    client_context = _make_context(ssl.PROTOCOL_TLS_CLIENT, ca_pem)
     revoked = _read_revoked_nodes(file.parent)
     if is_token_user:
         _check_unchanged(file, file_stats)
-        if not client_context.get_ca_certs():
-            raise IdentityError(f"{ca_file} is not a CA certificate")
-        names: Any = client_context.get_ca_certs()[0].get("subjectAltName", ())
-        cluster = dict(names).get("URI", "").removeprefix("spiffe://")
-        return Credentials(
-            file, Principal(cluster, *ANONYMOUS[1:]), math.inf, PemBundle(contents[ca_file]), client_context, revoked
-        )
+        anonymous = ANONYMOUS._replace(cluster=anchors[0].trust_domain)
+        return Credentials(file, anonymous, math.inf, PemBundle(ca_pem), client_context, anchors, revoked, token)
+    server_context = _make_context(ssl.PROTOCOL_TLS_SERVER, ca_pem)
     try:
         for context in client_context, server_context:
             context.load_cert_chain(file, key, password=b"")  # The empty password prevents an interactive prompt.
@@ -423,13 +514,14 @@ def load_credentials(file: Path) -> Credentials:
     try:
         certificate = _run_self_handshake(client_context, server_context)
     except ssl.SSLError as error:
-        raise IdentityError(f"{file} was not signed by {ca_file}") from error
+        detail = getattr(error, "verify_message", None) or _format_reason(error.reason or "unknown error")
+        raise IdentityError(f"{file} was not signed by {ca_file}, or violates its constraints ({detail})") from error
     principal = parse_principal(certificate)
     if principal is None:
         raise IdentityError(f"{file} identifies neither a node nor a user of a cluster")
     _check_unchanged(file, file_stats)
-    pem = PemBundle(contents[ca_file], contents[file], contents[key])
-    return Credentials(file, principal, certificate.expires_s, pem, client_context, revoked)
+    pem = PemBundle(ca_pem, contents[file], contents[key])
+    return Credentials(file, principal, certificate.expires_s, pem, client_context, anchors, revoked)
 
 
 def _check_unchanged(file: Path, file_stats: list[tuple[int, ...] | None]) -> None:
@@ -438,14 +530,14 @@ def _check_unchanged(file: Path, file_stats: list[tuple[int, ...] | None]) -> No
         raise IdentityError(f"{file}, its key or its CA changed while being loaded; try again")
 
 
-def _make_context(protocol: int, ca_file: Path) -> ssl.SSLContext:
+def _make_context(protocol: int, ca_pem: bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # `Identity.verify` checks the SPIFFE URI instead.
     context.verify_mode = ssl.CERT_REQUIRED
-    context.verify_flags |= NO_CHECK_TIME
+    context.verify_flags |= VERIFY_FLAGS
     context.set_ecdh_curve("prime256v1")  # OpenSSL 3.0's default makes handshakes two to three times slower.
-    context.load_verify_locations(ca_file)
+    context.load_verify_locations(cadata=ca_pem.decode("ascii"))
     return context
 
 

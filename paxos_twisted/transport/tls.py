@@ -38,7 +38,7 @@ from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
 from paxos_twisted.security.identity import (
     ANONYMOUS,
-    NO_CHECK_TIME,
+    VERIFY_FLAGS,
     Certificate,
     Identity,
     PemBundle,
@@ -75,7 +75,7 @@ def _make_context(pem: PemBundle) -> SSL.Context:
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     store = context.get_cert_store()
     assert store is not None
-    store.set_flags(NO_CHECK_TIME)
+    store.set_flags(VERIFY_FLAGS)
     for authority in x509.load_pem_x509_certificates(pem.ca):
         store.add_cert(crypto.X509.from_cryptography(authority))
     if pem.certificate:

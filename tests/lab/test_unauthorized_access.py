@@ -97,7 +97,7 @@ def test_foreign_and_plaintext_clients_get_clear_errors(cluster: LocalCluster, t
     (plaintext_dir / "cluster.yml").write_text(f"security: plaintext\n{text}")
     (foreign_dir / "cluster.yml").write_text(text)
     for directory, expected_error in (
-        (foreign_dir, "the remote certificate was signed by a different CA and belongs to another cluster"),
+        (foreign_dir, "the remote certificate has an unknown CA: it belongs to another cluster"),
         (plaintext_dir, "requires TLS, but this connection is unencrypted"),
     ):
         result = run("bankclient", "-c", directory / "cluster.yml", "withdraw", 17, 100)

@@ -142,13 +142,13 @@ GOLDEN = [
     pytest.param(
         ClientWelcome(1, "demo", 2, 41, 16384),  # type: ignore[arg-type]
         ClientHandshakeReply,
-        "97 65 01 a464656d6f 02 29 cd4000 c2",
+        "98 65 01 a464656d6f 02 29 cd4000 c2 a0",
         id="ClientWelcome",
     ),
     pytest.param(
-        UserWelcome(1, "demo", 2, 41, 16384, True, 3),  # type: ignore[arg-type]
+        UserWelcome(1, "demo", 2, 41, 16384, True, "i", 3),  # type: ignore[arg-type]
         ClientHandshakeReply,
-        "98 69 01 a464656d6f 02 29 cd4000 c3 03",
+        "99 69 01 a464656d6f 02 29 cd4000 c3 a169 03",
         id="UserWelcome",
     ),
     pytest.param(

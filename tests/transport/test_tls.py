@@ -271,7 +271,10 @@ def test_expiry_follows_cluster_time(
 
 def test_same_cluster_name_with_different_ca_is_rejected(certs: Path, other_certs: Path) -> None:
     client, server, _ = connect_tls(certs / "ann.crt", other_certs / "node-1.crt")
-    assert client.close_reason == "the remote certificate was signed by a different CA and belongs to another cluster"
+    assert (
+        client.close_reason
+        == "the remote certificate has an unknown CA: it belongs to another cluster, or ca.crt is outdated"
+    )
     assert server.close_reason.startswith("the remote end rejected our certificate")
     assert server.received == b""
 
@@ -448,7 +451,7 @@ def test_certificates_are_reloaded_without_restart(tmp_path: Path, monkeypatch: 
     ] * 2
     error, warning = warnings
     assert warning.startswith(f"{tmp_path}/node-1.crt expires on "), "expected a single expiry warning"
-    assert error.startswith(f"ignoring new certificates: {tmp_path}/node-1.crt")
+    assert error.startswith(f"ignoring new credentials: {tmp_path}/node-1.crt")
 
 
 def test_new_key_is_loaded_after_mode_is_fixed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -494,7 +497,7 @@ def test_unusable_new_certificate_is_ignored(
     before = local_identity.credentials
     corrupt(tmp_path)
     assert local_identity.credentials is before
-    assert warnings[0].startswith(f"ignoring new certificates: {tmp_path}/node-1.")
+    assert warnings[0].startswith(f"ignoring new credentials: {tmp_path}/node-1.")
 
 
 def make_key_world_readable(directory: Path) -> None:

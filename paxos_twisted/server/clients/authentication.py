@@ -3,10 +3,11 @@
 A token is a user name, a colon and 256 random bits. Clients also derive tokens from passwords
 (`paxos_twisted.security.password`), so nodes never see a password, spend no CPU on key derivation, and add no cost to a
 failover. Because passwords can be guessed, each node limits failed attempts per user and minute.
+Only distinct guesses count, so a client that keeps retrying an outdated credential locks nobody out.
 """
 
 import time
-from collections import Counter
+from collections import defaultdict
 from typing import Final
 
 from twisted.internet.interfaces import IReactorTime
@@ -33,7 +34,8 @@ class Authenticator:
         self._identity = identity
         self._users = users
         self._clock = clock
-        self._failed_attempts: Counter[int] = Counter()  # Keyed by a hash bucket of the user name, to bound memory.
+        # Hashes of the rejected tokens, keyed by a hash bucket of the user name to bound memory.
+        self._failed_attempts: defaultdict[int, set[int]] = defaultdict(set)
         self._window_start_s = clock.seconds()
 
     def is_operator(self, principal: Principal | None) -> bool:
@@ -67,18 +69,19 @@ class Authenticator:
         if self._clock.seconds() - self._window_start_s >= LOCKOUT_WINDOW_S:
             self._window_start_s = self._clock.seconds()
             self._failed_attempts.clear()
-        bucket = hash(name) % USERS_MAX
+        guesses = self._failed_attempts[hash(name) % USERS_MAX]
         credential = users.tokens.get(hash_token(token))
         if (
             not is_recheck
-            and (credential is None or credential.is_password)
-            and self._failed_attempts[bucket] >= FAILED_LOGINS_MAX
+            and (hash(token) not in guesses if credential is None else credential.is_password)
+            and len(guesses) >= FAILED_LOGINS_MAX
         ):
             raise AuthenticationError(
                 f"too many failed login attempts for {escape_control_chars(name)}; try again in a minute"
             )
         if credential is None:
-            self._failed_attempts[bucket] += not is_recheck
+            if not is_recheck:
+                guesses.add(hash(token))
             raise AuthenticationError(f"invalid or revoked password or token for {escape_control_chars(name)}")
         if not credential.is_password and credential.expires_ms <= now_ms:
             raise AuthenticationError(
