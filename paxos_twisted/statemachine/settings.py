@@ -41,9 +41,9 @@ class ReplicatedSettings:
     @is_recovery_pending.setter
     def is_recovery_pending(self, is_pending: bool) -> None:
         if is_pending:
-            self.table.writable(_RECOVERY_PENDING)[_RECOVERY_PENDING] = 1
+            self.table[_RECOVERY_PENDING] = 1
         else:
-            del self.table.writable(_RECOVERY_PENDING)[_RECOVERY_PENDING]
+            del self.table[_RECOVERY_PENDING]
 
     def apply(self, change: SettingsChange) -> None:
         """Store the values of a decided change, and notify the local request that awaits it."""
