@@ -513,9 +513,8 @@ def swap_key(directory: Path) -> None:
 
 
 def replace_ca(directory: Path) -> None:
-    for name in "ca.crt", "ca.key":
-        (directory / name).unlink()
-    issue_certificates(directory, "demo", {})
+    issue_certificates(directory / "other", "demo", {})
+    (directory / "other/ca.crt").replace(directory / "ca.crt")
 
 
 @pytest.mark.parametrize(
