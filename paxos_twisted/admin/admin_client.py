@@ -423,7 +423,14 @@ def fetch_statuses(apis: Mapping[NodeId, AdminClient]) -> dict[NodeId, NodeStatu
     return query_all(apis.values(), AdminClient.status)
 
 
+def select_current(statuses: Mapping[NodeId, NodeStatus | NodeError]) -> dict[NodeId, NodeStatus]:
+    """Return the reachable nodes, except survivors of an incarnation whose successor is serving clients."""
+    reachable = {node: status for node, status in statuses.items() if isinstance(status, NodeStatus)}
+    latest = max((status.incarnation for status in reachable.values() if status.ready), default="")
+    return {node: status for node, status in reachable.items() if not "" < status.incarnation < latest}
+
+
 def find_leader(statuses: Iterable[NodeStatus | NodeError]) -> NodeId | None:
-    """Return the node that claims leadership in the highest round, or None if no node claims it."""
+    """Return the node that claims leadership in the latest incarnation and round, or None if there is none."""
     leaders = [status for status in statuses if isinstance(status, NodeStatus) and status.role == "leader"]
-    return NodeId(max(leaders, key=lambda status: status.round).node) if leaders else None
+    return NodeId(max(leaders, key=lambda status: (status.incarnation, status.round)).node) if leaders else None

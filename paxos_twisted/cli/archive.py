@@ -18,7 +18,6 @@ from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, pr
 from paxos_twisted.cli.point_in_time import RecoveryWindow, exit_with_os_error, format_time, verify_archive
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.storage.archive import (
     BACKUP_SUFFIX,
     FILE_NAME_TIME_FORMAT,
@@ -214,28 +213,15 @@ class Archiver:
         self._prune(min(_now_ms(), header.wall_time_ms))
 
     def _check_same_cluster(self, header: BackupHeader) -> None:
-        """Exit if the archive belongs to another cluster, whose backups would be shadowed and pruned.
-
-        Detection is best effort: after a gap, another cluster is indistinguishable from a later epoch or from another
-        EPaxos process.
-        """
+        """Exit if the archive belongs to another cluster, whose backups would be shadowed and pruned."""
         for path in list_logs(self._directory)[-1:]:
             # Skip the check if the backup is corrupt.
             with suppress(BackupError), gzip.open(path.with_suffix(BACKUP_SUFFIX)) as source:
                 previous = BackupReader(source).header
-                if (
-                    (header.cluster, header.engine, header.application)
-                    != (previous.cluster, previous.engine, previous.application)
-                    or header.epoch < previous.epoch
-                    or (
-                        header.epoch == previous.epoch
-                        and header.log_id != previous.log_id
-                        and ENGINES[header.engine].is_totally_ordered
-                    )
-                ):
+                if header.incarnation != previous.incarnation:
                     fail(
-                        f"{self._directory} is the archive of another cluster (a restore creates a new cluster); "
-                        "use a new directory"
+                        f"{self._directory} is the archive of another cluster (a restore or forced recovery creates a "
+                        "new cluster); use a new directory"
                     )
 
     @staticmethod

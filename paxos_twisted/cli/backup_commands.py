@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeStatus, fetch_statuses
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, fetch_statuses, select_current
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import (
     EXIT_UNKNOWN,
@@ -112,7 +112,7 @@ def discover_members(
     options: GlobalOptions, config: Config, apis: dict[NodeId, AdminClient]
 ) -> dict[NodeId, AdminClient]:
     """Return clients for the latest membership known to `apis`, or `apis` if none reports one."""
-    statuses = [status for status in fetch_statuses(apis).values() if isinstance(status, NodeStatus) and status.members]
+    statuses = [status for status in select_current(fetch_statuses(apis)).values() if status.members]
     if not statuses:
         return apis
     latest = max(statuses, key=lambda status: status.epoch)
@@ -121,7 +121,7 @@ def discover_members(
 
 def choose_backup_source(apis: dict[NodeId, AdminClient]) -> AdminClient | None:
     """Prefer a ready follower, then a ready leader, then the most up-to-date reachable node."""
-    statuses = {node: status for node, status in fetch_statuses(apis).items() if isinstance(status, NodeStatus)}
+    statuses = select_current(fetch_statuses(apis))
     if not statuses:
         return None
     if serving := [node for node in statuses if statuses[node].ready]:

@@ -8,7 +8,14 @@ from rich.console import Console, ConsoleOptions, Group, JustifyMethod, Renderab
 from rich.table import Table
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import NodeError, NodeNotListeningError, NodeStatus, PeerStatus, find_leader
+from paxos_twisted.admin.admin_client import (
+    NodeError,
+    NodeNotListeningError,
+    NodeStatus,
+    PeerStatus,
+    find_leader,
+    select_current,
+)
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Verdict, is_available, is_leaderless
 from paxos_twisted.common.types import NodeId
 
@@ -245,6 +252,8 @@ def _render_warnings(statuses: Statuses, reachable: Mapping[NodeId, NodeStatus],
             Text(f" The cluster is unavailable until {quorum_size} of {len(statuses)} nodes are running.", "yellow")
         )
     warnings += [Text(f" {text}", "yellow") for text in _describe_link_errors(reachable)]
+    for node in sorted(reachable.keys() - select_current(reachable).keys()):
+        warnings.append(Text(f" node {node} is left over from before a restore or forced recovery", "red"))
     for node, status in reachable.items():
         if status.not_ready and status.not_ready not in status.findings:
             warnings.append(Text(f" node {node} is not ready: {status.not_ready}", "yellow"))

@@ -49,6 +49,8 @@ class BackupHeader(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twis
     """The cluster's initial session TTL, needed to replay later commands deterministically."""
     state_quota_mib: int = 0
     """The cluster's initial state quota, needed to replay later commands deterministically."""
+    incarnation: str = ""
+    """The cluster incarnation. See `paxos_twisted.common.incarnation`."""
 
 
 class BackupTrailer(msgspec.Struct, array_like=True, frozen=True, tag="end"):

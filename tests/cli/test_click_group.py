@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner, Result
 from rich.console import Console
 
-from paxos_twisted.admin.admin_client import DiskStatus, MemberStatus
+from paxos_twisted.admin.admin_client import DiskStatus, MemberStatus, find_leader, select_current
 from paxos_twisted.cli import main, member_commands
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.common.types import NodeId
@@ -117,6 +117,14 @@ def test_status_watch_appends_tables_when_redirected(config: Path, tmp_path: Pat
     finally:
         process.kill()
         process.wait()
+
+
+def test_survivor_of_old_incarnation_is_not_preferred() -> None:
+    statuses = make_statuses(
+        n1=make_status(1, incarnation="1-a", role="leader", round=9),
+        n2=make_status(2, incarnation="2-b", role="leader", round=2),
+    )
+    assert (find_leader(statuses.values()), list(select_current(statuses))) == (2, [2, 3])
 
 
 def test_recovered_and_original_clusters_are_not_merged(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -48,6 +48,7 @@ class FakeNode:
         self.state = ReplicatedState(
             APPLICATIONS["bank"].state_machine(), 1000, is_ordered=is_ordered, state_quota_mib=1
         )
+        self.state.enter_incarnation(f"1-{disk}")
         guard: Any = SimpleNamespace(metadata=SimpleNamespace(initial_members=((1, disk),)), process_nonce="p")
         self.tail = LogTail(self.state.applied, guard, self.state)
 
@@ -65,7 +66,18 @@ class FakeNode:
         state = self.state
         log = self.tail.log_id
         header = BackupHeader(
-            LATEST_FORMAT, "0.2.0", "local", "multipaxos", "bank", state.applied, 0, state.epoch, log, 1000, 1
+            LATEST_FORMAT,
+            "0.2.0",
+            "local",
+            "multipaxos",
+            "bank",
+            state.applied,
+            0,
+            state.epoch,
+            log,
+            1000,
+            1,
+            incarnation=state.incarnation,
         )
         path = archive_dir / f"2001-01-01T0000{state.applied + 1:02}Z.log"
         with gzip.open(path.with_suffix(".backup"), "wb") as file:

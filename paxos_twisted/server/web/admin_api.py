@@ -166,6 +166,7 @@ class AdminApi:
             driver.tail.log_id,
             shared.session_ttl_slots,
             shared.state_quota_mib,
+            incarnation=state.incarnation,
         )
         chunks = stream_backup(header, builder)
         if learner != NO_NODE:
