@@ -12,12 +12,12 @@ from twisted.internet.defer import DeferredSemaphore, TimeoutError
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.protocol.command import CLIENT_ID_MAX
 from paxos_twisted.statemachine.users import make_session_id
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import FAILED, OK, Request, Session, WindowFullError
 from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError, make_rejection
 from paxos_twisted_client.idempotency import IdempotencyRecord, IdempotencyStore
 from paxos_twisted_client.limits import OUTSTANDING_MAX
-from paxos_twisted_client.pool import Pool
 from paxos_twisted_client.runners import Runner, runner_method
-from paxos_twisted_client.session import FAILED, OK, Request, Session, WindowFullError
 
 OpMatcher = Callable[[Any], bool]
 

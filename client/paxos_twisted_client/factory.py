@@ -16,11 +16,11 @@ from paxos_twisted_client.bank import BankClient
 from paxos_twisted_client.chat import ChatClient
 from paxos_twisted_client.client import Client, RequestExecutor
 from paxos_twisted_client.cluster_file import ClusterTarget, read_cluster_file
+from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.idempotency import IdempotencyFileHeader, IdempotencyStore
 from paxos_twisted_client.kv import KVClient
-from paxos_twisted_client.pool import Pool, PoolIO
 from paxos_twisted_client.runners import AsyncioRunner, BlockingRunner, TwistedRunner
-from paxos_twisted_client.timeouts import Timeouts
 
 CLIENT_CLASSES: Final[dict[str, Any]] = {
     "kv": KVClient,

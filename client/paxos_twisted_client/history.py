@@ -11,9 +11,9 @@ import msgspec
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.common.sanitize import escape_json
+from paxos_twisted_client.core.pool import DiscoveryStep
+from paxos_twisted_client.core.session import FAILED, OK, Request
 from paxos_twisted_client.limits import HISTORY_BUFFER_BYTES
-from paxos_twisted_client.pool import DiscoveryStep
-from paxos_twisted_client.session import FAILED, OK, Request
 
 _encode = msgspec.json.Encoder().encode
 

@@ -15,9 +15,9 @@ from paxos_twisted.protocol.client import NoLeader, Redirect
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.transport import TcpEndpoint
-from paxos_twisted_client.codec import Codec
-from paxos_twisted_client.connection import NodeConnection, ResultReceiver
-from paxos_twisted_client.timeouts import Timeouts
+from paxos_twisted_client.core.codec import Codec
+from paxos_twisted_client.core.connection import NodeConnection, ResultReceiver
+from paxos_twisted_client.core.timeouts import Timeouts
 
 FIRST: Final = "first"
 ROUND_ROBIN: Final = "round-robin"

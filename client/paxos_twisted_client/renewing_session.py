@@ -7,9 +7,9 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from paxos_twisted.apps.cli import AppCli
-from paxos_twisted_client.connection import NS_PER_S
-from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.session import FAILED, OK, Request
+from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import FAILED, OK, Request
 
 _log = Logger()
 

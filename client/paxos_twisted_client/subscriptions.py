@@ -5,7 +5,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.core.pool import Pool
 
 
 async def iter_events(pool: Pool, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:

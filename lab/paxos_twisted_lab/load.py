@@ -19,11 +19,11 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.failover.loaders import ClientTimeline, load_timelines
 from paxos_twisted.checker.history import History, read_history
 from paxos_twisted_client.cli.statistics import GapMeter, summarize
-from paxos_twisted_client.connection import RECONNECT_CAUSES
+from paxos_twisted_client.core.connection import RECONNECT_CAUSES
+from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.session import FAILED, OK, Request
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.node_selection import FIRST, ROUND_ROBIN, make_address_orders
-from paxos_twisted_client.pool import Pool, PoolIO
-from paxos_twisted_client.session import FAILED, OK, Request
-from paxos_twisted_client.timeouts import Timeouts
 from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.windowed_checker import AnyHistory, AnyOperation, append_operations
 

@@ -19,9 +19,9 @@ from paxos_twisted.protocol.client import NoLeader, OpReply, Redirect, RequestBa
 from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
-from paxos_twisted_client.pool import Pool, PoolIO
-from paxos_twisted_client.session import Request
-from paxos_twisted_client.timeouts import Timeouts
+from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.session import Request
+from paxos_twisted_client.core.timeouts import Timeouts
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(

@@ -13,9 +13,9 @@ from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import LEADER_ONLY, MembershipUpdate, NoLeader, OpReply, ReplyBatch
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import Identity
-from paxos_twisted_client.connection import REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ
+from paxos_twisted_client.core.connection import REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ
+from paxos_twisted_client.core.session import Session
 from paxos_twisted_client.limits import HOPS_MAX, STANDBY_DIAL_DELAY_S
-from paxos_twisted_client.session import Session
 from tests.client.harness import (
     OP,
     ClientHarness,

@@ -10,9 +10,9 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.address import Address
 from paxos_twisted_client.cli.bench import Bench, BenchPlan
 from paxos_twisted_client.cli.report import build_json_report
+from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.node_selection import PROBE_COUNT, make_address_orders, sort_by_latency
-from paxos_twisted_client.pool import Pool, PoolIO
-from paxos_twisted_client.timeouts import Timeouts
 from tests.client.harness import ClientHarness
 
 A, B, C = (Address("10.0.0.1", 7101 + number) for number in range(3))

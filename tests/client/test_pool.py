@@ -11,9 +11,9 @@ from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import NoLeader, OpBatchReply, OpReply, OutcomeUnknown, RequestRejected
 from paxos_twisted.protocol.command import OpBatch
-from paxos_twisted_client.connection import REDIRECT
+from paxos_twisted_client.core.connection import REDIRECT
+from paxos_twisted_client.core.session import WindowFullError
 from paxos_twisted_client.limits import OUTSTANDING_MAX
-from paxos_twisted_client.session import WindowFullError
 from tests.client.harness import OP, ClientHarness, FakeNode, count_reconnects, encode_message
 
 

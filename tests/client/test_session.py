@@ -17,7 +17,7 @@ from paxos_twisted.protocol.command import CLIENT_ID_MAX
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, HandshakeRejected
 from paxos_twisted_client.cli.repl import Repl
-from paxos_twisted_client.connection import (
+from paxos_twisted_client.core.connection import (
     CLOSED,
     ERROR,
     NO_LEADER,
@@ -26,7 +26,7 @@ from paxos_twisted_client.connection import (
     TIMEOUT_READ,
     TIMEOUT_WRITE,
 )
-from paxos_twisted_client.session import Request
+from paxos_twisted_client.core.session import Request
 from tests.client.harness import OP, ClientHarness, count_reconnects, redirect_in_cycle, refuse_dials
 
 # Faults at the first node, followed by a reply from the second

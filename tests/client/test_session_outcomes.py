@@ -22,7 +22,7 @@ from paxos_twisted.protocol.client import (
 )
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, is_rejection
-from paxos_twisted_client.session import Request
+from paxos_twisted_client.core.session import Request
 from tests.client.harness import ClientHarness, FakeNode
 
 REQUEST_COUNT = 12

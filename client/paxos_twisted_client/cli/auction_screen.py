@@ -24,7 +24,9 @@ from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import parse_slash_command
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
-from paxos_twisted_client.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.session import OK, UNKNOWN, Request
+from paxos_twisted_client.core.subscription import Subscription
 from paxos_twisted_client.renewing_session import (
     EXIT_OK,
     EXIT_USAGE,
@@ -33,8 +35,6 @@ from paxos_twisted_client.renewing_session import (
     get_exit_code,
     outcome_to_json,
 )
-from paxos_twisted_client.session import OK, UNKNOWN, Request
-from paxos_twisted_client.subscription import Subscription
 
 _INTEGER = re.compile(r"[+-]?\d[\d_']*")
 

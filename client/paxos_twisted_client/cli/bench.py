@@ -12,10 +12,10 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted_client.cli.statistics import GapMeter
-from paxos_twisted_client.connection import NS_PER_S
+from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.pool import DiscoveryStep, Pool
+from paxos_twisted_client.core.session import FAILED, OK, Request, WindowFullError
 from paxos_twisted_client.history import HistoryWriter
-from paxos_twisted_client.pool import DiscoveryStep, Pool
-from paxos_twisted_client.session import FAILED, OK, Request, WindowFullError
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 from twisted.internet.task import deferLater
 
 from paxos_twisted.apps.auction.state_machine import AuctionStatus, Bid, BidResult, Status
-from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.session import Request
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import Request
 
 BID_INCREMENT_MAX = 10
 """The maximum amount by which a bidder raises the highest bid."""

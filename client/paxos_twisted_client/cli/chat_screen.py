@@ -16,7 +16,9 @@ from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_c
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
-from paxos_twisted_client.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.session import OK, Request
+from paxos_twisted_client.core.subscription import Subscription
 from paxos_twisted_client.renewing_session import (
     EXIT_OK,
     EXIT_USAGE,
@@ -25,8 +27,6 @@ from paxos_twisted_client.renewing_session import (
     get_exit_code,
     outcome_to_json,
 )
-from paxos_twisted_client.session import OK, Request
-from paxos_twisted_client.subscription import Subscription
 
 BACKLOG_MESSAGES = 50
 """The number of past messages shown on joining a room."""

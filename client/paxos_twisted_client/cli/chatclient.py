@@ -20,7 +20,7 @@ from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, exp
 from paxos_twisted_client.cli.chat_screen import ChatScreen
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.main import build_cli, make_pool_factory, run_reactor
-from paxos_twisted_client.connection import NS_PER_S
+from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_UNKNOWN, RenewingSession, format_outcome, get_exit_code
 
 CHAT_CLI: Final = ChatCli()

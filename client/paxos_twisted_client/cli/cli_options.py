@@ -16,8 +16,8 @@ from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.security.identity import Identity, IdentityError, load_client_identity, make_token_identity
 from paxos_twisted_client.cluster_file import ClusterFileError, ClusterTarget, read_cluster_file
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import ADDRESSES_MAX
-from paxos_twisted_client.timeouts import Timeouts
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from paxos_twisted_client.connection import REDIRECT
-from paxos_twisted_client.pool import ReconnectEvent
+from paxos_twisted_client.core.connection import REDIRECT
+from paxos_twisted_client.core.pool import ReconnectEvent
 
 
 class ConnectionNotices:

@@ -36,6 +36,8 @@ from paxos_twisted_client.cli.arguments import DataCommand
 from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
 from paxos_twisted_client.cli.cli_options import ClientSettings, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
+from paxos_twisted_client.core.pool import Pool, PoolIO, ReconnectEvent
+from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.history import HistoryWriter
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX, BENCH_REQUESTS_MAX, OUTSTANDING_MAX
 from paxos_twisted_client.node_selection import (
@@ -45,8 +47,6 @@ from paxos_twisted_client.node_selection import (
     make_address_orders,
     sort_by_latency,
 )
-from paxos_twisted_client.pool import Pool, PoolIO, ReconnectEvent
-from paxos_twisted_client.session import Request
 
 if TYPE_CHECKING:
     from paxos_twisted_client.cli.metrics_exporter import MetricsExporter

@@ -26,9 +26,9 @@ from paxos_twisted.observability.metric_types import (
 )
 from paxos_twisted.observability.registry import new_registry
 from paxos_twisted_client.cli.statistics import GapMeter
-from paxos_twisted_client.connection import NS_PER_S, RECONNECT_CAUSES
-from paxos_twisted_client.pool import Pool
-from paxos_twisted_client.session import FAILED, OK, Request
+from paxos_twisted_client.core.connection import NS_PER_S, RECONNECT_CAUSES
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import FAILED, OK, Request
 
 PHASES: Final = (CLIENT_TIMEOUT, RECONNECT, FIRST_COMMIT)
 

@@ -10,8 +10,9 @@ from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_prompt_
 from paxos_twisted_client.cli.command_parser import COMMAND_FIELD, CommandBuilder
 from paxos_twisted_client.cli.statistics import summarize
 from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
-from paxos_twisted_client.connection import NS_PER_S
-from paxos_twisted_client.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.session import OK, UNKNOWN
 from paxos_twisted_client.renewing_session import (
     EXIT_OK,
     EXIT_USAGE,
@@ -20,7 +21,6 @@ from paxos_twisted_client.renewing_session import (
     get_exit_code,
     outcome_to_json,
 )
-from paxos_twisted_client.session import OK, UNKNOWN
 
 RTT_SAMPLES_MAX = 100_000
 """Maximum number of round-trip times retained for `status`. Beyond it, the older half is discarded."""

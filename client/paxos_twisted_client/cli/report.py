@@ -21,8 +21,8 @@ from paxos_twisted_client.cli.statistics import (
     overlap_ns,
     summarize,
 )
-from paxos_twisted_client.connection import NS_PER_S, RECONNECT_CAUSES, TIMEOUT_CAUSES
-from paxos_twisted_client.pool import Pool
+from paxos_twisted_client.core.connection import NS_PER_S, RECONNECT_CAUSES, TIMEOUT_CAUSES
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.renewing_session import EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN
 
 NS_PER_MS = 1_000_000

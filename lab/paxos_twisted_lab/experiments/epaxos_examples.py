@@ -20,9 +20,9 @@ from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.apps.kv.json import format_bytes
 from paxos_twisted.apps.kv.state_machine import Get, Put, Value
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_client.pool import Pool, PoolIO
-from paxos_twisted_client.session import OK, Request
-from paxos_twisted_client.timeouts import Timeouts
+from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.session import OK, Request
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.faults import MESSAGE_FAULT, Fault
 

@@ -15,10 +15,10 @@ from paxos_twisted.common.principal import USER, Principal
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.protocol.frames import FrameReader
-from paxos_twisted_client.connection import REDIRECT
-from paxos_twisted_client.pool import Pool, PoolIO, ReconnectEvent
-from paxos_twisted_client.session import FAILED, OK, Request
-from paxos_twisted_client.timeouts import Timeouts
+from paxos_twisted_client.core.connection import REDIRECT
+from paxos_twisted_client.core.pool import Pool, PoolIO, ReconnectEvent
+from paxos_twisted_client.core.session import FAILED, OK, Request
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.sockets import SimEndpoint

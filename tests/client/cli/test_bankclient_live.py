@@ -22,9 +22,9 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.cli.bench import Bench, BenchPlan
 from paxos_twisted_client.cli.cli_options import parse_addresses
+from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import OUTSTANDING_MAX
-from paxos_twisted_client.pool import Pool, PoolIO
-from paxos_twisted_client.timeouts import Timeouts
 from tests.relaxed_timeouts import program_argv
 
 pytestmark = pytest.mark.integration

@@ -58,8 +58,8 @@ from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.main import format_toolbar
 from paxos_twisted_client.cli.terminal import print_line
-from paxos_twisted_client.connection import CLOSED, ERROR, REDIRECT
-from paxos_twisted_client.pool import ReconnectEvent
+from paxos_twisted_client.core.connection import CLOSED, ERROR, REDIRECT
+from paxos_twisted_client.core.pool import ReconnectEvent
 
 MESSAGE = Message(bytes(16), 1_700_000_000_000, "ann", "hello")
 STATUS = AuctionStatus("vase", 1, True, 120, "ann", True, 3, 1_700_000_000_000, 1_700_000_045_000, 0, 30_500)

@@ -26,7 +26,7 @@ from paxos_twisted.server.clients.subscriptions import (
     SubscriptionManager,
 )
 from paxos_twisted.statemachine.users import UserTable
-from paxos_twisted_client.subscription import PROBE_INTERVAL_S, Subscription
+from paxos_twisted_client.core.subscription import PROBE_INTERVAL_S, Subscription
 
 _decode_events = msgspec.msgpack.Decoder(Events[Message]).decode
 

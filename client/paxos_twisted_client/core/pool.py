@@ -1,6 +1,6 @@
 """The connection pool, which keeps at most one connection per node and routes requests to the leader.
 
-Leader discovery proceeds in rounds; see `paxos_twisted_client.leader_discovery`. The first round starts as soon as a
+Leader discovery proceeds in rounds; see `paxos_twisted_client.core.leader_discovery`. The first round starts as soon as a
 connection is lost, because a redirect to a dead process fails immediately and costs little::
 
     discover_leader ─> try a node (dial, or reuse an open connection)
@@ -36,8 +36,8 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.transport import TcpEndpoint
-from paxos_twisted_client.codec import Codec
-from paxos_twisted_client.connection import (
+from paxos_twisted_client.core.codec import Codec
+from paxos_twisted_client.core.connection import (
     NO_LEADER,
     NS_PER_S,
     RECONNECT_CAUSES,
@@ -45,7 +45,10 @@ from paxos_twisted_client.connection import (
     TIMEOUT_CAUSES,
     NodeConnection,
 )
-from paxos_twisted_client.leader_discovery import LeaderFinder
+from paxos_twisted_client.core.leader_discovery import LeaderFinder
+from paxos_twisted_client.core.session import Session
+from paxos_twisted_client.core.subscription import Subscription
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import (
     DISCOVERY_STEPS_MAX,
     HOPS_MAX,
@@ -54,9 +57,6 @@ from paxos_twisted_client.limits import (
     STANDBY_CONNECTIONS_MAX,
     STANDBY_DIAL_DELAY_S,
 )
-from paxos_twisted_client.session import Session
-from paxos_twisted_client.subscription import Subscription
-from paxos_twisted_client.timeouts import Timeouts
 
 STANDBY_CLIENT_ID: Final = ClientId(0)
 """The client ID in the handshake of a standby connection, which belongs to no session."""
@@ -68,7 +68,7 @@ class ReconnectEvent(NamedTuple):
     time_ns: int
     address: Address
     cause: str
-    """One of `paxos_twisted_client.connection.RECONNECT_CAUSES`."""
+    """One of `paxos_twisted_client.core.connection.RECONNECT_CAUSES`."""
     text: str
     waited_s: float
     """The time spent waiting for a timeout, or 0 for other causes."""

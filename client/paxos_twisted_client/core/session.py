@@ -34,11 +34,11 @@ from paxos_twisted.protocol.client import (
 )
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, OpBatch
 from paxos_twisted.statemachine.users import extract_user_id, make_session_id
-from paxos_twisted_client.connection import NS_PER_S, NodeConnection
+from paxos_twisted_client.core.connection import NS_PER_S, NodeConnection
 from paxos_twisted_client.limits import OUTSTANDING_MAX, RESEND_FACTOR
 
 if TYPE_CHECKING:
-    from paxos_twisted_client.pool import Pool
+    from paxos_twisted_client.core.pool import Pool
 
 Outcome = Literal["ok", "failed", "unknown"]
 OK: Final = "ok"

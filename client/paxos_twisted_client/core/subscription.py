@@ -11,10 +11,10 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
-from paxos_twisted_client.connection import NodeConnection
+from paxos_twisted_client.core.connection import NodeConnection
 
 if TYPE_CHECKING:
-    from paxos_twisted_client.pool import Pool
+    from paxos_twisted_client.core.pool import Pool
 
 PROBE_INTERVAL_S: Final = 2.0
 """Idle time after which the subscription is resent as a liveness probe, subject to the read timeout."""

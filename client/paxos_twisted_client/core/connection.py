@@ -44,8 +44,8 @@ from paxos_twisted.protocol.handshake import (
 )
 from paxos_twisted.security.identity import TlsError
 from paxos_twisted.transport.dial import describe_connect_failure
-from paxos_twisted_client.codec import Codec
-from paxos_twisted_client.timeouts import Timeouts
+from paxos_twisted_client.core.codec import Codec
+from paxos_twisted_client.core.timeouts import Timeouts
 
 REDIRECT: Final = "redirect"
 TIMEOUT_DIAL: Final = "timeout_dial"

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from random import Random
 
 from paxos_twisted.common.address import Address
-from paxos_twisted_client.connection import NS_PER_S
+from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import HOPS_MAX
-from paxos_twisted_client.timeouts import Timeouts
 
 
 class LeaderFinder:
