@@ -1,7 +1,9 @@
 """The client library and command-line clients. Call `connect` to create a client."""
 
 from paxos_twisted_client.exceptions import (
+    ClientClosedError,
     CompareFailedError,
+    ConfigurationError,
     InsufficientFundsError,
     KeyExistsError,
     OutcomeUnknownError,
@@ -12,7 +14,9 @@ from paxos_twisted_client.exceptions import (
 from paxos_twisted_client.factory import connect
 
 __all__ = [
+    "ClientClosedError",
     "CompareFailedError",
+    "ConfigurationError",
     "InsufficientFundsError",
     "KeyExistsError",
     "OutcomeUnknownError",

@@ -21,7 +21,6 @@ from paxos_twisted.apps.auction.state_machine import Auctions as ListAuctions
 from paxos_twisted_client.client import Client
 from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
-from paxos_twisted_client.subscriptions import iter_events
 
 
 class AuctionClient(Client[Runner]):
@@ -123,9 +122,11 @@ class AuctionClient(Client[Runner]):
             (position, event) pairs, in order.
 
         Raises:
-            ValueError: This client is already subscribed to the auction.
+            UnavailableError: No node confirmed the subscription in time.
+            RejectedError: The cluster rejected the credentials, or the client was closed.
+            ValueError: This asyncio or Twisted client is already subscribed to the auction.
         """
-        async for position, event in iter_events(self._executor.pool, name, start):
+        async for position, event in self._iter_events(name, start):
             yield position, event
 
     def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> RejectedError | None:

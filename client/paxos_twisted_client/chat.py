@@ -1,7 +1,6 @@
 """Client for the chat application."""
 
 from collections.abc import AsyncIterator
-from hashlib import blake2b
 from secrets import token_bytes
 from typing import cast
 
@@ -22,7 +21,6 @@ from paxos_twisted.apps.chat.state_machine import (
 from paxos_twisted_client.client import Client
 from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
-from paxos_twisted_client.subscriptions import iter_events
 
 
 class ChatClient(Client[Runner]):
@@ -44,11 +42,7 @@ class ChatClient(Client[Runner]):
             RejectedError: The room name is invalid (reason "name"), or the user may not post as `author` ("forbidden").
             OutcomeUnknownError: No reply arrived in time. The message may still be posted.
         """
-        message_id = (
-            blake2b(self._idempotency_key.encode(), digest_size=16).digest()
-            if self._idempotency_key
-            else token_bytes(16)
-        )
+        message_id = token_bytes(16)
         return cast(Posted, await self._execute(Post(room, message_id, author, body))).position
 
     @runner_method
@@ -99,9 +93,11 @@ class ChatClient(Client[Runner]):
             could be delivered.
 
         Raises:
-            ValueError: This client is already subscribed to the room.
+            UnavailableError: No node confirmed the subscription in time.
+            RejectedError: The cluster rejected the credentials, or the client was closed.
+            ValueError: This asyncio or Twisted client is already subscribed to the room.
         """
-        async for position, message in iter_events(self._executor.pool, room, start):
+        async for position, message in self._iter_events(room, start):
             yield position, message
 
     def _get_rejection(self, op: ChatOp, result: ChatResult) -> RejectedError | None:

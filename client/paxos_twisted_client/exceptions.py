@@ -1,8 +1,22 @@
 """Exceptions raised by the client library."""
 
+from typing import Any
+
 
 class PaxosError(Exception):
-    """Base class for errors that describe the outcome of a request."""
+    """Base class for the library's errors. They can be pickled, and so can be raised in a process pool."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The default passes the formatted message to the constructor, whose parameters differ among subclasses.
+        return _restore_error, (type(self), self.args), self.__dict__
+
+
+def _restore_error(error_type: type[PaxosError], args: tuple[Any, ...]) -> PaxosError:
+    return error_type.__new__(error_type, *args)
+
+
+class ConfigurationError(PaxosError, ValueError):
+    """The cluster configuration, the credentials or an option of `connect` is invalid."""
 
 
 class RejectedError(PaxosError):
@@ -30,6 +44,10 @@ class UnavailableError(RejectedError):
     """The request timed out without taking effect, for example because no leader was reachable."""
 
 
+class ClientClosedError(RejectedError):
+    """The client is closed, or belongs to another event loop."""
+
+
 class OutcomeUnknownError(PaxosError):
     """The request was sent, but no reply arrived in time.
 
@@ -42,6 +60,7 @@ class OutcomeUnknownError(PaxosError):
 
 
 _REJECTION_TYPES: dict[str, type[RejectedError]] = {
+    "closed": ClientClosedError,
     "different": CompareFailedError,
     "exists": KeyExistsError,
     "funds": InsufficientFundsError,
@@ -52,3 +71,8 @@ _REJECTION_TYPES: dict[str, type[RejectedError]] = {
 def make_rejection(reason: str, text: str) -> RejectedError:
     """Create the most specific `RejectedError` for the error code `reason`, with `text` as its message."""
     return _REJECTION_TYPES.get(reason, RejectedError)(reason, text)
+
+
+def make_closed_error() -> RejectedError:
+    """Create the error for a call on a closed client."""
+    return make_rejection("closed", "the client was closed")

@@ -1,26 +1,33 @@
 """The library's entry point, `connect`, and the context managers that open a client."""
 
+from __future__ import annotations
+
+import math
 import os
-import secrets
+from collections.abc import Callable
 from pathlib import Path
-from random import Random
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast, overload
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.security.identity import Identity, load_client_identity
+from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.auctions import AuctionClient
 from paxos_twisted_client.bank import BankClient
 from paxos_twisted_client.chat import ChatClient
-from paxos_twisted_client.client import Client, RequestExecutor
+from paxos_twisted_client.client import Client
 from paxos_twisted_client.cluster_file import ClusterTarget, read_cluster_file
-from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.codec import Codec
+from paxos_twisted_client.core.interfaces import PoolIO
+from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.core.timeouts import Timeouts
-from paxos_twisted_client.idempotency import IdempotencyFileHeader, IdempotencyStore
+from paxos_twisted_client.exceptions import ConfigurationError
 from paxos_twisted_client.kv import KVClient
-from paxos_twisted_client.runners import AsyncioRunner, BlockingRunner, TwistedRunner
+
+if TYPE_CHECKING:
+    from paxos_twisted_client.adapters.asyncio import AsyncioRunner
+    from paxos_twisted_client.adapters.twisted import TwistedRunner
 
 CLIENT_CLASSES: Final[dict[str, Any]] = {
     "kv": KVClient,
@@ -46,13 +53,11 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
         target: ClusterTarget,
         identity: Identity | None,
         timeouts: Timeouts,
-        idempotency_file: Path | None,
     ) -> None:
         self._target = target
         self._identity = identity
         self._timeouts = timeouts
-        self._idempotency_file = idempotency_file
-        self._executor: RequestExecutor | None = None
+        self._view = ClusterView()
         self._runner: Any = None
 
     if not TYPE_CHECKING:
@@ -60,26 +65,32 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
         def __getattr__(self, name: str) -> Any:
             raise AttributeError(f"open the client first: with connect(…) as client: client.{name}")
 
-    def __enter__(self) -> BlockingClientT:
-        self._runner = runner = BlockingRunner()
-        return cast(BlockingClientT, runner.run(lambda: self._open_client(runner)))
+    def open(self) -> BlockingClientT:
+        """Open a blocking client outside a `with` statement, for example for the lifetime of a web worker."""
+        return cast(BlockingClientT, self._attach(BlockingRunner(self._create_pool, self._timeouts.request_s)))
 
-    def __exit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self._runner.run(self._close_client)
+    def close(self) -> None:
+        """Close the client that `open` returned. This never blocks, and calls in progress raise an error."""
+        runner, self._runner = self._runner, None
+        if runner is not None:
+            runner.close()
+
+    def __enter__(self) -> BlockingClientT:
+        return self.open()
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()
 
     async def __aenter__(self) -> AsyncioClientT:
-        self._runner = runner = AsyncioRunner()
-        return cast(AsyncioClientT, await runner.run(lambda: self._open_client(runner)))
+        from paxos_twisted_client.adapters.asyncio import AsyncioRunner  # noqa: PLC0415 - slow to import
 
-    async def __aexit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await self._runner.run(self._close_client)
+        return cast(AsyncioClientT, self._attach(AsyncioRunner(self._create_pool)))
 
-    def with_reactor(self, reactor: Any) -> "TwistedConnection[TwistedClientT]":
-        """Open the client on the caller's Twisted reactor instead of a background thread.
+    async def __aexit__(self, *exc_info: object) -> None:
+        self.close()
+
+    def with_reactor(self, reactor: Any) -> TwistedConnection[TwistedClientT]:
+        """Open the client on a Twisted reactor.
 
         Args:
             reactor: The reactor to use.
@@ -87,44 +98,47 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
         Returns:
             An asynchronous context manager for a client whose methods return Deferreds.
         """
-        return TwistedConnection(self, reactor)
+        return TwistedConnection(reactor, self._target.application, self._create_pool)
 
-    async def _open_client(self, runner: Any) -> Any:
-        assert self._executor is None, "this connection is already open; call connect() again for another client"
-        target = self._target
-        store = IdempotencyStore(self._idempotency_file, IdempotencyFileHeader(target.cluster, target.application))
-        pool = Pool(
-            runner.reactor,
-            target.addresses,
-            cluster=target.cluster,
-            application=target.application,
+    def _attach(self, runner: BlockingRunner | AsyncioRunner) -> Any:
+        if self._runner is not None:
+            raise RuntimeError("this connection is already open; call connect() again for another client")
+        self._runner = runner
+        return _create_client(self._target.application, runner)
+
+    def _create_pool(self, io: PoolIO) -> Pool:
+        return Pool(
+            self._target.addresses,
+            cluster=self._target.cluster,
+            application=self._target.application,
             timeouts=self._timeouts,
             identity=self._identity,
-            io=PoolIO(rng=Random(secrets.randbits(128))),
+            io=io,
+            view=self._view,
         )
-        self._executor = RequestExecutor(pool, runner.reactor, store)
-        return CLIENT_CLASSES.get(target.application, Client)(runner, self._executor)
-
-    async def _close_client(self) -> None:
-        assert self._executor is not None
-        executor, self._executor = self._executor, None
-        await executor.close()
 
 
 class TwistedConnection(Generic[TwistedClientT]):
     """An asynchronous context manager that opens a client on the caller's reactor."""
 
-    def __init__(self, connection: Connection[Any, Any, TwistedClientT], reactor: Any) -> None:
-        self._connection = connection
+    def __init__(self, reactor: Any, application: str, create_pool: Callable[[PoolIO], Pool]) -> None:
         self._reactor = reactor
+        self._application = application
+        self._create_pool = create_pool
+        self._runners: list[TwistedRunner] = []
 
     async def __aenter__(self) -> TwistedClientT:
-        return cast(TwistedClientT, await self._connection._open_client(TwistedRunner(self._reactor)))
+        from paxos_twisted_client.adapters import twisted  # noqa: PLC0415 - slow to import
 
-    async def __aexit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await self._connection._close_client()
+        self._runners.append(twisted.TwistedRunner(self._create_pool(twisted.make_reactor_io(self._reactor))))
+        return cast(TwistedClientT, _create_client(self._application, self._runners[-1]))
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        await self._runners.pop().close()
+
+
+def _create_client(application: str, runner: Any) -> Any:
+    return CLIENT_CLASSES.get(application, Client)(runner, Codec(application))
 
 
 class ConnectOptions(TypedDict, total=False):
@@ -139,9 +153,7 @@ class ConnectOptions(TypedDict, total=False):
     plaintext: bool
     """Whether to connect to `endpoints` without TLS. It cannot be combined with `identity`."""
     timeout: float
-    """The time limit for each request in seconds, including retries and leader discovery. The default is 10."""
-    idempotency_file: str | Path
-    """A file that preserves idempotency keys across restarts. See `Client.with_idempotency_key`."""
+    """The time limit for each call in seconds, including connecting and all retries. The default is 10."""
 
 
 @overload
@@ -179,11 +191,24 @@ def connect(
         A context manager that opens the client in a `with` or `async with` statement.
 
     Raises:
-        ValueError: The configuration or an option is invalid, or the cluster runs a different application.
+        ConfigurationError: The configuration or an option is invalid, or the cluster runs a different application.
         TypeError: An option is unknown.
     """
     if unknown := sorted(options.keys() - ConnectOptions.__optional_keys__):
         raise TypeError(f"connect() got an unexpected keyword argument {unknown[0]!r}")
+    timeout_s = options.get("timeout", Timeouts().request_s)
+    if not (isinstance(timeout_s, int | float) and 0 < timeout_s < math.inf):
+        raise ConfigurationError(f"timeout must be a positive number of seconds, got {timeout_s!r}")
+    try:
+        target, identity = _load_target(config, application, options)
+    except ValueError as error:
+        raise ConfigurationError(str(error)) from None
+    return Connection(target, identity, Timeouts(request_s=timeout_s))
+
+
+def _load_target(
+    config: str | Path | None, application: str, options: ConnectOptions
+) -> tuple[ClusterTarget, Identity | None]:
     identity_path = str(options.get("identity", "")) or os.environ.get("PAXOS_IDENTITY")
     if "endpoints" in options:
         addresses = tuple(parse_address(part.strip()) for part in options["endpoints"].split(","))
@@ -211,6 +236,4 @@ def connect(
                 f"{application}"
             )
     identity = None if target.certs is None else load_client_identity(target.certs, identity_path)
-    timeouts = Timeouts(request_s=options.get("timeout", Timeouts().request_s))
-    idempotency_file = options.get("idempotency_file")
-    return Connection(target, identity, timeouts, None if idempotency_file is None else Path(idempotency_file))
+    return target, identity

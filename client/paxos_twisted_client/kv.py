@@ -141,12 +141,6 @@ class KVClient(Client[Runner]):
         if type(amount) is not int:
             raise TypeError(f"amount must be an integer, got {amount!r}")
 
-        def is_same_increment(op: KvOp) -> bool:
-            try:
-                return type(op) is CompareAndSet and (op.key, int(op.value) - int(op.expected or b"0")) == (key, amount)
-            except ValueError:
-                return False
-
         while True:
             current = await self._get(key)
             try:
@@ -154,12 +148,10 @@ class KVClient(Client[Runner]):
             except ValueError:
                 raise make_rejection("number", f"the value of {key} is not an integer") from None
             try:
-                applied_op, _ = await self._execute_or_replay(
-                    CompareAndSet(key, current, str(total).encode()), is_same_increment
-                )
+                await self._execute(CompareAndSet(key, current, str(total).encode()))
             except (CompareFailedError, KeyExistsError):
                 continue  # A concurrent write changed the key.
-            return int(cast(CompareAndSet, applied_op).value)
+            return total
 
     async def _get(self, key: str) -> bytes | None:
         return cast(Value, await self._execute(Get(key))).value

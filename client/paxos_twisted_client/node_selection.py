@@ -14,10 +14,10 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.protocol.client import NoLeader, Redirect
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted.security.identity import Identity
-from paxos_twisted.transport.transport import TcpEndpoint
+from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.connection import NodeConnection, ResultReceiver
-from paxos_twisted_client.core.timeouts import Timeouts
+from paxos_twisted_client.core.timeouts import AdaptiveTimeouts, Timeouts
 
 FIRST: Final = "first"
 ROUND_ROBIN: Final = "round-robin"
@@ -54,7 +54,7 @@ class LatencyProbe:
         """Record the handshake latency, whether or not the node is the leader, and start the next probe."""
         elapsed_ns = self._now_ns() - self._started_ns
         self.min_latency_ns = elapsed_ns if self.min_latency_ns is None else min(elapsed_ns, self.min_latency_ns)
-        connection.close().addCallback(lambda _: self._probe_next())
+        connection.close(self._probe_next)
 
     def on_lost(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
         """Stop probing after the first failure."""
@@ -99,16 +99,16 @@ async def sort_by_latency(
     endpoint: Callable[[Address], IStreamClientEndpoint] | None = None,
 ) -> tuple[Address, ...]:
     """Return `addresses` sorted by handshake latency, with unreachable nodes last in their original order."""
-    make_endpoint = endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
+    io = make_reactor_io(reactor, now_ns=now_ns, endpoint=endpoint)
     codec = Codec(application)
     hello = ClientHello(PROTOCOL_VERSION, cluster, application, 0, "" if identity is None else identity.token)
 
     def make_dialer(address: Address) -> Callable[[LatencyProbe], NodeConnection]:
         def dial_probe(probe: LatencyProbe) -> NodeConnection:
             connection = NodeConnection(
-                reactor, address, probe, codec=codec, hello=hello, timeouts=timeouts, now_ns=now_ns
+                io, address, probe, codec=codec, hello=hello, timeouts=AdaptiveTimeouts(timeouts), identity=identity
             )
-            connection.dial(make_endpoint(address))
+            connection.dial()
             return connection
 
         return dial_probe

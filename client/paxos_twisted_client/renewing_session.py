@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from paxos_twisted.apps.cli import AppCli
+from paxos_twisted_client.adapters.twisted import send_request
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request
@@ -26,11 +27,11 @@ class RenewingSession:
 
     async def execute(self, op: Any) -> Request:
         """Send an operation and return the completed request, whatever its outcome."""
-        request = await self._session.call(op)
+        request = await send_request(self._session, op)
         if self._session.is_expired:
             self._session = self._pool.renew(self._session)
             if request.outcome == FAILED:  # Not applied, so the new session can safely retry.
-                request = await self._session.call(op)
+                request = await send_request(self._session, op)
         return request
 
     def submit(self, op: Any, on_done: Callable[[Request], object]) -> None:

@@ -18,9 +18,10 @@ from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.failover.loaders import ClientTimeline, load_timelines
 from paxos_twisted.checker.history import History, read_history
+from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
 from paxos_twisted_client.cli.statistics import GapMeter, summarize
 from paxos_twisted_client.core.connection import RECONNECT_CAUSES
-from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.node_selection import FIRST, ROUND_ROBIN, make_address_orders
@@ -113,14 +114,17 @@ class Load:
                 self,
                 index,
                 Pool(
-                    backend.clock,
                     address_lists[index % len(address_lists)],
                     cluster=shared.cluster,
                     application=app.name,
                     timeouts=timeouts,
                     identity=backend.identity,
-                    io=PoolIO(
-                        loss=link.loss, rng=Random(rng.getrandbits(64)), now_ns=backend.now_ns, endpoint=backend.dial
+                    io=make_reactor_io(
+                        backend.clock,
+                        loss=link.loss,
+                        rng=Random(rng.getrandbits(64)),
+                        now_ns=backend.now_ns,
+                        endpoint=backend.dial,
                     ),
                 ),
                 1 + index % outstanding,
@@ -243,7 +247,7 @@ class Load:
         for client in self.clients:
             client.cancel()
         for client in self.clients:
-            await client.pool.close()
+            await close_pool(client.pool)
 
 
 class _Client:

@@ -12,8 +12,9 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from paxos_twisted.common.address import Address, connect
+from paxos_twisted.common.address import Address
 from paxos_twisted.common.principal import AuthenticationError
+from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId
 from paxos_twisted.config.config import Config

@@ -32,7 +32,8 @@ from paxos_twisted.cli.command_line import (
     print_json,
 )
 from paxos_twisted.cli.tables import format_elapsed
-from paxos_twisted.common.address import connect, parse_address
+from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.node_metadata import LearnerStatus, has_quorum_joined, select_initial_quorum

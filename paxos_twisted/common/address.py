@@ -1,13 +1,8 @@
-"""Parsing and resolution of the network addresses used by nodes, clients and tools."""
+"""Parsing of the network addresses used by nodes, clients and tools."""
 
 import ipaddress
 import re
-import socket
-from collections.abc import Callable
-from queue import Empty, SimpleQueue
-from threading import Lock, Thread
-from time import monotonic
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from paxos_twisted.common.sanitize import quote_value
 
@@ -79,108 +74,6 @@ def _is_host(host: str) -> bool:
 
 def _is_ip(host: str, version: int) -> bool:
     try:
-        socket.inet_pton(socket.AF_INET if version == 4 else socket.AF_INET6, host)
-    except (OSError, ValueError):
+        return "%" not in host and ipaddress.ip_address(host).version == version
+    except ValueError:
         return False
-    return True
-
-
-class NameResolutionError(OSError):
-    """A host name could not be resolved, or the lookup timed out."""
-
-
-LookupResult = list[str] | NameResolutionError
-"""IPv4 and IPv6 addresses in order of preference, or the error that ended the lookup."""
-
-DNS_CACHE_TTL_S: Final = 5.0
-"""Lifetime of a cached lookup. Caching lets a retry succeed when DNS is slower than the caller's timeout."""
-
-DNS_CACHE_ENTRIES_MAX: Final = 1000
-"""Maximum number of cached names. The cache is cleared when it is full."""
-
-_cache: Final[dict[str, tuple[float, list[str]]]] = {}
-"""Mapping of host name to `(monotonic time of the lookup, IP addresses)`."""
-_pending_callbacks: Final[dict[str, list[Callable[[LookupResult], object]]]] = {}
-_lock: Final = Lock()
-
-
-def resolve_async(host: str, callback: Callable[[LookupResult], object]) -> None:
-    """Resolve `host` without blocking and pass the result to `callback`.
-
-    Concurrent lookups of the same name share one query. The callback runs immediately on a cache hit, and otherwise in
-    a background thread.
-    """
-    with _lock:
-        resolved_at, cached = _cache.get(host, (0.0, []))
-        is_cached = bool(cached) and monotonic() - resolved_at <= DNS_CACHE_TTL_S
-        if not is_cached:
-            _pending_callbacks.setdefault(host, []).append(callback)
-        is_in_flight = len(_pending_callbacks.get(host, ())) > 1
-    if is_cached:
-        callback(cached)
-    elif not is_in_flight:
-        try:
-            # Use a daemon thread so that a slow lookup cannot delay process exit.
-            Thread(target=_run_lookup, args=(host,), name=f"resolve {host}", daemon=True).start()
-        except RuntimeError as error:  # The process has reached its thread limit.
-            _complete_lookup(host, NameResolutionError(f"{host} cannot be resolved: {error}"))
-
-
-def _run_lookup(host: str) -> None:
-    result: LookupResult
-    try:
-        infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        result = list(dict.fromkeys(str(info[4][0]) for info in infos))
-    except (OSError, UnicodeError) as error:
-        result = NameResolutionError(f"{host} cannot be resolved: {getattr(error, 'strerror', None) or error}")
-    _complete_lookup(host, result)
-
-
-def _complete_lookup(host: str, result: LookupResult) -> None:
-    with _lock:
-        callbacks = _pending_callbacks.pop(host)
-        if isinstance(result, list):
-            if len(_cache) >= DNS_CACHE_ENTRIES_MAX:
-                _cache.clear()
-            _cache[host] = monotonic(), result
-    for callback in callbacks:
-        callback(result)
-
-
-def resolve(host: str, timeout_s: float) -> list[str]:
-    """Return the IP addresses of `host`, blocking for at most `timeout_s`.
-
-    Raises:
-        NameResolutionError: The lookup failed or timed out.
-    """
-    results: SimpleQueue[LookupResult] = SimpleQueue()
-    resolve_async(host, results.put)
-    try:
-        result = results.get(timeout=max(timeout_s, 0))
-    except Empty:
-        result = NameResolutionError(f"{host} cannot be resolved: DNS lookup timed out after {timeout_s:g} s")
-    if isinstance(result, NameResolutionError):
-        raise result
-    return result
-
-
-def connect(address: Address, timeout_s: float) -> socket.socket:
-    """Open a blocking connection, trying each IP address of the host in turn.
-
-    Raises:
-        OSError: No address accepted the connection within `timeout_s`.
-    """
-    deadline = monotonic() + timeout_s
-    hosts = resolve(address.host, timeout_s)
-    error: OSError = TimeoutError("timed out")
-    for index, host in enumerate(hosts):
-        attempt_timeout_s = (deadline - monotonic()) / (len(hosts) - index)
-        if attempt_timeout_s > 0:
-            try:
-                connection = socket.create_connection((host, address.port), attempt_timeout_s)
-            except OSError as attempt_error:
-                error = attempt_error
-            else:
-                connection.settimeout(timeout_s)
-                return connection
-    raise error

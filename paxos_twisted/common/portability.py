@@ -15,9 +15,8 @@ import struct
 import sys
 import time
 from contextlib import suppress
-from importlib import import_module
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 HAS_EPOLL: Final = hasattr(select, "epoll")
 
@@ -85,15 +84,6 @@ def read_inode_generation(fd: int) -> int:
         with suppress(OSError):
             return int.from_bytes(fcntl.ioctl(fd, _FS_IOC_GETVERSION, bytes(8)), sys.byteorder)
     return 0
-
-
-def create_reactor() -> Any:
-    """Create a reactor of the platform's default type without installing it as the global reactor."""
-    if HAS_EPOLL:
-        return import_module("twisted.internet.epollreactor").EPollReactor()
-    if USES_SELECT:
-        return import_module("twisted.internet.selectreactor").SelectReactor()
-    return import_module("twisted.internet.pollreactor").PollReactor()
 
 
 def tune_keepalive(sock: socket.socket, *, interval_s: int, probes: int, user_timeout_s: int = 0) -> None:

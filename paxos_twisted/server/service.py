@@ -22,8 +22,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.common.address import Address, LookupResult, NameResolutionError, resolve
+from paxos_twisted.common.address import Address
 from paxos_twisted.common.process import exit_with_failure, raise_fd_limit
+from paxos_twisted.common.resolver import LookupResult, NameResolutionError, resolve
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import LogCorruptError
 from paxos_twisted.replica.fail_stop import FailStopDriver

@@ -9,7 +9,7 @@ Addresses are tried in the resolver's order. The next attempt starts when the pr
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 from twisted.internet.error import (
     ConnectError,
@@ -24,11 +24,9 @@ from twisted.internet.interfaces import IConnector, IDelayedCall
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.address import Address, LookupResult, NameResolutionError, resolve_async
+from paxos_twisted.common.address import Address
+from paxos_twisted.common.resolver import ATTEMPT_DELAY_S, LookupResult, NameResolutionError, resolve_async
 from paxos_twisted.transport.interfaces import IReactor
-
-ATTEMPT_DELAY_S: Final = 0.25
-"""Delay before the next address is tried in parallel, as recommended by RFC 8305."""
 
 
 class Connector(Protocol):

@@ -12,8 +12,9 @@ from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from paxos_twisted.common.address import Address, LookupResult, NameResolutionError
+from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import DIAL_TIMEOUT_S
+from paxos_twisted.common.resolver import LookupResult, NameResolutionError
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.dial import Connector, HostnameConnector
 from paxos_twisted.transport.interfaces import IReactor

@@ -19,7 +19,8 @@ from paxos_twisted.protocol.client import NoLeader, OpReply, Redirect, RequestBa
 from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
-from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.core.timeouts import Timeouts
 
@@ -183,13 +184,14 @@ class ClientHarness:
         self.nodes = [FakeNode(self, index) for index in range(nodes)]
         self.unknown_addresses: list[Address] = []
         self.pool = Pool(
-            self.clock,
             [node.address for node in self.nodes],
             cluster="demo",
             application="bank",
             timeouts=Timeouts(**timeouts),
             identity=cast(Any, SimpleNamespace(token="")) if is_encrypted else None,
-            io=PoolIO(rng=Random(1), now_ns=lambda: round(self.clock.seconds() * 1e9), endpoint=self._get_endpoint),
+            io=make_reactor_io(
+                self.clock, rng=Random(1), now_ns=lambda: round(self.clock.seconds() * 1e9), endpoint=self._get_endpoint
+            ),
         )
 
     def _get_endpoint(self, address: Address) -> Any:
@@ -225,7 +227,7 @@ class ClientHarness:
     def end(self) -> None:
         """Close the pool and assert that no connections or timers remain."""
         closed: list[None] = []
-        self.pool.close().addCallback(closed.append)
+        close_pool(self.pool).addCallback(closed.append)
         self.clock.advance(0)
         self.clock.advance(0)
         assert closed == [None]

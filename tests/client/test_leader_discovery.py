@@ -13,6 +13,7 @@ from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import LEADER_ONLY, MembershipUpdate, NoLeader, OpReply, ReplyBatch
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import Identity
+from paxos_twisted_client.adapters.twisted import connect_pool, make_reactor_io
 from paxos_twisted_client.core.connection import REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ
 from paxos_twisted_client.core.session import Session
 from paxos_twisted_client.limits import HOPS_MAX, STANDBY_DIAL_DELAY_S
@@ -59,7 +60,7 @@ def test_round_ends_at_hop_limit(harness: ClientHarness) -> None:
         tried.append(node)
         return node
 
-    harness.pool._endpoint = endpoint
+    harness.pool._io = make_reactor_io(harness.clock, now_ns=harness.pool.now_ns, endpoint=endpoint)
     harness.submit(harness.pool.open_session(), OP)
     for rounds in range(1, 5):
         while tried[-1].has_pending_dial:
@@ -407,7 +408,7 @@ def test_local_stall_does_not_trigger_read_timeout(harness: ClientHarness) -> No
 def test_connect_discovers_leader_without_request(harness: ClientHarness) -> None:
     first, second, _ = harness.nodes
     done: list[None] = []
-    harness.pool.connect().addCallback(done.append)
+    connect_pool(harness.pool).addCallback(done.append)
     first.welcome(first.make_redirect(second))
     assert done == []
     second.welcome()

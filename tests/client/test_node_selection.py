@@ -8,9 +8,10 @@ from twisted.internet.defer import Deferred
 from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.address import Address
+from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.cli.bench import Bench, BenchPlan
 from paxos_twisted_client.cli.report import build_json_report
-from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.node_selection import PROBE_COUNT, make_address_orders, sort_by_latency
 from tests.client.harness import ClientHarness
@@ -38,11 +39,10 @@ class LeaderlessBench:
         now_ns = self.harness.pool.now_ns
         pools = [
             Pool(
-                self.harness.clock,
                 order,
                 cluster="demo",
                 application="bank",
-                io=PoolIO(now_ns=now_ns, endpoint=self.harness._get_endpoint),
+                io=make_reactor_io(self.harness.clock, now_ns=now_ns, endpoint=self.harness._get_endpoint),
             )
             for _ in range(plan.clients)
             for order in make_address_orders(plan.target, [node.address for node in self.harness.nodes])
@@ -81,11 +81,10 @@ def test_session_fails_over_to_next_node() -> None:
     harness = ClientHarness()
     order = make_address_orders("round-robin", [node.address for node in harness.nodes])[1]
     pool = Pool(
-        harness.clock,
         order,
         cluster="demo",
         application="bank",
-        io=PoolIO(now_ns=harness.pool.now_ns, endpoint=harness._get_endpoint),
+        io=make_reactor_io(harness.clock, now_ns=harness.pool.now_ns, endpoint=harness._get_endpoint),
     )
     request = harness.submit(pool.open_session(), BankOp(BALANCE, 1))
     second, third = harness.nodes[1], harness.nodes[2]

@@ -16,6 +16,7 @@ from paxos_twisted.protocol.client import NoLeader, OpReply, OutcomeUnknown, Pro
 from paxos_twisted.protocol.command import CLIENT_ID_MAX
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, HandshakeRejected
+from paxos_twisted_client.adapters.twisted import close_pool
 from paxos_twisted_client.cli.repl import Repl
 from paxos_twisted_client.core.connection import (
     CLOSED,
@@ -524,7 +525,7 @@ def test_close_completes_if_node_stops_reading(harness: ClientHarness, monkeypat
     assert transport is not None
     monkeypatch.setattr(transport, "loseConnection", lambda: None)  # Simulate a write buffer that never drains.
     closed: list[None] = []
-    harness.pool.close().addCallback(closed.append)
+    close_pool(harness.pool).addCallback(closed.append)
     harness.advance(0.5, step=0.1)
     assert not closed
     harness.advance(1.0, step=0.1)

@@ -13,7 +13,8 @@ import pytest
 from twisted.internet.epollreactor import EPollReactor
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
-from paxos_twisted.common.address import Address, NameResolutionError
+from paxos_twisted.common.address import Address
+from paxos_twisted.common.resolver import NameResolutionError
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Round, Slot
 from paxos_twisted.config.config import Config, parse
 from paxos_twisted.consensus.engine import DiskState

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from paxos_twisted.cli.backup_commands import download_backup
 from paxos_twisted.cli.main import cli as paxosctl
-from paxos_twisted.common.types import ClientId, NodeId
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import make_config
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import PromiseRecord, TruncationRecord
@@ -22,7 +22,6 @@ from paxos_twisted.storage.archive import read_segments
 from paxos_twisted.storage.directory import DATABASE_FILE, WAL_FILE, bootstrap, create, enter_epoch, read_metadata
 from paxos_twisted.storage.member_cache import load_last_known_members, save_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
-from paxos_twisted_client.idempotency import IdempotencyFileHeader, IdempotencyRecord, IdempotencyStore
 from tests.storage.stores import CHUNKS, CLUSTER, NODE, StoreHarness, make_snapshot, make_vote
 from tests.storage.sync_recorder import SyncRecorder
 from tests.storage.test_archive import FakeNode
@@ -219,16 +218,3 @@ def test_member_cache_is_replaced_atomically(disk: SyncRecorder) -> None:
         disk.acknowledge()
 
     assert {load_last_known_members(root).epoch for root, _ in disk.power_losses(workload)} == {1, 2}
-
-
-def test_idempotency_record_is_synced(disk: SyncRecorder) -> None:
-    header, record = IdempotencyFileHeader(CLUSTER, "bank"), IdempotencyRecord("invoice", ClientId(7), 0, b"op")
-
-    def workload() -> None:
-        with closing(IdempotencyStore(disk.root / "keys", header)) as store:
-            store.put(record)
-            disk.acknowledge()
-
-    for root, is_done in disk.power_losses(workload):
-        with closing(IdempotencyStore(root / "keys", header)) as store:
-            assert store.get("invoice") == record or not is_done

@@ -13,7 +13,7 @@ from twisted.internet.protocol import ClientFactory, Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from paxos_twisted.common import address as module
+from paxos_twisted.common import resolver as module
 from paxos_twisted.common.address import (
     DNS_CACHE_TTL_S,
     Address,

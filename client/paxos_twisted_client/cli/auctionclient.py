@@ -14,6 +14,7 @@ from paxos_twisted.apps.auction.cli import AuctionCli, format_status
 from paxos_twisted.apps.auction.state_machine import AuctionStatus, Status
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, expand_aliases
+from paxos_twisted_client.adapters.twisted import close_pool, send_request
 from paxos_twisted_client.cli.auction_screen import AuctionScreen
 from paxos_twisted_client.cli.bidders import Bidder, build_report
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
@@ -68,9 +69,9 @@ def bidders(settings: ClientSettings, /, count: int, interval: float, seed: int 
             for index, pool in enumerate(pools)
         ]
         await gatherResults([Deferred.fromCoroutine(bidder.run()) for bidder in auto_bidders])
-        final_status = await pools[0].open_session().call(Status(AUCTION_CLI.auction))
+        final_status = await send_request(pools[0].open_session(), Status(AUCTION_CLI.auction))
         for pool in pools:
-            await pool.close()
+            await close_pool(pool)
         if not isinstance(final_status.result, AuctionStatus):
             click.echo(
                 f"no result: {final_status.text or AUCTION_CLI.format_result(final_status.op, final_status.result)}",
@@ -110,15 +111,15 @@ def watch(settings: ClientSettings, /, interval: float, **params: Any) -> None:
         pool = make_pool(reactor)
         session = pool.open_session()
         while True:
-            request = await session.call(AUCTION_CLI.make_status())
+            request = await send_request(session, AUCTION_CLI.make_status())
             if not isinstance(request.result, AuctionStatus):
                 click.echo(request.text or AUCTION_CLI.format_result(request.op, request.result), err=True)
-                await pool.close()
+                await close_pool(pool)
                 return EXIT_UNKNOWN if request.result is None else 1
             click.echo(format_status(request.result))
             sys.stdout.flush()
             if not request.result.is_live:
-                await pool.close()
+                await close_pool(pool)
                 return EXIT_OK
             await task.deferLater(reactor, interval)
 

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from twisted.internet.task import deferLater
 
 from paxos_twisted.apps.auction.state_machine import AuctionStatus, Bid, BidResult, Status
+from paxos_twisted_client.adapters.twisted import send_request
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Request
 
@@ -43,7 +44,7 @@ class Bidder:
         session = self.pool.open_session()
         failures = 0
         while failures < CONSECUTIVE_FAILURES_MAX:
-            status_request = await session.call(Status(self._auction, self.name))
+            status_request = await send_request(session, Status(self._auction, self.name))
             highest = self._get_highest_bid(status_request)
             if status_request.result is None:
                 failures += 1
@@ -51,7 +52,7 @@ class Bidder:
             if highest is None:
                 return
             bid = Bid(self._auction, self.name, highest + self._rng.randrange(1, BID_INCREMENT_MAX + 1))
-            bid_request = await session.call(bid)
+            bid_request = await send_request(session, bid)
             result = bid_request.result
             has_result = isinstance(result, BidResult)
             self.attempts.append(

@@ -17,6 +17,7 @@ from paxos_twisted.apps.struct_json import to_json
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.stdio import OutputError, standard_streams
 from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, expand_aliases
+from paxos_twisted_client.adapters.twisted import close_pool, connect_pool
 from paxos_twisted_client.cli.chat_screen import ChatScreen
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.main import build_cli, make_pool_factory, run_reactor
@@ -70,7 +71,7 @@ def talk(settings: ClientSettings, /, count: int, interval: float, words: int, s
             sys.stdout.flush()
             if interval:
                 await task.deferLater(reactor, interval)
-        await pool.close()
+        await close_pool(pool)
         return code
 
     run_reactor(run)
@@ -122,14 +123,14 @@ def listen(settings: ClientSettings, /, room: str | None, start: int, count: int
             click.echo(f"(missed {stop - first} messages that are no longer retained)", err=True)
 
         pool.subscribe(room or CHAT_CLI.room, start, on_messages, on_gap)
-        connected = pool.connect()
+        connected = connect_pool(pool)
         connected.addCallback(lambda _: None if pool.current or done.called else done.callback(EXIT_UNKNOWN))
         try:
             code = await done
             if code:
                 click.echo(f"cannot subscribe: {pool.last_error}", err=True)
         finally:
-            await pool.close()
+            await close_pool(pool)
         return code
 
     run_reactor(run)

@@ -32,11 +32,12 @@ from paxos_twisted.common.limits import COMMAND_BYTES_MAX, OP_BATCH_MAX
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED, OutputError, report_output_error
+from paxos_twisted_client.adapters.twisted import close_pool, connect_pool, make_reactor_io
 from paxos_twisted_client.cli.arguments import DataCommand
 from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
 from paxos_twisted_client.cli.cli_options import ClientSettings, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
-from paxos_twisted_client.core.pool import Pool, PoolIO, ReconnectEvent
+from paxos_twisted_client.core.pool import Pool, ReconnectEvent
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.history import HistoryWriter
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX, BENCH_REQUESTS_MAX, OUTSTANDING_MAX
@@ -361,7 +362,7 @@ def _run_command(app_cli: AppCli, settings: ClientSettings, make_pool: Callable[
         pool = make_pool(reactor)
         request = await RenewingSession(pool).execute(op)
         leader = pool.leader
-        await pool.close()
+        await close_pool(pool)
         code = get_exit_code(app_cli, request)
         try:
             if is_json:
@@ -428,7 +429,7 @@ def _run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: Manua
         except OutputError as error:
             return report_output_error(error, "stopped: the last result")
         finally:
-            await pool.close()
+            await close_pool(pool)
 
     run_reactor(run)
 
@@ -492,14 +493,14 @@ def _run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None
         if exporter is not None:
             await exporter.wait_for_scrape()
         # Connect first, so that no round-trip time includes a dial. If the cluster is down, the requests fail.
-        connected = DeferredList([pool.connect() for pool in pools], consumeErrors=True)
+        connected = DeferredList([connect_pool(pool) for pool in pools], consumeErrors=True)
         await connected.addTimeout(BENCH_CONNECT_TIMEOUT_S, reactor)
         if not interrupted:
             tune_garbage_collection()  # Default collection settings would dominate the cost of a request.
             bench.start()
         await _wait_with_progress(reactor, bench, Console(stderr=True, markup=False), show_progress)
         for pool in pools:
-            await pool.close()
+            await close_pool(pool)
         if history is not None:
             history.close()
             if history.failure:
@@ -653,14 +654,13 @@ def make_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Callable[...
 
     def make_pool(reactor: Any, addresses: Sequence[Address] | None = None) -> Pool:
         return Pool(
-            reactor,
             target.addresses if addresses is None else addresses,
             cluster=target.cluster,
             application=target.application,
             timeouts=timeouts,
             identity=identity,
             max_staleness_ms=max_staleness_ms,
-            io=PoolIO(rng=Random(secrets.randbits(128)), loss=loss),
+            io=make_reactor_io(reactor, rng=Random(secrets.randbits(128)), loss=loss),
         )
 
     return make_pool

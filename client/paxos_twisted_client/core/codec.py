@@ -24,7 +24,7 @@ from paxos_twisted.statemachine.application import PackedOps
 class Codec:
     """The request encoder and reply decoder for one application."""
 
-    __slots__ = ("_batch_type", "application", "decode", "encode", "is_read")
+    __slots__ = ("_batch_type", "_decode_op", "application", "decode", "encode", "is_read")
 
     def __init__(self, application: str) -> None:
         """Create a codec for the application registered under the name `application`."""
@@ -40,12 +40,24 @@ class Codec:
             reply_type |= Events[state_machine.event_type]  # type: ignore[name-defined]
         self.application = application
         self._batch_type = state_machine.op_batch_type
+        self._decode_op = msgspec.msgpack.Decoder(state_machine.op_type).decode
         self.is_read = state_machine.is_read
         """Return whether an operation is read-only."""
         self.encode = msgspec.msgpack.Encoder().encode
         """Encode an outgoing message."""
         self.decode = msgspec.msgpack.Decoder(reply_type).decode
         """Decode one reply, or raise `msgspec.DecodeError`."""
+
+    def validate(self, op: Any) -> None:
+        """Check that `op` matches the application's schema. This method is thread-safe.
+
+        Raises:
+            TypeError: A field has the wrong type or is out of range.
+        """
+        try:
+            self._decode_op(msgspec.msgpack.encode(op))
+        except msgspec.ValidationError as error:
+            raise TypeError(f"{op}: {error}") from None
 
     def pack_batch(self, ops: Sequence[Any]) -> PackedOps:
         """Convert operations to the application's batch format. The application must support batches."""

@@ -1,16 +1,9 @@
 """A connection to one node, with handshake, framing and separate dial, read and write timeouts."""
 
 from collections.abc import Callable, Container, Iterable, Mapping
-from typing import Any, Final
-from typing import Protocol as Interface
+from typing import Any, Final, Protocol
 
 import msgspec
-from twisted.internet.defer import Deferred
-from twisted.internet.error import ConnectionDone
-from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
-from twisted.internet.protocol import Factory, Protocol, connectionDone
-from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX, REQUEST_BATCH_MAX
@@ -42,10 +35,9 @@ from paxos_twisted.protocol.handshake import (
     HandshakeRejected,
     UserWelcome,
 )
-from paxos_twisted.security.identity import TlsError
-from paxos_twisted.transport.dial import describe_connect_failure
 from paxos_twisted_client.core.codec import Codec
-from paxos_twisted_client.core.timeouts import Timeouts
+from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
+from paxos_twisted_client.core.timeouts import AdaptiveTimeouts
 
 REDIRECT: Final = "redirect"
 TIMEOUT_DIAL: Final = "timeout_dial"
@@ -60,21 +52,20 @@ RECONNECT_CAUSES: Final = (REDIRECT, TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE, 
 
 TIMEOUT_CAUSES: Final = frozenset({TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE})
 
-_log = Logger()
 _handshake_decoder = msgspec.msgpack.Decoder(ClientHandshakeReply)
 NS_PER_S: Final = 1_000_000_000
 
 StandaloneMessage = OpBatch[Any] | Subscribe | Unsubscribe
 """A message that is sent in its own frame, unlike commands and reads, which are batched."""
 
-CLOSE_TIMEOUT_S: Final = 1.0
-"""Time allowed for buffered data to drain before a closing connection is aborted."""
+HANDSHAKE_ROUND_TRIPS: Final = 4
+"""The minimum time allowed for TLS and the hello, which take two round trips, as a multiple of the TCP connect time."""
 
 TIMEOUT_SLICES: Final = 4
 """The number of slices in a timeout. A stall in this process consumes only one slice of the dial timeout."""
 
 
-class ResultReceiver(Interface):
+class ResultReceiver(Protocol):
     """The part of a session to which a connection delivers results."""
 
     def end(self, seq: int, result: Any) -> None:
@@ -82,7 +73,7 @@ class ResultReceiver(Interface):
         ...
 
 
-class ConnectionObserver(Interface):
+class ConnectionObserver(Protocol):
     """The receiver of a connection's events, normally the `Pool`."""
 
     @property
@@ -142,38 +133,33 @@ class ConnectionObserver(Interface):
         ...
 
 
-class NodeConnection(Protocol):
+class NodeConnection:
     """A single-use connection to a node.
 
-    Messages sent during one reactor turn are coalesced into one write. The connection registers as its transport's push
-    producer to receive backpressure.
+    Messages sent during one event loop turn are coalesced into one write.
     """
-
-    transport: Any
 
     def __init__(
         self,
-        reactor: IReactorTime,
+        io: PoolIO,
         address: Address,
         observer: ConnectionObserver,
         *,
         codec: Codec,
         hello: ClientHello,
-        timeouts: Timeouts,
-        now_ns: Callable[[], int],
-        should_drop: Callable[[], bool] | None = None,
+        timeouts: AdaptiveTimeouts,
+        identity: ClientIdentity | None,
     ) -> None:
         """Create a connection without dialing.
 
         Args:
-            reactor: The scheduler for timers.
+            io: The sources of time and connections.
             address: The node's address.
             observer: The receiver of replies and connection events.
             codec: The application's codec.
             hello: The handshake message to send.
             timeouts: The dial, read and write timeouts.
-            now_ns: A monotonic clock in nanoseconds.
-            should_drop: For tests. Called for each message in either direction to decide whether to discard it.
+            identity: The TLS credentials, or None for plaintext.
         """
         self.address = address
         self.welcome: ClientWelcome | None = None
@@ -186,32 +172,36 @@ class NodeConnection(Protocol):
         """Whether the node serves reads without writing them to the log."""
         self.user_id = 0
         """The ID of the user that the node authenticated."""
+        self.handshake_s = 0.0
+        """The time from dialing to the end of the handshake."""
         self.is_paused = False
         self.is_closed = False  # Once set, the observer gets no more callbacks.
-        self._reactor = reactor
+        self._io = io
         self._observer = observer
         self._codec = codec
         self._hello = hello
         self._timeouts = timeouts
-        self._now_ns = now_ns
-        self._should_drop = should_drop
+        self._now_ns = io.now_ns
+        self._loss = io.loss
         self._reader = FrameReader(REPLY_FRAME_BYTES_MAX)
         self._standalone: list[StandaloneMessage] = []  # Queued for the next flush, one frame each.
         self._commands: list[Command[Any]] = []  # Queued for the next flush, batched.
         self._reads: list[ReadRequest[Any]] = []  # Queued reads that bypass the log, batched.
-        self._is_flush_due = False  # A flush will run at the end of this turn or of `dataReceived`.
-        self._flush_call: IDelayedCall | None = None
-        self._dial_attempt: Deferred[Any] | None = None
-        self._dial_timer: IDelayedCall | None = None
-        self._read_timer: IDelayedCall | None = None
-        self._write_timer: IDelayedCall | None = None
+        self._is_flush_due = False  # A flush will run at the end of this turn or of `on_data`.
+        self._flush_call: Timer | None = None
+        self._dial_started_ns = 0
+        self._dial_timeout_s = timeouts.dial_s
+        self._dial_timer: Timer | None = None
+        self._read_timer: Timer | None = None
+        self._write_timer: Timer | None = None
         self._last_received_ns = 0
         self._busy_until_ns = 0  # Expiry time of the last busy keepalive.
         self._read_due_ns = 0  # Scheduled firing time of `_read_timer`.
         self._leader_hint: Redirect | NoLeader | None = None
         self._has_opened = False
-        self._disconnected: Deferred[None] = Deferred()
-        self._is_disconnected = False
+        self._has_connected = False
+        self._on_closed: Callable[[], object] | None = None
+        self._transport = io.create_transport(address, identity, self)
 
     # Public interface
 
@@ -228,20 +218,16 @@ class NodeConnection(Protocol):
     @property
     def principal(self) -> Principal | None:
         """The subject of the node's certificate, or None if it presented none."""
-        return getattr(self.transport, "principal", None)
+        return self._transport.principal
 
-    def dial(self, endpoint: IStreamClientEndpoint) -> None:
+    def dial(self) -> None:
         """Connect and start the handshake. The observer's `on_open` or `on_lost` is called asynchronously."""
-        self._dial_timer = self._reactor.callLater(
-            self._timeouts.dial_s / TIMEOUT_SLICES, self._on_dial_tick, TIMEOUT_SLICES - 1
-        )
-        factory = Factory.forProtocol(lambda: self)
-        factory.noisy = False
-        self._dial_attempt = endpoint.connect(factory)
-        self._dial_attempt.addCallbacks(self._on_dial_succeeded, self._on_dial_failed)
+        self._dial_started_ns = self._now_ns()
+        self._on_dial_tick(TIMEOUT_SLICES)
+        self._transport.connect()
 
     def send(self, message: Command[Any] | StandaloneMessage) -> None:
-        """Queue a message to be sent at the end of this reactor turn."""
+        """Queue a message to be sent at the end of this event loop turn."""
         if isinstance(message, Command):
             self._commands.append(message)
         else:
@@ -255,29 +241,15 @@ class NodeConnection(Protocol):
         if not self._is_flush_due:
             self._schedule_flush()
 
-    def close(self) -> "Deferred[None]":
-        """Close the connection without notifying the observer.
-
-        Returns:
-            A Deferred that fires when the socket is closed. Data still unsent after `CLOSE_TIMEOUT_S` is discarded.
-        """
-        done: Deferred[None] = Deferred()
-        if self._is_disconnected:
-            done.callback(None)
-            return done
-        self._disconnected.addCallback(lambda _: done.callback(None))
+    def close(self, on_closed: Callable[[], object] = lambda: None) -> None:
+        """Close the connection without notifying the observer, and call `on_closed` when the socket is closed."""
         if self.is_closed:
-            return done
+            on_closed()
+            return
         self._stop_timers()
         self.is_closed = True
-        if self.transport is None:
-            self._cancel_dial()
-        else:
-            self.transport.unregisterProducer()
-            self.transport.loseConnection()
-            abort_timer = self._reactor.callLater(CLOSE_TIMEOUT_S, self.transport.abortConnection)
-            self._disconnected.addCallback(lambda _: abort_timer.cancel() if abort_timer.active() else None)
-        return done
+        self._on_closed = on_closed
+        self._transport.close()
 
     def close_if_revoked(self, revoked: Container[str]) -> None:
         """Abort the connection if the name in the node's certificate is in `revoked`."""
@@ -285,23 +257,19 @@ class NodeConnection(Protocol):
         if principal is not None and principal.name in revoked and not self.is_closed:
             self._abort(ERROR, f"{self.address}: certificate for {principal} has been revoked")
 
-    # Twisted callbacks
+    # TransportObserver
 
-    def makeConnection(self, transport: Any) -> None:
-        if self.is_closed:  # The dial was abandoned while the socket was connecting.
-            self.transport = transport
-            transport.abortConnection()
-            return
-        super().makeConnection(transport)  # type: ignore[no-untyped-call]
+    def on_connected(self) -> None:
+        """Send the hello, and extend the dial timeout if connecting has shown that the node is far away."""
+        self._has_connected = True
+        needed_s = min(HANDSHAKE_ROUND_TRIPS * self._get_dial_duration_s(), self._timeouts.configured.request_s / 2)
+        if needed_s > self._dial_timeout_s:
+            self._stop_timers()
+            self._dial_timeout_s = needed_s
+            self._on_dial_tick(TIMEOUT_SLICES)
+        self._transport.write(encode_frame(msgspec.msgpack.encode(self._hello)))
 
-    def connectionMade(self) -> None:
-        transport = self.transport
-        transport.setTcpNoDelay(True)
-        transport.setTcpKeepAlive(True)
-        transport.registerProducer(self, True)
-        transport.write(encode_frame(msgspec.msgpack.encode(self._hello)))
-
-    def dataReceived(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         if self.is_closed:
             return
         self._last_received_ns = self._now_ns()
@@ -331,24 +299,26 @@ class NodeConnection(Protocol):
         if not self._is_flush_due:
             self._flush()
 
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
+    def on_disconnected(self, error: str = "", *, is_tls_error: bool = False) -> None:
         if not self.is_closed:
-            if isinstance(reason.value, ConnectionDone):
+            if not error:
                 detail = "" if self._has_opened else " before the handshake; check that it is a Paxos node"
                 self._abort(CLOSED, f"{self.address} closed the connection{detail}")
             else:
-                if isinstance(reason.value, TlsError):  # Retrying will not help.
-                    self.rejection = HandshakeRejected("certificate", str(reason.value))
-                self._abort(ERROR, f"{self.address}: {describe_connect_failure(reason)}")
-        self._notify_disconnected()
+                if is_tls_error:  # Retrying will not help.
+                    self.rejection = HandshakeRejected("certificate", error)
+                self._abort(ERROR, f"{self.address}: {error}")
+        elif self._on_closed is not None:
+            on_closed, self._on_closed = self._on_closed, None
+            on_closed()
 
-    def pauseProducing(self) -> None:
+    def on_pause(self) -> None:
         """Start the write timeout when the transport's buffer fills up."""
         self.is_paused = True
         if self._write_timer is None and not self.is_closed:
-            self._write_timer = self._reactor.callLater(self._timeouts.write_s, self._on_write_timeout)
+            self._write_timer = self._io.call_later(self._timeouts.write_s, self._on_write_timeout)
 
-    def resumeProducing(self) -> None:
+    def on_resume(self) -> None:
         """Cancel the write timeout and resume sending when the transport's buffer drains."""
         self.is_paused = False
         if self._write_timer is not None:
@@ -356,9 +326,6 @@ class NodeConnection(Protocol):
             self._write_timer = None
         if not self.is_closed:
             self._observer.on_writable(self)
-
-    def stopProducing(self) -> None:
-        """Do nothing, because `connectionLost` follows and cleans up."""
 
     # Replies
 
@@ -377,6 +344,7 @@ class NodeConnection(Protocol):
             )
         else:
             self.welcome = reply
+            self.handshake_s = self._get_dial_duration_s()
             self.applied_slot, self.window, self.supports_read_index = (
                 reply.applied,
                 reply.window,
@@ -391,7 +359,7 @@ class NodeConnection(Protocol):
     def _on_payload(self, payload: bytes) -> None:
         reply = self._codec.decode(payload)
         if type(reply) is ReplyBatch:
-            if not reply.replies and self._should_drop is None:
+            if not reply.replies and not self._loss:
                 self._busy_until_ns = self._now_ns() + int(self._timeouts.read_s * NS_PER_S)
             self._on_results(reply.replies)
         elif type(reply) is OpReply or type(reply) is OpBatchReply:
@@ -400,7 +368,7 @@ class NodeConnection(Protocol):
             self._on_reply(reply)
 
     def _on_results(self, replies: Iterable[OpReply[Any] | OpBatchReply[Any]]) -> None:
-        if self._should_drop is not None:
+        if self._loss:
             replies = [reply for reply in replies if not self._simulate_loss()]
             if not replies:
                 return
@@ -424,39 +392,41 @@ class NodeConnection(Protocol):
             self._observer.on_reply(self, reply)
 
     # Timers. A stall in this process must not be mistaken for an unresponsive node, so:
-    # - Each timeout is confirmed one reactor turn later, because timers run before sockets are polled.
+    # - Each timeout is confirmed one event loop turn later, because timers run before sockets are polled.
     # - A local stall of any length counts as at most one slice of a timeout.
+
+    def _get_dial_duration_s(self) -> float:
+        return min((self._now_ns() - self._dial_started_ns) / NS_PER_S, self._dial_timeout_s)
 
     def _on_dial_tick(self, slices_left: int) -> None:
         if slices_left:
-            self._dial_timer = self._reactor.callLater(
-                self._timeouts.dial_s / TIMEOUT_SLICES, self._on_dial_tick, slices_left - 1
+            self._dial_timer = self._io.call_later(
+                self._dial_timeout_s / TIMEOUT_SLICES, self._on_dial_tick, slices_left - 1
             )
         else:
-            self._dial_timer = self._reactor.callLater(0, self._confirm_dial_timeout)
+            self._dial_timer = self._io.call_later(0, self._confirm_dial_timeout)
 
     def _confirm_dial_timeout(self) -> None:
         self._dial_timer = None
-        timeout_s = self._timeouts.dial_s
-        if self.transport is None:
-            text = f"{self.address}: connection timed out after {timeout_s:g} s"
+        timeout_s = self._dial_timeout_s
+        if not self._has_connected:
+            text = f"{self.address}: connection timed out after {timeout_s:.3g} s"
         else:
-            text = (
-                f"{self.address}: handshake timed out after {timeout_s:g} s; the server is hung or is not a Paxos node"
-            )
+            text = f"{self.address}: handshake timed out after {timeout_s:.3g} s; "
+            text += "the server is hung or is not a Paxos node"
         self._abort(TIMEOUT_DIAL, text, timeout_s)
 
     def _on_write_timeout(self) -> None:
-        self._write_timer = self._reactor.callLater(0, self._confirm_write_timeout)
+        self._write_timer = self._io.call_later(0, self._confirm_write_timeout)
 
     def _confirm_write_timeout(self) -> None:
         self._write_timer = None
         timeout_s = self._timeouts.write_s
         remaining_s = timeout_s - (self._now_ns() - self._last_received_ns) / NS_PER_S
         if remaining_s > 0:  # The node is busy but still sending.
-            self._write_timer = self._reactor.callLater(remaining_s, self._on_write_timeout)
+            self._write_timer = self._io.call_later(remaining_s, self._on_write_timeout)
             return
-        self._abort(TIMEOUT_WRITE, f"{self.address}: write timed out after {timeout_s:g} s", timeout_s)
+        self._abort(TIMEOUT_WRITE, f"{self.address}: write timed out after {timeout_s:.3g} s", timeout_s)
 
     def _check_read_timeout(self) -> None:
         self._read_timer = None
@@ -471,11 +441,11 @@ class NodeConnection(Protocol):
         if remaining_s > 0:
             self._start_read_timer(remaining_s)
         else:
-            self._read_timer = self._reactor.callLater(0, self._confirm_read_timeout)
+            self._read_timer = self._io.call_later(0, self._confirm_read_timeout)
 
     def _start_read_timer(self, delay_s: float) -> None:
         self._read_due_ns = self._now_ns() + int(delay_s * NS_PER_S)
-        self._read_timer = self._reactor.callLater(delay_s, self._check_read_timeout)
+        self._read_timer = self._io.call_later(delay_s, self._check_read_timeout)
 
     def _confirm_read_timeout(self) -> None:
         self._read_timer = None
@@ -494,18 +464,18 @@ class NodeConnection(Protocol):
 
     def _schedule_flush(self) -> None:
         self._is_flush_due = True
-        self._flush_call = self._reactor.callLater(0, self._flush)
+        self._flush_call = self._io.call_later(0, self._flush)
 
     def _flush(self) -> None:
         self._flush_call = None
         self._is_flush_due = False
         standalone, commands, reads = self._standalone, self._commands, self._reads
-        if self.is_closed or self.transport is None or not (standalone or commands or reads):
+        if self.is_closed or not (standalone or commands or reads):
             return
         self._standalone, self._commands, self._reads = [], [], []
         if self._read_timer is None:
             self._start_read_timer(self._timeouts.read_s)
-        if self._should_drop is not None:
+        if self._loss:
             standalone = [message for message in standalone if not self._simulate_loss()]
             commands = [command for command in commands if not self._simulate_loss()]
             reads = [read for read in reads if not self._simulate_loss()]
@@ -516,7 +486,7 @@ class NodeConnection(Protocol):
             self._add_frame(RequestBatch(tuple(commands)) if len(commands) > 1 else commands[0], frames)
         if reads:
             self._add_frame(ReadRequestBatch(self._observer.read_staleness_ms, tuple(reads)), frames)
-        self.transport.write(b"".join(frames))
+        self._transport.write(b"".join(frames))
 
     def _add_frame(
         self, message: StandaloneMessage | Command[Any] | RequestBatch[Any] | ReadRequestBatch[Any], frames: list[bytes]
@@ -545,47 +515,24 @@ class NodeConnection(Protocol):
                 else:
                     self._add_frame(RequestBatch(half) if len(half) > 1 else half[0], frames)
         elif isinstance(message, Subscribe | Unsubscribe):
-            _log.error("failed to send {message}: {reason}", message=message, reason=problem)
+            self._io.report_error(ValueError(f"failed to send {message}: {problem}"))
         else:
             rejection = RequestRejected(requests[0].client, requests[0].seq, "invalid", problem)
-            self._reactor.callLater(0, self._observer.on_reply, self, rejection)
+            self._io.call_later(0, self._observer.on_reply, self, rejection)
 
     def _simulate_loss(self) -> bool:
-        return self._should_drop is not None and self._should_drop()
-
-    def _on_dial_succeeded(self, _: object) -> None:
-        self._dial_attempt = None
-
-    def _on_dial_failed(self, failure: Failure) -> None:
-        self._dial_attempt = None
-        if not self.is_closed:
-            self._abort(ERROR, f"{self.address}: {describe_connect_failure(failure)}")
-        self._notify_disconnected()
+        return self._loss > 0 and self._io.rng.random() < self._loss
 
     def _abort(self, cause: str, text: str, waited_s: float = 0.0) -> None:
         """Abort the socket, discarding buffered data, and notify the observer."""
         assert not self.is_closed
         self.is_closed = True
         self._stop_timers()
-        if self.transport is not None:
-            self.transport.abortConnection()
-        else:
-            self._cancel_dial()
+        self._transport.abort()
         self._observer.on_lost(self, cause, text, waited_s)
-
-    def _cancel_dial(self) -> None:
-        if self._dial_attempt is None:
-            self._notify_disconnected()
-        else:
-            self._dial_attempt.cancel()
 
     def _stop_timers(self) -> None:
         for call in (self._dial_timer, self._read_timer, self._write_timer, self._flush_call):
-            if call is not None and call.active():
+            if call is not None:
                 call.cancel()
         self._dial_timer = self._read_timer = self._write_timer = self._flush_call = None
-
-    def _notify_disconnected(self) -> None:
-        if not self._is_disconnected:
-            self._is_disconnected = True
-            self._disconnected.callback(None)

@@ -1,6 +1,6 @@
 """The connection pool, which keeps at most one connection per node and routes requests to the leader.
 
-Leader discovery proceeds in rounds; see `paxos_twisted_client.core.leader_discovery`. The first round starts as soon as a
+Leader discovery proceeds in rounds; see `LeaderFinder`. The first round starts as soon as a
 connection is lost, because a redirect to a dead process fails immediately and costs little::
 
     discover_leader ─> try a node (dial, or reuse an open connection)
@@ -13,13 +13,9 @@ connection is lost, because a redirect to a dead process fails immediately and c
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import takewhile
-from random import Random
-from time import monotonic_ns
 from typing import Any, Final, NamedTuple
-
-from twisted.internet.defer import Deferred, DeferredList
-from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -34,8 +30,6 @@ from paxos_twisted.protocol.client import (
     RequestRejected,
 )
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
-from paxos_twisted.security.identity import Identity
-from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.connection import (
     NO_LEADER,
@@ -43,12 +37,15 @@ from paxos_twisted_client.core.connection import (
     RECONNECT_CAUSES,
     REDIRECT,
     TIMEOUT_CAUSES,
+    TIMEOUT_DIAL,
     NodeConnection,
 )
+from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
 from paxos_twisted_client.core.leader_discovery import LeaderFinder
+from paxos_twisted_client.core.route import Route
 from paxos_twisted_client.core.session import Session
-from paxos_twisted_client.core.subscription import Subscription
-from paxos_twisted_client.core.timeouts import Timeouts
+from paxos_twisted_client.core.subscription import Subscriber, Subscription
+from paxos_twisted_client.core.timeouts import AdaptiveTimeouts, Timeouts
 from paxos_twisted_client.limits import (
     DISCOVERY_STEPS_MAX,
     HOPS_MAX,
@@ -85,20 +82,20 @@ class DiscoveryStep(NamedTuple):
     """The reconnect cause of a "left" step."""
 
 
-class PoolIO(NamedTuple):
-    """A pool's sources of time, randomness and connections, which simulations and tests replace."""
+@dataclass(slots=True)
+class ClusterView:
+    """A client's knowledge of the cluster, which outlives any one pool.
 
-    rng: Random | None = None
-    """The source of client IDs and jitter."""
-    now_ns: Callable[[], int] = monotonic_ns
-    """A monotonic clock in nanoseconds."""
-    endpoint: Callable[[Address], IStreamClientEndpoint] | None = None
-    """Creates the endpoint for an address. The default uses TCP."""
-    loss: float = 0.0
-    """The fraction of messages to drop in each direction."""
+    A blocking client has one pool per concurrent call. They share this object across threads, so each field holds an
+    immutable value that is replaced in a single assignment.
+    """
 
-
-DEFAULT_IO: Final = PoolIO()
+    addresses: tuple[Address, ...] = ()
+    """All known addresses, including discovered ones."""
+    leader: Address | None = None
+    """The address that most recently started to serve requests."""
+    handshake_s: float = 0.0
+    """The time that it took to connect to `leader`."""
 
 
 class Pool:
@@ -106,20 +103,19 @@ class Pool:
 
     def __init__(
         self,
-        reactor: IReactorTime,
         addresses: Sequence[Address],
         *,
         cluster: str,
         application: str,
         timeouts: Timeouts | None = None,
-        identity: Identity | None = None,
-        io: PoolIO = DEFAULT_IO,
+        identity: ClientIdentity | None = None,
+        io: PoolIO,
         max_staleness_ms: int | None = None,
+        view: ClusterView | None = None,
     ) -> None:
         """Create a pool. It connects on demand.
 
         Args:
-            reactor: The reactor for timers and sockets.
             addresses: The nodes to try, in order. There must be at least one.
             cluster: The cluster name, which is checked in the handshake.
             application: The name of the cluster's application.
@@ -128,6 +124,7 @@ class Pool:
             io: The sources of time, randomness and connections.
             max_staleness_ms: If set, any node may serve reads that are at most this stale, or arbitrarily stale for
                 `ANY_STALENESS`. If None, the leader serves reads.
+            view: The knowledge to share with the client's other pools.
         """
         assert addresses
         self.timeouts = timeouts or Timeouts()
@@ -137,49 +134,46 @@ class Pool:
         self.sessions: dict[int, Session] = {}
         self.subscriptions: dict[str, Subscription] = {}
         """The active subscriptions, by topic."""
-        self.current: NodeConnection | None = None  # The open connection to the presumed leader.
+        self._route = Route(self.discover_leader, self._explain_delay)
         self.is_confirmed = False  # The current node has returned a result.
         self.reconnects = dict.fromkeys(RECONNECT_CAUSES, 0)  # Counts by cause.
         self.reconnect_events: deque[ReconnectEvent] = deque(maxlen=RECONNECT_EVENTS_MAX)
         self.steps: deque[DiscoveryStep] = deque(maxlen=DISCOVERY_STEPS_MAX)
         self.last_error = ""  # Human-readable; cleared once a node returns a result.
-        self._reactor = reactor
+        self._io = io
         self._cluster = cluster
         self._identity = identity
-        self._rng = io.rng or Random()
-        self._finder = LeaderFinder(addresses, self.timeouts, self._rng)
-        self._should_drop = None if not io.loss else lambda: self._rng.random() < io.loss
-        self._endpoint = io.endpoint or (lambda address: TcpEndpoint(reactor, address, identity))
+        self._view = view or ClusterView()
+        self._adaptive_timeouts = AdaptiveTimeouts(self.timeouts)
+        self._finder = LeaderFinder(addresses, self.timeouts, io.rng)
+        self._adopt_view()
         self.on_reconnect: Callable[[ReconnectEvent], None] | None = None
         """An observer that is called whenever the pool leaves a node or fails to reach one."""
         self._connections: dict[Address, NodeConnection] = {}  # At most one per node, dialing or open.
         self._candidate: NodeConnection | None = None  # Becomes `current` when its handshake completes.
-        self._standby_limit = STANDBY_CONNECTIONS_MAX if identity is not None else 0
-        self._standby_timer: IDelayedCall | None = None
+        self._standby_limit = STANDBY_CONNECTIONS_MAX if identity is not None and io.runs_while_idle else 0
+        self._standby_timer: Timer | None = None
         self._standby_outage_ns = (0, 0)  # Times of the first and latest consecutive standby failures.
-        self._backoff_timer: IDelayedCall | None = None
+        self._backoff_timer: Timer | None = None
         self._rejections: dict[Address, str] = {}
-        self._connect_waiters: list[Deferred[None]] = []  # Deferreds returned by `connect`.
+        self._connect_waiters: list[Callable[[], object]] = []
         self._is_closed = False
         self.user_id = 0
         """The ID of the authenticated user, as reported in the handshake."""
 
     # Public interface
 
-    def open_session(self, client: ClientId | None = None, session_start: int | None = None) -> Session:
-        """Open a session. Nothing is sent until its first request.
+    @property
+    def current(self) -> NodeConnection | None:
+        """The open connection to the presumed leader."""
+        return self._route.current
 
-        Args:
-            client: The ID of a session to resume, or None for a new random ID.
-            session_start: The start slot of the resumed session.
-
-        Returns:
-            The session.
-        """
+    def open_session(self) -> Session:
+        """Open a session with a random ID. Nothing is sent until its first request."""
         assert not self._is_closed, "the client is closed; use it inside its `with` block"
-        session = Session(self, self._reactor, self._rng)
-        if client is not None:
-            session.client, session.session_start = client, session_start
+        session = Session(
+            self.user_id, self._route, self.codec, self._adaptive_timeouts, self._io, self._remove_session
+        )
         self.sessions[session.client] = session
         return session
 
@@ -189,6 +183,9 @@ class Pool:
         start: int,
         on_events: Callable[[int, Sequence[Any]], None],
         on_gap: Callable[[int, int], None] | None = None,
+        *,
+        on_error: Callable[[str, str], None] | None = None,
+        timeout_s: float | None = None,
     ) -> Subscription:
         """Subscribe to a topic. The subscription continues across failovers.
 
@@ -198,35 +195,41 @@ class Pool:
             on_events: Called with (first position, events), delivering each event once and in order. The first call has
                 no events if none exist yet.
             on_gap: Called with the range (start, stop) of any positions that were evicted before delivery.
+            on_error: Called with (error code, message) if the subscription ends because it is rejected, it times out or
+                the pool is closed.
+            timeout_s: The maximum time to wait for any node to confirm the subscription, or None to keep retrying.
 
         Returns:
             The subscription. Close it to unsubscribe.
         """
         assert topic not in self.subscriptions
-        subscription = Subscription(self, self._reactor, topic, start, on_events, on_gap)
+        subscriber = Subscriber(on_events, on_gap, on_error, timeout_s)
+        subscription = Subscription(self._route, self._io, topic, start, subscriber, self.subscriptions.pop)
         self.subscriptions[topic] = subscription
         self._send_pending()
         self.discover_leader()
         return subscription
 
-    def remove_session(self, session: Session) -> None:
-        """Unregister a session, so that later replies to it are ignored."""
-        self.sessions.pop(session.client, None)
-
-    def connect(self) -> "Deferred[None]":
+    def connect(self, on_done: Callable[[], object] = lambda: None) -> None:
         """Start leader discovery without sending a request.
 
-        Returns:
-            A Deferred that fires when a node accepts the connection without redirecting, when all nodes reject it, or
-            when the pool is closed. On failure, `current` is None.
+        Args:
+            on_done: Called when a node accepts the connection without redirecting, when all nodes reject it, or when
+                the pool is closed. On failure, `current` is None.
         """
-        done: Deferred[None] = Deferred()
         if self.current is not None:
-            done.callback(None)
+            on_done()
         else:
-            self._connect_waiters.append(done)
+            self._connect_waiters.append(on_done)
             self.discover_leader()
-        return done
+
+    def disconnect(self) -> None:
+        """Close the connections of an idle pool. The next request reconnects."""
+        self._route.current = self._candidate = None
+        self._clear_confirmation()
+        for connection in list(self._connections.values()):
+            self._drop(connection)
+        self._adopt_view()
 
     def renew(self, session: Session) -> Session:
         """Open a replacement for an expired session. Pending requests complete in the old session."""
@@ -238,7 +241,7 @@ class Pool:
 
     def switch_to(self, address: Address) -> None:
         """Close the current connection and try `address` first. Requests in flight are resent."""
-        connection, self.current = self.current, None
+        connection, self._route.current = self.current, None
         if connection is not None:
             self._drop(connection)
             self._clear_confirmation()
@@ -252,15 +255,6 @@ class Pool:
             return ()
         return list(takewhile(lambda step: step.time_ns >= time_ns, reversed(steps)))[::-1]
 
-    def format_errors_since(self, time_ns: int) -> str:
-        """Return a message that lists the latest error for each node since `time_ns`."""
-        errors: dict[Address, str] = {}
-        for event in reversed(self.reconnect_events):
-            if event.time_ns < time_ns:
-                break
-            errors.setdefault(event.address, event.text)
-        return "; ".join(errors.values())
-
     @property
     def leader(self) -> str:
         """A description of the current node, or "" if there is none."""
@@ -268,27 +262,31 @@ class Pool:
             return ""
         return f"node {self.current.welcome.node} at {self.current.address}"
 
-    def close(self) -> "Deferred[None]":
-        """Fail all pending requests and close all connections.
-
-        Returns:
-            A Deferred that fires when every socket is closed.
-        """
+    def close(self, on_closed: Callable[[], object] = lambda: None) -> None:
+        """Fail all requests and subscriptions, close all connections, and call `on_closed` once they are closed."""
         self._is_closed = True
         for call in self._backoff_timer, self._standby_timer:
             if call is not None:
                 call.cancel()
         self._backoff_timer = self._standby_timer = None
         for subscription in list(self.subscriptions.values()):
-            subscription.close()
+            subscription.fail("closed", "the client was closed")
         for session in list(self.sessions.values()):
             session.close()
         connections, self._connections = list(self._connections.values()), {}
-        self.current = self._candidate = None
+        self._route.current = self._candidate = None
         self._notify_connect_waiters()
-        return DeferredList([connection.close() for connection in connections]).addCallback(lambda _: None)
+        remaining = len(connections) + 1
 
-    # Called by sessions
+        def count_down() -> None:
+            nonlocal remaining
+            remaining -= 1
+            if not remaining:
+                on_closed()
+
+        for connection in connections:
+            connection.close(count_down)
+        count_down()
 
     def discover_leader(self) -> None:
         """Start a discovery round, unless the pool is closed, connected or already searching."""
@@ -317,6 +315,15 @@ class Pool:
         self.is_confirmed = True
         self.last_error = ""
         self._finder.confirm_leader(connection.address)
+        view, now_ns = self._view, self.now_ns()
+        view.addresses, view.leader, view.handshake_s = (
+            self._finder.addresses,
+            connection.address,
+            connection.handshake_s,
+        )
+        sent_ns = self.get_oldest_pending_ns(connection)
+        self._adaptive_timeouts.record_result(0 if sent_ns is None else (now_ns - sent_ns) / NS_PER_S)
+        self._adaptive_timeouts.record_handshake(connection.handshake_s)
         others = [other for other in self._connections.values() if other is not connection]
         for other in others[self._standby_limit :]:
             if self.get_oldest_pending_ns(other) is None:
@@ -331,7 +338,7 @@ class Pool:
         self._candidate = None
         self._record_step("welcome", connection.address)
         self._rejections.clear()
-        self.current = connection
+        self._route.current = connection
         if connection.user_id != self.user_id:
             self.user_id = connection.user_id
             for client, session in list(self.sessions.items()):
@@ -341,6 +348,7 @@ class Pool:
         if leader_hint is not None and self.max_staleness_ms is None:
             self._on_not_leader(connection, leader_hint)
         else:
+            self._adaptive_timeouts.record_handshake(connection.handshake_s)
             self._send_pending()
             self._notify_connect_waiters()
 
@@ -382,6 +390,7 @@ class Pool:
         """Learn the members' addresses and disconnect from nodes whose certificates are revoked."""
         with suppress(ValueError):
             self._finder.add_addresses([parse_address(address) for address in members.addresses])
+            self._view.addresses = self._finder.addresses
         if self._identity is not None and members.revoked and connection.principal is not None:
             self._identity.record_revocations(members.revoked, connection.principal.name)
             for pooled in list(self._connections.values()):
@@ -405,7 +414,7 @@ class Pool:
         if connection is self._candidate:
             self._candidate = None
         if connection is self.current:
-            self.current = None
+            self._route.current = None
             self._clear_confirmation()
         if was_active:
             if self._finder.leader_hint == address:
@@ -426,7 +435,7 @@ class Pool:
         if connection is not self.current:
             return
         address = connection.address
-        self.current = None
+        self._route.current = None
         self._clear_confirmation()
         self._finder.tried.add(address)
         self._finder.leader_hint = None
@@ -446,6 +455,23 @@ class Pool:
         self._record_reconnect(address, cause, text, 0.0)
         if self._needs_connection():
             self._try_next_node()
+
+    def _explain_delay(self, time_ns: int) -> str:
+        """Return a message that lists the latest error for each node since `time_ns`."""
+        errors: dict[Address, str] = {}
+        for event in reversed(self.reconnect_events):
+            if event.time_ns < time_ns:
+                break
+            errors.setdefault(event.address, event.text)
+        return "; ".join(errors.values()) or self.last_error or "no reply"
+
+    def _adopt_view(self) -> None:
+        self._finder.add_addresses(self._view.addresses)
+        self._finder.leader_hint = self._view.leader
+        self._adaptive_timeouts.record_handshake(self._view.handshake_s)
+
+    def _remove_session(self, client: int) -> None:
+        self.sessions.pop(client, None)
 
     def _clear_confirmation(self) -> None:
         if self.is_confirmed:
@@ -470,7 +496,7 @@ class Pool:
         connection = self._connections.get(address)
         if connection is not None and connection.is_open:
             self._record_step("use", address)
-            self.current = connection
+            self._route.current = connection
             self._send_pending()
             return
         if connection is not None:  # A standby connection is already dialing.
@@ -486,17 +512,16 @@ class Pool:
         token = "" if self._identity is None else self._identity.token
         hello = ClientHello(PROTOCOL_VERSION, self._cluster, self.codec.application, client, token)
         connection = NodeConnection(
-            self._reactor,
+            self._io,
             address,
             self,
             codec=self.codec,
             hello=hello,
-            timeouts=self.timeouts,
-            now_ns=self.now_ns,
-            should_drop=self._should_drop,
+            timeouts=self._adaptive_timeouts,
+            identity=self._identity,
         )
         self._connections[address] = connection
-        connection.dial(self._endpoint(address))
+        connection.dial()
         return connection
 
     def _next_standby_backoff_s(self) -> float:
@@ -509,7 +534,7 @@ class Pool:
 
     def _schedule_standby_dial(self, delay_s: float) -> None:
         if self._standby_limit and self._standby_timer is None and not self._is_closed:
-            self._standby_timer = self._reactor.callLater(delay_s, self._dial_standbys)
+            self._standby_timer = self._io.call_later(delay_s, self._dial_standbys)
 
     def _dial_standbys(self) -> None:
         """Connect to other nodes ahead of a failover, because each TLS handshake costs a busy node milliseconds."""
@@ -527,8 +552,11 @@ class Pool:
             self._notify_connect_waiters()
             for session in list(self.sessions.values()):
                 session.fail_all("rejected", text)
+            for subscription in list(self.subscriptions.values()):
+                subscription.fail("rejected", text)
             return
-        self._backoff_timer = self._reactor.callLater(self._finder.next_backoff_s(now_ns), self._start_round)
+        self._adaptive_timeouts.record_failed_round()
+        self._backoff_timer = self._io.call_later(self._finder.next_backoff_s(now_ns), self._start_round)
         self._record_step("pause")
 
     def _start_round(self) -> None:
@@ -540,8 +568,8 @@ class Pool:
 
     def _notify_connect_waiters(self) -> None:
         waiters, self._connect_waiters = self._connect_waiters, []
-        for done in waiters:
-            done.callback(None)
+        for on_done in waiters:
+            on_done()
 
     def _send_pending(self) -> None:
         for session in list(self.sessions.values()):
@@ -567,6 +595,12 @@ class Pool:
 
     def _record_reconnect(self, address: Address, cause: str, text: str, waited_s: float) -> None:
         self.reconnects[cause] += 1
+        if cause == TIMEOUT_DIAL:
+            self._adaptive_timeouts.record_dial_timeout()
+        elif cause in TIMEOUT_CAUSES:
+            self._adaptive_timeouts.record_silence()
+        elif cause == NO_LEADER:
+            self._adaptive_timeouts.record_election()
         self._record_step("left", address, cause)
         event = ReconnectEvent(self.now_ns(), address, cause, text, waited_s)
         self.reconnect_events.append(event)

@@ -15,12 +15,7 @@ from bisect import insort
 from collections import deque
 from collections.abc import Callable
 from operator import attrgetter
-from random import Random
-from typing import TYPE_CHECKING, Any, Final, Literal
-
-from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
-from twisted.logger import Logger
+from typing import Any, Final, Literal
 
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import ClientId
@@ -34,18 +29,18 @@ from paxos_twisted.protocol.client import (
 )
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, OpBatch
 from paxos_twisted.statemachine.users import extract_user_id, make_session_id
+from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.connection import NS_PER_S, NodeConnection
+from paxos_twisted_client.core.interfaces import PoolIO, Timer
+from paxos_twisted_client.core.route import Route
+from paxos_twisted_client.core.timeouts import AdaptiveTimeouts
 from paxos_twisted_client.limits import OUTSTANDING_MAX, RESEND_FACTOR
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.core.pool import Pool
 
 Outcome = Literal["ok", "failed", "unknown"]
 OK: Final = "ok"
 FAILED: Final = "failed"
 UNKNOWN: Final = "unknown"
 
-_log = Logger()
 _get_seq = attrgetter("seq")
 
 
@@ -113,23 +108,35 @@ class Session:
     may be applied in any order.
     """
 
-    def __init__(self, pool: "Pool", reactor: IReactorTime, rng: Random) -> None:
-        self.client = make_session_id(pool.user_id, rng.randint(1, CLIENT_ID_MAX))
+    def __init__(
+        self,
+        user_id: int,
+        route: Route,
+        codec: Codec,
+        timeouts: AdaptiveTimeouts,
+        io: PoolIO,
+        on_close: Callable[[int], object],
+    ) -> None:
+        self.client = make_session_id(user_id, io.rng.randint(1, CLIENT_ID_MAX))
         self.session_start: int | None = None
         self.is_expired = False  # The cluster has expired this session; the caller must open a new one.
         self.stray_replies = 0  # Ignored replies to completed or rerouted requests.
-        self._pool = pool
-        self._reactor = reactor
-        self._timeouts = pool.timeouts
-        self._rng = rng
-        self._now_ns = pool.now_ns
+        self._route = route
+        self._codec = codec
+        self._on_close = on_close
+        self._io = io
+        self._timeouts = timeouts.configured
+        self._adaptive_timeouts = timeouts
+        self._rng = io.rng
+        self._now_ns = io.now_ns
         self._outstanding: dict[int, Request] = {}  # Pending requests by seq, oldest first.
         self._is_closed = False
         self._next_seq = 1
         self._unsent: deque[Request] = deque()  # Oldest first; may include completed requests.
         self._delayed: list[Request] = []  # Resent when `_backoff_timer` fires.
-        self._backoff_timer: IDelayedCall | None = None
-        self._timeout_timer: IDelayedCall | None = None
+        self._backoff_timer: Timer | None = None
+        self._timeout_timer: Timer | None = None
+        self._covered_ns = 0  # `_timeout_timer` fires in time for requests that started at or after this time.
 
     # Public interface
 
@@ -145,7 +152,7 @@ class Session:
             op: An operation, or a tuple of operations to apply consecutively as a batch. A batch is sent only after all
                 earlier requests have completed, and its result is a tuple.
             on_done: Called with the request when it completes, never from within this call.
-            started_ns: The time at which the request was due, for open-loop latency measurement. The default is now.
+            started_ns: The time from which the timeout and the latency count. The default is now.
 
         Returns:
             The pending request.
@@ -162,33 +169,24 @@ class Session:
         request = Request(self.client, seq, op, now_ns if started_ns is None else started_ns, on_done)
         self._next_seq = seq + 1
         outstanding[seq] = request
-        connection = self._pool.current
+        connection = self._route.current
         if self._unsent or connection is None or not self._try_send(connection, request, oldest, now_ns):
             self._unsent.append(request)
             if connection is None:
-                self._pool.discover_leader()
-        if self._timeout_timer is None:
-            self._timeout_timer = self._reactor.callLater(self._next_check_delay_s(), self._check_timeouts)
+                self._route.discover()
+        if self._timeout_timer is None or request.started_ns < self._covered_ns:
+            self._schedule_timeout_check()
         return request
 
-    def call(self, op: Any) -> "Deferred[Request]":
-        """Send an operation like `submit`, with the convenience and overhead of a Deferred.
-
-        Returns:
-            A Deferred that fires with the completed request, whatever its outcome.
-
-        Raises:
-            WindowFullError: The request window is full.
-        """
-        done: Deferred[Request] = Deferred()
-        self.submit(op, done.callback)
-        return done
+    def cancel(self, request: Request) -> None:
+        """Stop retrying a request, and complete it as if it had timed out."""
+        self._fail(request, "canceled", "the request was canceled")
 
     def close(self) -> None:
         """Fail all pending requests and remove the session from its pool. It cannot be used afterward."""
         self._is_closed = True
         self.fail_all("closed", "the client was closed")
-        self._pool.remove_session(self)
+        self._on_close(self.client)
 
     # Called by the pool
 
@@ -211,9 +209,9 @@ class Session:
             unsent.popleft()
         if not unsent:
             return
-        connection = self._pool.current
+        connection = self._route.current
         if connection is None:
-            self._pool.discover_leader()
+            self._route.discover()
             return
         now_ns = self._now_ns()
         while unsent:
@@ -268,9 +266,9 @@ class Session:
         request.finished_ns = self._now_ns()
         try:
             request.on_done(request)
-        except Exception:
+        except Exception as error:
             # A faulty callback must not affect the connection or other requests.
-            _log.failure("callback failed for request {seq}", seq=seq)
+            self._io.report_error(error)
         if self._unsent:
             self.send_pending()  # The window may have advanced.
 
@@ -303,7 +301,7 @@ class Session:
         if connection.is_paused or seq >= oldest + (1 if is_batch else connection.window):
             return False
         command = request.command
-        if command is None and connection.supports_read_index and not is_batch and self._pool.codec.is_read(op):
+        if command is None and connection.supports_read_index and not is_batch and self._codec.is_read(op):
             connection.send_read(ReadRequest(self.client, seq, op))
             request.attempts += 1
             request.sent_ns = now_ns
@@ -313,7 +311,7 @@ class Session:
             if self.session_start is None:
                 self.session_start = connection.applied_slot
             if is_batch:
-                command = OpBatch(self.client, self.session_start, seq, oldest, self._pool.codec.pack_batch(op))
+                command = OpBatch(self.client, self.session_start, seq, oldest, self._codec.pack_batch(op))
             else:
                 command = Command(self.client, self.session_start, seq, oldest, op)
             request.command = command
@@ -342,7 +340,7 @@ class Session:
             backoff_s = min(
                 timeouts.backoff_max_s, timeouts.backoff_min_s * timeouts.backoff_factor**request.backoff_count
             )
-            self._backoff_timer = self._reactor.callLater(backoff_s * self._rng.uniform(0.5, 1), self._send_delayed)
+            self._backoff_timer = self._io.call_later(backoff_s * self._rng.uniform(0.5, 1), self._send_delayed)
 
     def _send_delayed(self) -> None:
         self._backoff_timer = None
@@ -357,15 +355,10 @@ class Session:
         now_ns = self._now_ns()
         timeouts = self._timeouts
         request_ns = int(timeouts.request_s * NS_PER_S)
-        resend_ns = int(timeouts.read_s * RESEND_FACTOR * NS_PER_S)
+        resend_ns = int(self._adaptive_timeouts.read_s * RESEND_FACTOR * NS_PER_S)
         for request in list(self._outstanding.values()):
             if now_ns - request.started_ns >= request_ns:
-                text = (
-                    request.text
-                    or self._pool.format_errors_since(request.started_ns)
-                    or self._pool.last_error
-                    or "no reply"
-                )
+                text = request.text or self._route.explain_delay(request.started_ns)
                 reason = request.reason or "timeout"
                 self._fail(request, reason, f"no reply within {timeouts.request_s:g} s ({text})")
             elif (
@@ -378,16 +371,17 @@ class Session:
                 self._requeue(request)
         self.send_pending()
         if self._outstanding and self._timeout_timer is None:
-            self._timeout_timer = self._reactor.callLater(self._next_check_delay_s(), self._check_timeouts)
+            self._schedule_timeout_check()
 
-    def _next_check_delay_s(self) -> float:
-        """Return the time until the oldest request times out, capped at the read timeout to allow for resends."""
-        delay_s = self._timeouts.read_s
-        oldest = next(iter(self._outstanding.values()), None)
-        if oldest is not None:
-            remaining_s = self._timeouts.request_s - (self._now_ns() - oldest.started_ns) / NS_PER_S
-            delay_s = max(0.001, min(delay_s, remaining_s))
-        return delay_s
+    def _schedule_timeout_check(self) -> None:
+        """Set the timer for the earliest deadline, or for one read timeout from now to allow for resends."""
+        if self._timeout_timer is not None:
+            self._timeout_timer.cancel()
+        now_ns = self._now_ns()
+        self._covered_ns = min((request.started_ns for request in self._outstanding.values()), default=now_ns)
+        remaining_s = self._timeouts.request_s - (now_ns - self._covered_ns) / NS_PER_S
+        delay_s = max(0.001, min(self._timeouts.read_s, remaining_s))
+        self._timeout_timer = self._io.call_later(delay_s, self._check_timeouts)
 
     def _fail(self, request: Request, reason: str, text: str) -> None:
         if request.outcome is not None:

@@ -5,21 +5,24 @@ duplicates events. A lagging node sends the events once it has applied them.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
-
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
-from twisted.logger import Logger
+from typing import Any, Final, NamedTuple
 
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
 from paxos_twisted_client.core.connection import NodeConnection
-
-if TYPE_CHECKING:
-    from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.interfaces import PoolIO, Timer
+from paxos_twisted_client.core.route import Route
 
 PROBE_INTERVAL_S: Final = 2.0
 """Idle time after which the subscription is resent as a liveness probe, subject to the read timeout."""
 
-_log = Logger()
+
+class Subscriber(NamedTuple):
+    """The callbacks and the timeout of a subscription. See `Pool.subscribe`."""
+
+    on_events: Callable[[int, Sequence[Any]], None]
+    on_gap: Callable[[int, int], None] | None = None
+    on_error: Callable[[str, str], None] | None = None
+    timeout_s: float | None = None
 
 
 class Subscription:
@@ -27,12 +30,12 @@ class Subscription:
 
     def __init__(
         self,
-        pool: "Pool",
-        reactor: IReactorTime,
+        route: Route,
+        io: PoolIO,
         topic: str,
         start: int,
-        on_events: Callable[[int, Sequence[Any]], None],
-        on_gap: Callable[[int, int], None] | None,
+        subscriber: Subscriber,
+        on_close: Callable[[str], object],
     ) -> None:
         self.topic = topic
         self.position = start
@@ -40,13 +43,15 @@ class Subscription:
         self.connection: NodeConnection | None = None
         """The connection that currently carries the subscription."""
         self.is_closed = False
-        self._pool = pool
-        self._reactor = reactor
-        self._on_events = on_events
-        self._on_gap = on_gap
+        self._route = route
+        self._io = io
+        self._subscriber = subscriber
+        self._on_close = on_close
         self._requested_ns: int | None = None  # Send time of the unanswered subscribe request, if any.
         self._has_delivered = False
-        self._probe_timer: IDelayedCall | None = None
+        self._probe_timer: Timer | None = None
+        self._deadline_timer: Timer | None = None  # Runs while the subscription waits for any node to reply.
+        self._start_deadline()
 
     # Public interface
 
@@ -55,7 +60,8 @@ class Subscription:
         if self.is_closed:
             return
         self.is_closed = True
-        self._pool.subscriptions.pop(self.topic, None)
+        self._on_close(self.topic)
+        self._cancel_deadline()
         connection = self.connection
         self._requested_ns = None
         self._cancel_probe()
@@ -65,9 +71,16 @@ class Subscription:
 
     # Called by the pool
 
+    def fail(self, reason: str, text: str) -> None:
+        """Close the subscription, and report an error code and a message to the subscriber."""
+        if not self.is_closed:
+            self.close()
+            if self._subscriber.on_error is not None:
+                self._run_callback(self._subscriber.on_error, reason, text)
+
     def resubscribe(self) -> None:
         """Move the subscription to the pool's current connection if that has changed."""
-        connection = self._pool.current
+        connection = self._route.current
         if connection is None or connection is self.connection or self.is_closed:
             return
         self._requested_ns = None
@@ -80,19 +93,21 @@ class Subscription:
             self._requested_ns = None
             self._cancel_probe()
             self.connection = None
+            self._start_deadline()
 
     def handle_events(self, events: Events[Any]) -> None:
         """Deliver new events, skipping duplicates and reporting evicted positions."""
         was_requested = self._requested_ns is not None
         self._requested_ns = None
+        self._cancel_deadline()
         first, received = events.first, events.events
         if self.position < 0:
             self.position = first
         if events.oldest_retained > self.position:
             gap_start = self.position
             self.position = events.oldest_retained
-            if self._on_gap is not None:
-                self._run_callback(self._on_gap, gap_start, events.oldest_retained)
+            if self._subscriber.on_gap is not None:
+                self._run_callback(self._subscriber.on_gap, gap_start, events.oldest_retained)
         skip = self.position - first
         if skip < 0:  # Nodes send events in order, so a message was lost.
             self._send_subscribe()
@@ -101,7 +116,7 @@ class Subscription:
         self.position += len(new_events)
         if new_events or (was_requested and not self._has_delivered):
             self._has_delivered = True
-            self._run_callback(self._on_events, self.position - len(new_events), new_events)
+            self._run_callback(self._subscriber.on_events, self.position - len(new_events), new_events)
         if not self.is_closed and self.connection is not None:
             self._schedule_probe()
 
@@ -114,9 +129,9 @@ class Subscription:
     def _run_callback(self, callback: Callable[..., None], *args: Any) -> None:
         try:
             callback(*args)
-        except Exception:
+        except Exception as error:
             # A faulty callback must not affect the connection or other subscriptions.
-            _log.failure("subscription callback failed for topic {topic}", topic=self.topic)
+            self._io.report_error(error)
 
     def _send_subscribe(self) -> None:
         connection = self.connection
@@ -124,22 +139,41 @@ class Subscription:
         self._cancel_probe()
         if self._requested_ns is not None or not connection.is_open:
             return
-        self._requested_ns = self._pool.now_ns()
+        self._requested_ns = self._io.now_ns()
+        self._start_deadline()
         connection.send(Subscribe(self.topic, self.position))
         self._schedule_probe()
 
     def _schedule_probe(self) -> None:
         self._cancel_probe()
-        self._probe_timer = self._reactor.callLater(PROBE_INTERVAL_S, self._on_probe_timer)
+        self._probe_timer = self._io.call_later(PROBE_INTERVAL_S, self._on_probe_timer)
 
     def _on_probe_timer(self) -> None:
         self._probe_timer = None
         if self.connection is None:
             return
-        self._requested_ns = None  # Resend even if a request is pending, since it or its reply may have been lost.
+        # Resend even if a request is pending, since it or its reply may have been lost. The read timeout keeps running.
+        pending_ns, self._requested_ns = self._requested_ns, None
         self._send_subscribe()
+        if pending_ns is not None:
+            self._requested_ns = pending_ns
+
+    def _start_deadline(self) -> None:
+        if self._deadline_timer is None and self._subscriber.timeout_s is not None:
+            self._deadline_timer = self._io.call_later(self._subscriber.timeout_s, self._on_deadline, self._io.now_ns())
+
+    def _on_deadline(self, since_ns: int) -> None:
+        self._deadline_timer = None
+        self.fail(
+            "timeout", f"no reply within {self._subscriber.timeout_s:g} s ({self._route.explain_delay(since_ns)})"
+        )
+
+    def _cancel_deadline(self) -> None:
+        timer, self._deadline_timer = self._deadline_timer, None
+        if timer is not None:
+            timer.cancel()
 
     def _cancel_probe(self) -> None:
         timer, self._probe_timer = self._probe_timer, None
-        if timer is not None and timer.active():
+        if timer is not None:
             timer.cancel()

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """A client's timeouts and retry backoff, in seconds."""
+    """A client's timeouts and retry backoff, in seconds. `AdaptiveTimeouts` extends the first three on slow links."""
 
     dial_s: float = 0.5
     """The time limit for connecting, including the handshake."""
@@ -29,3 +29,58 @@ class Timeouts:
         assert self.request_s > 0
         assert 0 < self.backoff_min_s <= self.backoff_max_s
         assert self.backoff_factor > 1
+
+
+class AdaptiveTimeouts:
+    """The dial, read and write timeouts in effect, which exceed the configured ones on a slow link.
+
+    Short timeouts make failover fast, so one unresponsive node does not raise them. They double when retrying has not
+    helped, up to half of the request timeout, and fall back to what the link needs once a node serves the client.
+    """
+
+    def __init__(self, configured: Timeouts) -> None:
+        self.configured = configured
+        self.dial_s = configured.dial_s
+        self.read_s = configured.read_s
+        self._has_dial_timed_out = False  # In the current discovery round.
+        self._has_seen_election = False  # In the current discovery round.
+        self._has_been_silent = False  # A read or write has timed out since the latest result.
+
+    @property
+    def write_s(self) -> float:
+        """The write timeout, which grows in proportion to the read timeout."""
+        return self.configured.write_s * (self.read_s / self.configured.read_s)
+
+    def record_dial_timeout(self) -> None:
+        """Record that a dial of the current discovery round timed out."""
+        self._has_dial_timed_out = True
+
+    def record_election(self) -> None:
+        """Record that a node knows no leader, in which case waiting longer for other nodes would not help."""
+        self._has_seen_election = True
+
+    def record_failed_round(self) -> None:
+        """Raise the dial timeout if it may be the reason that a discovery round found no leader."""
+        if self._has_dial_timed_out and not self._has_seen_election:
+            self.dial_s = self._double(self.dial_s)
+        self._has_dial_timed_out = self._has_seen_election = False
+
+    def record_silence(self) -> None:
+        """Record a read or write timeout. The second one without a result in between suggests a slow link."""
+        if self._has_been_silent:
+            self.read_s = self._double(self.read_s)
+        self._has_been_silent = True
+
+    def record_handshake(self, duration_s: float) -> None:
+        """Fit the timeouts to the time that it took to connect to the node that is now in use."""
+        self.dial_s = max(self.configured.dial_s, 2 * duration_s)
+        self.read_s = max(self.read_s, duration_s)  # A handshake takes at least two round trips.
+        self._has_dial_timed_out = self._has_seen_election = False
+
+    def record_result(self, latency_s: float) -> None:
+        """Lower the read timeout as far as the latency of a node's first result allows."""
+        self.read_s = max(self.configured.read_s, min(self.read_s, 2 * latency_s))
+        self._has_been_silent = False
+
+    def _double(self, timeout_s: float) -> float:
+        return max(timeout_s, min(2 * timeout_s, self.configured.request_s / 2))

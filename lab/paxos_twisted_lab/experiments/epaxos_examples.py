@@ -20,7 +20,8 @@ from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.apps.kv.json import format_bytes
 from paxos_twisted.apps.kv.state_machine import Get, Put, Value
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io, send_request
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import OK, Request
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_lab.experiment import Experiment
@@ -100,16 +101,20 @@ class _ExampleRunner:
         """Execute `op` at a replica, and check that it commits on `path` ("fast", "slow", or "" for either)."""
         backend, node = self._experiment.backend, self._experiment.backend.config.nodes[replica]
         pool = Pool(
-            backend.clock,
             [node.address],
             cluster=backend.config.shared.cluster,
             application="kv",
             timeouts=CLIENT_TIMEOUTS,
-            io=PoolIO(rng=Random(self._experiment.rng.getrandbits(64)), now_ns=backend.now_ns, endpoint=backend.dial),
+            io=make_reactor_io(
+                backend.clock,
+                rng=Random(self._experiment.rng.getrandbits(64)),
+                now_ns=backend.now_ns,
+                endpoint=backend.dial,
+            ),
         )
         before = await self._fetch_commit_counts(node.id)
-        request = await pool.open_session().call(op)
-        await pool.close()
+        request = await send_request(pool.open_session(), op)
+        await close_pool(pool)
         after = await self._fetch_commit_counts(node.id)
         actual_path = " and ".join(path for path in after for _ in range(after[path] - before.get(path, 0)))
         description = f"put {op.key} {format_bytes(op.value)}" if isinstance(op, Put) else f"get {op.key}"

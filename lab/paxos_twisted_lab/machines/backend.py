@@ -18,8 +18,9 @@ import paxos_twisted
 from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError, query_all
 from paxos_twisted.admin.cluster_events import ClockOffset, measure_clock_offset
 from paxos_twisted.admin.consistency_check import Statuses
-from paxos_twisted.common.address import connect, parse_address
+from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load
 from paxos_twisted_lab.backend import ClusterError

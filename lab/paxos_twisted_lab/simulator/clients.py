@@ -15,8 +15,9 @@ from paxos_twisted.common.principal import USER, Principal
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.protocol.frames import FrameReader
+from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.core.connection import REDIRECT
-from paxos_twisted_client.core.pool import Pool, PoolIO, ReconnectEvent
+from paxos_twisted_client.core.pool import Pool, ReconnectEvent
 from paxos_twisted_client.core.session import FAILED, OK, Request
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
@@ -80,13 +81,17 @@ class SimClient:
         if profile.allow_stale_reads and self._max_staleness_ms is not None and rand() < 0.5:
             self._reads = True  # Only read: a write would redirect the client to the leader.
         self._pool = Pool(
-            cast("IReactorTime", env.clock),
             addresses,
             cluster=env.spec.name,
             application=env.spec.workload.name,
             timeouts=Timeouts(read_s=read_s, request_s=request_s),
             max_staleness_ms=self._max_staleness_ms,
-            io=PoolIO(rng=self._rng, now_ns=env.clock.now_ns, endpoint=dial(env, self.index, self.name)),
+            io=make_reactor_io(
+                cast("IReactorTime", env.clock),
+                rng=self._rng,
+                now_ns=env.clock.now_ns,
+                endpoint=dial(env, self.index, self.name),
+            ),
         )
         self._pool.on_reconnect = self._on_move
         self._session = self._pool.open_session()

@@ -15,11 +15,11 @@ from twisted.logger import Logger
 from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.state_machine import Bank as Accounts
 from paxos_twisted.common.clock import monotonic_reactor
+from paxos_twisted_client.adapters.twisted import TwistedRunner
 from paxos_twisted_client.bank import BankClient
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.exceptions import OutcomeUnknownError, RejectedError
 from paxos_twisted_client.factory import Connection, connect
-from paxos_twisted_client.runners import TwistedRunner
 from paxos_twisted_lab.webui.cluster import open_cluster
 from paxos_twisted_lab.webui.server import Send, ViewSession
 

@@ -20,9 +20,10 @@ from twisted.internet.selectreactor import SelectReactor
 from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.common.address import Address
 from paxos_twisted.transport.transport import TcpEndpoint
+from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
 from paxos_twisted_client.cli.bench import Bench, BenchPlan
 from paxos_twisted_client.cli.cli_options import parse_addresses
-from paxos_twisted_client.core.pool import Pool, PoolIO
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import OUTSTANDING_MAX
 from tests.relaxed_timeouts import program_argv
@@ -291,20 +292,20 @@ def test_write_timeout_triggers_failover(server: ServerProcess) -> None:
     reactor: Any = SelectReactor()
     stalled_address = parse_addresses(server.endpoints(1))[0]
     pool = Pool(
-        reactor,
         parse_addresses(server.endpoints()),
         cluster="local",
         application="bank",
         timeouts=Timeouts(dial_s=20, write_s=0.5, read_s=20, request_s=TIMEOUT_S),
-        io=PoolIO(
+        io=make_reactor_io(
+            reactor,
             endpoint=lambda address: (SmallBufferEndpoint if address == stalled_address else TcpEndpoint)(
                 reactor, address
-            )
+            ),
         ),
     )
     plan = BenchPlan(requests=OUTSTANDING_MAX, outstanding=OUTSTANDING_MAX, clients=16)
     bench = Bench(reactor, [pool], plan, app_cli=BANK_CLI)
-    bench.finished.addCallback(lambda _: pool.close()).addCallback(lambda _: reactor.stop())
+    bench.finished.addCallback(lambda _: close_pool(pool)).addCallback(lambda _: reactor.stop())
     reactor.callWhenRunning(bench.start)
     watchdog = reactor.callLater(TIMEOUT_S, reactor.stop)
     reactor.run(installSignalHandlers=False)

@@ -26,6 +26,8 @@ from paxos_twisted.server.clients.subscriptions import (
     SubscriptionManager,
 )
 from paxos_twisted.statemachine.users import UserTable
+from paxos_twisted_client.adapters.twisted import make_reactor_io
+from paxos_twisted_client.core import subscription as client_subscription
 from paxos_twisted_client.core.subscription import PROBE_INTERVAL_S, Subscription
 
 _decode_events = msgspec.msgpack.Decoder(Events[Message]).decode
@@ -329,8 +331,11 @@ class FakePool:
         self.current: FakeConnection | None = None
         self.subscriptions: dict[str, Subscription] = {}
 
-    def now_ns(self) -> int:
-        return 0
+    def subscribe(self, clock: Any, topic: str, start: int, *callbacks: Any) -> Subscription:
+        route: Any = self
+        io, subscriber = make_reactor_io(clock, now_ns=lambda: 0), client_subscription.Subscriber(*callbacks)
+        self.subscriptions[topic] = Subscription(route, io, topic, start, subscriber, self.subscriptions.pop)
+        return self.subscriptions[topic]
 
 
 @given(seed=st.integers(0, 2**32))
@@ -344,15 +349,13 @@ def test_events_arrive_once_and_in_order_across_failovers(seed: int) -> None:
     received: list[tuple[int, str]] = []
     gaps: list[tuple[int, int]] = []
     start = rng.choice([0, 0, -3])
-    subscription = Subscription(
-        pool,  # type: ignore[arg-type]
+    subscription = pool.subscribe(
         clock,
         "hall",
         start,
         lambda first, events: received.extend((first + offset, event.body) for offset, event in enumerate(events)),
         lambda first, stop: gaps.append((first, stop)),
     )
-    pool.subscriptions["hall"] = subscription
 
     def apply(index: int, count: int) -> None:
         for op in log[applied[index] : applied[index] + count]:
@@ -424,8 +427,7 @@ def test_discarded_events_are_reported_as_gap() -> None:
     node, clock, pool = ChatReplica(), Clock(), FakePool()
     received: list[int] = []
     gaps: list[tuple[int, int]] = []
-    subscription = Subscription(
-        pool,
+    subscription = pool.subscribe(
         clock,
         "hall",
         2,
@@ -446,7 +448,7 @@ def test_discarded_events_are_reported_as_gap() -> None:
 
 def test_idle_subscription_probes_node() -> None:
     node, clock, pool = ChatReplica(), Clock(), FakePool()
-    subscription = Subscription(pool, clock, "hall", 0, lambda first, events: None, None)  # type: ignore[arg-type]
+    subscription = pool.subscribe(clock, "hall", 0, lambda first, events: None, None)  # type: ignore[arg-type]
     pool.current = FakeConnection(node)
     subscription.resubscribe()
     connection: Any = pool.current

@@ -7,9 +7,9 @@ import pytest
 from twisted.internet.error import ConnectionRefusedError, TCPTimedOutError
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
-from paxos_twisted.common.address import NameResolutionError
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import HANDSHAKE_TIMEOUT_S, PEER_BUFFER_BYTES_MAX, REDIAL_MAX_S, REDIAL_MIN_S
+from paxos_twisted.common.resolver import NameResolutionError
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.handshake import HandshakeRejected, PeerHello, PeerWelcome
 from paxos_twisted.server.peers.link import LinkPhase, PeerLink

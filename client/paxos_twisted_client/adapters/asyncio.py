@@ -1,0 +1,56 @@
+"""The asyncio adapter, which runs the core on the caller's event loop."""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Callable, Coroutine
+from functools import partial
+from random import Random
+from time import monotonic_ns
+from typing import Any, TypeVar
+
+from paxos_twisted_client.adapters.sockets import SocketTransport
+from paxos_twisted_client.core.executor import Call, RequestExecutor
+from paxos_twisted_client.core.interfaces import PoolIO
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.exceptions import make_rejection
+
+T = TypeVar("T")
+
+
+class AsyncioRunner:
+    """A runner for the event loop in which the client was opened."""
+
+    def __init__(self, create_pool: Callable[[PoolIO], Pool]) -> None:
+        self._loop = loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
+        io = PoolIO(loop.call_later, partial(SocketTransport, loop), monotonic_ns, Random(), self._report_error)
+        self._executor = RequestExecutor(create_pool(io))
+
+    def run(self, method: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        """Return `method` unchanged."""
+        return method
+
+    def iterate(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+        """Return `items` unchanged."""
+        return items
+
+    async def perform(self, call: Call) -> None:
+        """Start `call` and wait until it is done. Canceling the task cancels the call."""
+        if os.getpid() != self._pid or asyncio.get_running_loop() is not self._loop:
+            raise make_rejection("closed", "the client belongs to another process or event loop; open a new one")
+        done: asyncio.Future[None] = self._loop.create_future()
+        call.on_done = lambda: None if done.done() else done.set_result(None)
+        self._executor.start(call, monotonic_ns())
+        try:
+            await done
+        except asyncio.CancelledError:
+            self._executor.cancel(call)
+            raise
+
+    def close(self) -> None:
+        """Fail all pending calls and close the connections, unless they belong to a parent process."""
+        if os.getpid() == self._pid and not self._loop.is_closed():
+            self._executor.close()
+
+    def _report_error(self, error: Exception) -> None:
+        self._loop.call_exception_handler({"message": "client callback failed", "exception": error})

@@ -1,0 +1,210 @@
+"""The blocking adapter, which performs all I/O in the calling thread.
+
+Each call borrows a *channel*: a private instance of the core with its own session and sockets. An exception from a
+signal handler or from gevent can interrupt the core between any two instructions, so a channel is reused only if its
+call ran to completion. No lock is held that an interruption or a fork could leave locked; shared state changes only
+through single operations on built-in containers. Channels share their knowledge of the cluster in a `ClusterView`.
+"""
+
+import math
+import os
+import queue
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import suppress
+from functools import partial
+from random import Random
+from time import monotonic_ns
+from typing import Any, Final, TypeVar
+from weakref import ref
+
+from paxos_twisted_client.adapters.poll_loop import PollLoop
+from paxos_twisted_client.adapters.sockets import SocketTransport
+from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.executor import Call, EventsCall, RequestExecutor
+from paxos_twisted_client.core.interfaces import PoolIO
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.exceptions import make_closed_error, make_rejection
+
+T = TypeVar("T")
+
+CHANNELS_MAX: Final = 16
+"""Maximum number of concurrent requests of one client. Further callers wait in order. Subscriptions do not count."""
+
+WAIT_MAX_S: Final = 0.25
+"""Interval at which a waiting call checks whether another thread has closed the client or discarded a channel."""
+
+IDLE_CHECK_NS: Final = 1_000_000
+"""Idle time after which a channel checks for closed connections, on which a write would have an unknown outcome."""
+
+IDLE_READS_MAX: Final = 16
+"""Maximum number of reads to catch up on the input that arrived while a channel was idle."""
+
+IDLE_RECONNECT_NS: Final = 60 * NS_PER_S
+"""Idle time after which a channel reconnects, because a NAT or firewall may have silently dropped its connections."""
+
+
+class Channel:
+    """An instance of the core with its own event loop, for one call at a time."""
+
+    def __init__(self, create_pool: Callable[[PoolIO], Pool]) -> None:
+        self.loop = loop = PollLoop()
+        io = PoolIO(loop.call_later, partial(SocketTransport, loop), monotonic_ns, Random(), runs_while_idle=False)
+        self.executor = RequestExecutor(create_pool(io))
+        self.used_ns = monotonic_ns()
+
+    def catch_up(self, now_ns: int) -> None:
+        """Process the input and the timers that have become due since the last call."""
+        for _ in range(IDLE_READS_MAX):
+            if not self.loop.run_once(0):
+                break
+        if now_ns - self.used_ns > IDLE_RECONNECT_NS:
+            self.executor.pool.disconnect()
+
+
+class ChannelPool:
+    """The channels of one client in one process."""
+
+    def __init__(self, create_pool: Callable[[PoolIO], Pool], timeout_s: float, size_max: float) -> None:
+        self._create_pool = create_pool
+        self._timeout_s = timeout_s
+        self._size_max = size_max
+        # The references are weak, so that a channel that an interrupted call loses stops counting toward the limit.
+        self._loops: dict[ref[Channel], PollLoop] = {}
+        self._idle: list[Channel] = []
+        self._waiters: deque[queue.SimpleQueue[Channel]] = deque()
+        self._is_closed = False
+
+    def perform(self, call: Call) -> None:
+        """Run `call` on a borrowed channel until it is done."""
+        now_ns = started_ns = monotonic_ns()
+        channel = None
+        try:
+            channel = self._take()
+            if channel is None:
+                channel = self._wait(started_ns)
+                now_ns = monotonic_ns()
+            if now_ns - channel.used_ns > IDLE_CHECK_NS:
+                channel.catch_up(now_ns)
+            channel.executor.start(call, started_ns)
+            channel.loop.run_ready()
+            while not call.is_done:
+                if self._is_closed:
+                    channel.executor.close()
+                else:
+                    channel.loop.run_once(WAIT_MAX_S)
+            channel.used_ns = monotonic_ns()
+        except BaseException:
+            if channel is not None:
+                self._discard(ref(channel))
+            raise
+        self._release(channel)
+
+    def close(self) -> None:
+        """Close the idle channels without blocking. Calls in progress fail and close theirs."""
+        self._is_closed = True
+        with suppress(IndexError):
+            while True:
+                self._discard(ref(self._idle.pop()))
+        self._discard_lost()
+
+    def close_inherited(self) -> None:
+        """Close a forked child's copies of all sockets."""
+        for key in list(self._loops):
+            self._discard(key)
+
+    def _take(self) -> Channel | None:
+        """Return an idle or new channel, or None if the limit has been reached."""
+        if self._is_closed:
+            raise make_closed_error()
+        try:
+            return self._idle.pop()
+        except IndexError:
+            pass
+        self._discard_lost()
+        if len(self._loops) >= self._size_max:
+            return None
+        channel = Channel(self._create_pool)
+        self._loops[ref(channel)] = channel.loop
+        return channel if len(self._loops) <= self._size_max else None  # Another thread may have added one too.
+
+    def _wait(self, started_ns: int) -> Channel:
+        waiter: queue.SimpleQueue[Channel] = queue.SimpleQueue()
+        try:
+            self._waiters.append(waiter)
+            while (remaining_s := self._timeout_s - (monotonic_ns() - started_ns) / NS_PER_S) > 0:
+                with suppress(queue.Empty):
+                    return self._take() or waiter.get(timeout=min(remaining_s, WAIT_MAX_S))
+        finally:
+            with suppress(ValueError):
+                self._waiters.remove(waiter)
+            if not waiter.empty():
+                self._release(waiter.get())
+        raise make_rejection("timeout", f"not sent within {self._timeout_s:g} s (all connections were busy)")
+
+    def _release(self, channel: Channel) -> None:
+        """Hand a channel to the first waiter, so that new callers cannot starve it, or make the channel idle."""
+        if self._waiters and not self._is_closed:
+            with suppress(IndexError):
+                self._waiters.popleft().put(channel)
+                return
+        self._idle.append(channel)
+        if self._is_closed:
+            self.close()
+
+    def _discard(self, key: ref[Channel]) -> None:
+        if loop := self._loops.pop(key, None):
+            loop.close()
+
+    def _discard_lost(self) -> None:
+        for key in list(self._loops):
+            if key() is None:
+                self._discard(key)
+
+
+class BlockingRunner:
+    """A runner that blocks the caller. Threads, greenlets, signal handlers and forked children may share it."""
+
+    def __init__(self, create_pool: Callable[[PoolIO], Pool], timeout_s: float) -> None:
+        self._create_channels = partial(ChannelPool, create_pool, timeout_s)
+        self._channels: dict[int, tuple[ChannelPool, ChannelPool]] = {}  # Process ID -> (requests, subscriptions).
+        self._is_closed = False
+
+    def run(self, method: Coroutine[Any, Any, T]) -> T:
+        """Run a client method. It never suspends, because `perform` blocks instead."""
+        try:
+            method.send(None)
+        except StopIteration as stop:
+            return stop.value  # type: ignore[no-any-return]
+        raise AssertionError("a client method awaited something other than its runner")
+
+    def iterate(self, items: AsyncIterator[T]) -> Iterator[T]:
+        """Adapt an asynchronous generator to a blocking iterator."""
+        while True:
+            try:
+                item = self.run(items.__anext__())  # type: ignore[arg-type,var-annotated]
+            except StopAsyncIteration:
+                return
+            yield item
+
+    async def perform(self, call: Call) -> None:
+        """Start `call` and block until it is done."""
+        requests, subscriptions = self._channels.get(os.getpid()) or self._enter_process()
+        if self._is_closed:
+            raise make_closed_error()
+        (subscriptions if type(call) is EventsCall else requests).perform(call)
+
+    def close(self) -> None:
+        """Close the connections without blocking. Calls in other threads fail."""
+        self._is_closed = True
+        for pools in list(self._channels.values()):
+            for channels in pools:
+                channels.close()
+
+    def _enter_process(self) -> tuple[ChannelPool, ChannelPool]:
+        """Create this process's channel pools. A forked child must not use its parent's sessions or sockets."""
+        pid = os.getpid()
+        for parent in set(self._channels) - {pid}:
+            for channels in self._channels.pop(parent, ()):
+                channels.close_inherited()
+        return self._channels.setdefault(pid, (self._create_channels(CHANNELS_MAX), self._create_channels(math.inf)))

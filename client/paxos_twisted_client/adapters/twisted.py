@@ -1,0 +1,188 @@
+"""The Twisted adapter, which the library, the command-line clients, the lab and the simulator share."""
+
+import os
+from collections.abc import AsyncIterator, Callable, Coroutine
+from random import Random
+from time import monotonic_ns
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionDone
+from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from paxos_twisted.common.address import Address
+from paxos_twisted.common.principal import Principal
+from paxos_twisted.security.identity import Identity, TlsError
+from paxos_twisted.transport.dial import describe_connect_failure
+from paxos_twisted.transport.transport import TcpEndpoint
+from paxos_twisted_client.core.executor import Call, RequestExecutor
+from paxos_twisted_client.core.interfaces import PoolIO, Transport, TransportObserver
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import Request, Session
+from paxos_twisted_client.exceptions import make_rejection
+
+T = TypeVar("T")
+
+CLOSE_TIMEOUT_S: Final = 1.0
+"""Time allowed for buffered data to drain before a closing connection is aborted."""
+
+_log = Logger()
+
+
+class EndpointTransport(Protocol):
+    """A `Transport` on a Twisted endpoint. It registers as a push producer to receive backpressure."""
+
+    transport: Any
+
+    def __init__(self, reactor: IReactorTime, endpoint: IStreamClientEndpoint, observer: TransportObserver) -> None:
+        self._reactor = reactor
+        self._endpoint = endpoint
+        self._observer = observer
+        self._attempt: Deferred[Any] | None = None
+        self._abort_timer: IDelayedCall | None = None
+        self._is_aborted = False
+
+    # Called by the core
+
+    @property
+    def principal(self) -> Principal | None:
+        return getattr(self.transport, "principal", None)
+
+    def connect(self) -> None:
+        factory = Factory.forProtocol(lambda: self)
+        factory.noisy = False
+        self._attempt = self._endpoint.connect(factory)
+        self._attempt.addCallbacks(lambda _: None, self.connectionLost)
+
+    def write(self, data: bytes) -> None:
+        self.transport.write(data)
+
+    def close(self) -> None:
+        if self.transport is None:
+            self.abort()
+        else:
+            self.transport.unregisterProducer()
+            self.transport.loseConnection()
+            self._abort_timer = self._reactor.callLater(CLOSE_TIMEOUT_S, self.abort)
+
+    def abort(self) -> None:
+        self._is_aborted = True
+        if self.transport is not None:
+            self.transport.abortConnection()
+        elif self._attempt is not None:
+            self._attempt.cancel()
+
+    # Called by Twisted
+
+    def connectionMade(self) -> None:
+        if self._is_aborted:  # The dial was abandoned while the socket was connecting.
+            self.transport.abortConnection()
+            return
+        self.transport.setTcpNoDelay(True)
+        self.transport.setTcpKeepAlive(True)
+        self.transport.registerProducer(self, True)
+        self._observer.on_connected()
+
+    def dataReceived(self, data: bytes) -> None:
+        self._observer.on_data(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._abort_timer is not None and self._abort_timer.active():
+            self._abort_timer.cancel()
+        if isinstance(reason.value, ConnectionDone):
+            self._observer.on_disconnected()
+        else:
+            error = describe_connect_failure(reason) or "connection lost"
+            self._observer.on_disconnected(error, is_tls_error=isinstance(reason.value, TlsError))
+
+    def pauseProducing(self) -> None:
+        self._observer.on_pause()
+
+    def resumeProducing(self) -> None:
+        self._observer.on_resume()
+
+    def stopProducing(self) -> None:
+        """Do nothing, because `connectionLost` follows and cleans up."""
+
+
+def make_reactor_io(
+    reactor: IReactorTime,
+    *,
+    rng: Random | None = None,
+    now_ns: Callable[[], int] = monotonic_ns,
+    endpoint: Callable[[Address], IStreamClientEndpoint] | None = None,
+    loss: float = 0.0,
+) -> PoolIO:
+    """Create the I/O for a pool that runs on a real or simulated reactor.
+
+    Args:
+        reactor: The reactor for timers and sockets.
+        rng: The source of client IDs and jitter. The default is seeded by the operating system.
+        now_ns: A monotonic clock in nanoseconds.
+        endpoint: Creates the endpoint for an address. The default uses TCP, with TLS if the pool has an identity.
+        loss: The fraction of messages to drop in each direction.
+    """
+
+    def create_transport(address: Address, identity: Identity | None, observer: TransportObserver) -> Transport:
+        target = TcpEndpoint(reactor, address, identity) if endpoint is None else endpoint(address)
+        return EndpointTransport(reactor, target, observer)
+
+    return PoolIO(reactor.callLater, create_transport, now_ns, rng or Random(), _log_error, loss)
+
+
+def _log_error(error: Exception) -> None:
+    _log.failure("client callback failed", Failure(error))  # type: ignore[no-untyped-call]
+
+
+def connect_pool(pool: Pool) -> Deferred[None]:
+    """Call `Pool.connect`, and return a Deferred that fires when the attempt ends."""
+    done: Deferred[None] = Deferred()
+    pool.connect(lambda: done.callback(None))
+    return done
+
+
+def close_pool(pool: Pool | RequestExecutor) -> Deferred[None]:
+    """Close a pool, and return a Deferred that fires when every socket is closed."""
+    done: Deferred[None] = Deferred()
+    pool.close(lambda: done.callback(None))
+    return done
+
+
+def send_request(session: Session, op: Any) -> Deferred[Request]:
+    """Call `Session.submit`, and return a Deferred that fires with the completed request, whatever its outcome."""
+    done: Deferred[Request] = Deferred()
+    session.submit(op, done.callback)
+    return done
+
+
+class TwistedRunner:
+    """A runner that returns cancelable Deferreds. Use it only in the reactor's thread."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._executor = RequestExecutor(pool)
+        self._pid = os.getpid()
+
+    def run(self, method: Coroutine[Any, Any, T]) -> Deferred[T]:
+        """Start a client method and return a Deferred for its result."""
+        return Deferred.fromCoroutine(method)
+
+    def iterate(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+        """Return `items` unchanged."""
+        return items
+
+    async def perform(self, call: Call) -> None:
+        """Start `call` and wait until it is done."""
+        if os.getpid() != self._pid:
+            raise make_rejection("closed", "the client belongs to another process; open a new one")
+        done: Deferred[None] = Deferred(lambda _: self._executor.cancel(call))
+        call.on_done = lambda: done.callback(None)
+        self._executor.start(call, self._executor.pool.now_ns())
+        await done
+
+    async def close(self) -> None:
+        """Fail all pending calls and close the connections, unless they belong to a parent process."""
+        if os.getpid() == self._pid:
+            await close_pool(self._executor)

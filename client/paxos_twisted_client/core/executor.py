@@ -1,0 +1,157 @@
+"""Library calls, each of which ends with a result or an exception within one deadline."""
+
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import FAILED, OK, Request, Session, WindowFullError
+from paxos_twisted_client.core.subscription import Subscription
+from paxos_twisted_client.exceptions import OutcomeUnknownError, make_closed_error, make_rejection
+from paxos_twisted_client.limits import OUTSTANDING_MAX
+
+CONCURRENCY_MAX: Final = OUTSTANDING_MAX // 4
+"""A cap on concurrent requests, well below the session window so that one slow request does not fill it."""
+
+
+class _BaseCall:
+    """The outcome of a call, for which an adapter waits."""
+
+    started_ns = 0
+    """The time from which the deadline counts."""
+    is_done = False
+    result: Any = None
+    error: Exception | None = None
+    on_done: Callable[[], object] | None = None
+
+    def finish(self, result: Any = None, error: Exception | None = None) -> None:
+        """Record the outcome and notify the adapter, unless the call has ended or been canceled."""
+        if not self.is_done:
+            self.is_done, self.result, self.error = True, result, error
+            if self.on_done is not None:
+                self.on_done()
+
+
+class OperationCall(_BaseCall):
+    """A call that executes one operation. Its result is the application's."""
+
+    attempt: tuple[Session, Request] | None = None
+    has_renewed_session = False
+
+    def __init__(self, op: Any) -> None:
+        self.op = op
+
+
+class EventsCall(_BaseCall):
+    """A call that waits for the next events of a topic. Its result is (first position, events)."""
+
+    subscription: Subscription | None = None
+
+    def __init__(self, topic: str, start: int) -> None:
+        self.topic = topic
+        self.start = start
+
+
+Call = OperationCall | EventsCall
+
+
+class RequestExecutor:
+    """An executor of calls on one pool, with session renewal and a limit on concurrency."""
+
+    def __init__(self, pool: Pool) -> None:
+        self.pool = pool
+        self._session = pool.open_session()
+        self._running = 0
+        # Waiting calls need no timer, because the running ones have earlier deadlines.
+        self._waiting: OrderedDict[OperationCall, None] = OrderedDict()
+        self._is_closed = False
+
+    def start(self, call: Call, started_ns: int) -> None:
+        """Start a call whose deadline counts from `started_ns`. It may finish immediately."""
+        call.started_ns = started_ns
+        if self._is_closed:
+            call.finish(error=make_closed_error())
+        elif not isinstance(call, OperationCall):
+            self._subscribe(call)
+        elif self._running < CONCURRENCY_MAX and not self._waiting:
+            self._submit(call)
+        else:
+            self._waiting[call] = None
+
+    def cancel(self, call: Call) -> None:
+        """Abandon a call. It is not retried, but a request that has been sent may still be applied."""
+        call.is_done = True
+        if isinstance(call, EventsCall):
+            if call.subscription is not None:
+                call.subscription.close()
+        elif call.attempt is None:
+            self._waiting.pop(call, None)
+        else:
+            session, request = call.attempt
+            session.cancel(request)
+
+    def close(self, on_closed: Callable[[], object] = lambda: None) -> None:
+        """Fail all calls and close the pool. `on_closed` is called when every socket is closed."""
+        self._is_closed = True
+        while self._waiting:
+            self._waiting.popitem(last=False)[0].finish(error=make_closed_error())
+        self.pool.close(on_closed)
+
+    def _submit(self, call: OperationCall) -> None:
+        if self._session.is_expired:
+            self._session = self.pool.renew(self._session)
+        try:
+            request = self._session.submit(call.op, partial(self._on_completed, call), call.started_ns)
+        except WindowFullError:  # One stalled request is blocking the window, so leave the session to it.
+            self._session = self.pool.open_session()
+            self._submit(call)
+        else:
+            call.attempt = self._session, request
+            self._running += 1
+
+    def _on_completed(self, call: OperationCall, request: Request) -> None:
+        assert call.attempt is not None
+        session, call.attempt = call.attempt[0], None
+        self._running -= 1
+        if session is not self._session and not session.outstanding:
+            session.close()
+        if request.outcome == OK:
+            call.finish(request.result)
+        elif request.outcome != FAILED and not self.pool.codec.is_read(call.op):
+            call.finish(error=OutcomeUnknownError(request.text))
+        elif request.reason == "expired" and not (call.has_renewed_session or self._is_closed):
+            call.has_renewed_session = True  # The request had no effect, so a new session can safely retry it.
+            self._submit(call)
+        else:
+            call.finish(error=make_rejection(request.reason, request.text))
+        while self._waiting and self._running < CONCURRENCY_MAX and not self._is_closed:
+            self._start_waiting(self._waiting.popitem(last=False)[0])
+
+    def _start_waiting(self, call: OperationCall) -> None:
+        timeout_s = self.pool.timeouts.request_s
+        if self.pool.now_ns() - call.started_ns < timeout_s * NS_PER_S:
+            self._submit(call)
+        else:
+            cause = self.pool.last_error or "too many concurrent calls"
+            call.finish(error=make_rejection("timeout", f"not sent within {timeout_s:g} s ({cause})"))
+
+    def _subscribe(self, call: EventsCall) -> None:
+        if call.topic in self.pool.subscriptions:
+            text = f"already subscribed to {call.topic!r}; open another client for a second subscription"
+            call.finish(error=ValueError(text))
+            return
+
+        def on_events(first: int, events: Sequence[Any]) -> None:
+            if events:
+                subscription.close()
+                call.finish((first, events))
+
+        call.subscription = subscription = self.pool.subscribe(
+            call.topic,
+            call.start,
+            on_events,
+            on_error=lambda reason, text: call.finish(error=make_rejection(reason, text)),
+            timeout_s=self.pool.timeouts.request_s,
+        )

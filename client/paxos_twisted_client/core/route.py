@@ -1,0 +1,18 @@
+"""The route on which sessions and subscriptions reach the cluster."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from paxos_twisted_client.core.connection import NodeConnection
+
+
+@dataclass(slots=True)
+class Route:
+    """The result of leader discovery, which the pool writes and its sessions and subscriptions read."""
+
+    discover: Callable[[], None]
+    """Starts leader discovery if there is no connection."""
+    explain_delay: Callable[[int], str]
+    """Describes the connection errors since a time in nanoseconds."""
+    current: NodeConnection | None = None
+    """The open connection to the presumed leader."""
