@@ -18,8 +18,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-HAS_EPOLL: Final = hasattr(select, "epoll")
-
 USES_SELECT: Final = sys.platform == "darwin" or not hasattr(select, "poll")
 """Whether Twisted's default reactor is based on select(2). Twisted avoids poll(2) on macOS."""
 
