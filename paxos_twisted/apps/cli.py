@@ -380,10 +380,10 @@ def _derive_command(op_class: type[msgspec.Struct]) -> CliCommand:
 
 
 def _parse_field(field_type: Any, text: str) -> Any:
-    """Parse an argument as a scalar, as UTF-8 bytes or as JSON, whichever `field_type` accepts first."""
+    """Parse an argument as UTF-8 bytes, as a scalar or as JSON, whichever `field_type` accepts first."""
     parsers: tuple[Callable[[], Any], ...] = (
-        lambda: msgspec.convert(text, field_type, strict=False, builtin_types=(bytes,)),
         lambda: msgspec.convert(text.encode(), field_type),
+        lambda: msgspec.convert(text, field_type, strict=False),
         lambda: msgspec.json.decode(text, type=field_type),
     )
     errors = []
@@ -395,4 +395,4 @@ def _parse_field(field_type: Any, text: str) -> Any:
             errors.append(error)
         else:
             return value
-    raise InputError(f"invalid value {text!r} ({errors[0]})")
+    raise ValueError(f"invalid value {text!r} ({errors[1]})")

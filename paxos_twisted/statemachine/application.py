@@ -15,13 +15,12 @@ from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 class Message(msgspec.Struct, array_like=True, tag=True, frozen=True, forbid_unknown_fields=True):
     """Base class for operations, results and events. Declare fields with annotations, as in a dataclass.
 
-    The encoding consists of the class name and the field values in order. To keep existing logs readable, do not
-    rename the class, and add fields only at the end, with defaults.
+    The encoding consists of the class name and the field values in order, so neither can change after deployment.
     """
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True):
-    """Base class for immutable table rows with several fields. Add new fields only at the end, with defaults."""
+    """Base class for immutable table rows with several fields."""
 
 
 class Footprint(NamedTuple):

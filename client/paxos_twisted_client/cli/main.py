@@ -292,9 +292,10 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
 
 def _add_command(group: click.Group, app_cli: AppCli, spec: CliCommand) -> None:
     arguments: tuple[CliArgument, ...] = (*spec.arguments, *spec.optional)
+    param_names = {argument.name: argument.name.lower() for argument in arguments}
 
     def command(settings: ClientSettings, /, **params: Any) -> None:
-        tokens = [token for argument in arguments if (token := params.pop(argument.name)) is not None]
+        tokens = [token for argument in arguments if (token := params.pop(param_names[argument.name])) is not None]
         settings.update(params)
         if len(tokens) == len(spec.arguments) - 1 and spec.arguments[-1].accepts_stdin:
             tokens.append(_read_stdin(spec.arguments[-1]))
@@ -308,10 +309,13 @@ def _add_command(group: click.Group, app_cli: AppCli, spec: CliCommand) -> None:
 
     command.__doc__ = spec.summary
     function = click.pass_obj(shared_options(app_cli.add_command_options(command)))
+    option_names = {option.name for option in getattr(function, "__click_params__", ())}
     for argument in reversed(arguments):
-        function = click.argument(argument.name, required=argument in spec.arguments and not argument.accepts_stdin)(
-            function
-        )
+        is_required, metavar = argument in spec.arguments and not argument.accepts_stdin, None
+        if param_names[argument.name] in option_names:  # Such as the argument USER and the option --user.
+            param_names[argument.name] += "_argument"
+            metavar = argument.name.upper() if is_required else f"[{argument.name.upper()}]"
+        function = click.argument(param_names[argument.name], required=is_required, metavar=metavar)(function)
     group.command(spec.name, cls=DataCommand)(function)
 
 

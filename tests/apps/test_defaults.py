@@ -1,0 +1,82 @@
+"""Tests for the command-line client and the generator that are derived from an application's types."""
+
+from random import Random
+from typing import Annotated, Any, Literal
+
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from paxos_twisted.api import Application, Message, Meta, Record, Table, WorkloadProfile
+from paxos_twisted.apps.cli import load_app_cli
+from paxos_twisted.apps.default_generator import TypeDrivenGenerator
+from paxos_twisted.apps.registry import APPLICATIONS, App
+from paxos_twisted.statemachine.quotas import QuotaTracker
+from paxos_twisted.statemachine.users import UserTable
+from paxos_twisted_client.cli import main
+
+
+class Line(Record):
+    product: Annotated[str, Meta(min_length=3)]
+    quantity: Annotated[int, Meta(gt=0, lt=4)]
+
+
+class PlaceOrder(Message):
+    user: str  # Also the name of an option.
+    total: int
+    note: bytes = b""
+    lines: tuple[Line, ...] = ()
+    shipping: Literal["air", "sea"] | None = None
+
+
+class Shop(Application):
+    op_type = result_type = PlaceOrder
+
+    def apply(self, op: Any, client: int) -> Any:
+        return op
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("17 5", PlaceOrder("17", 5)),
+        ('ann 5 gift [["tea",2]] air', PlaceOrder("ann", 5, b"gift", (Line("tea", 2),), "air")),
+        ("ann five", "total: invalid value 'five'"),
+        (f"ann {2**64}", "total: invalid value"),
+        ("", "Missing argument 'USER'"),
+    ],
+)
+def test_command_is_derived_from_operation(monkeypatch: pytest.MonkeyPatch, arguments: str, expected: Any) -> None:
+    app, sent = App("shop", __name__, "shop"), []
+    monkeypatch.setitem(APPLICATIONS, "shop", app)
+    monkeypatch.setattr(main, "make_pool_factory", lambda *args: None)
+    monkeypatch.setattr(main, "_run_command", lambda *args: sent.extend(args))
+    result = CliRunner().invoke(main.build_cli(load_app_cli(app)), ["place-order", *arguments.split()])
+    assert expected in (result.output if isinstance(expected, str) else sent), result
+
+
+@pytest.mark.parametrize("application", [Shop(), APPLICATIONS["kv"].state_machine()], ids=["shop", "kv"])
+def test_generated_operations_are_valid_and_varied(application: Application) -> None:
+    generator, rng = TypeDrivenGenerator(application), Random(1)
+    ops = [generator.generate(rng.random, WorkloadProfile(), 0) for _ in range(100)]
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(ops), type=list[application.op_type]) == ops
+    assert len(set(ops)) > 30
+
+
+def test_unsupported_field_type_asks_for_a_generator() -> None:
+    shop = Shop()
+    shop.op_type = msgspec.defstruct("Tag", [("labels", dict[str, str])])
+    with pytest.raises(LookupError, match="define a subclass of OpGenerator"):
+        TypeDrivenGenerator(shop)
+
+
+def test_table_used_as_a_set_counts_against_the_quota() -> None:
+    table: Table[str, None] = Table("members", str, None)
+    table.undo_log = []
+    quotas = QuotaTracker(UserTable().table, 1, is_ordered=True)
+    table["ann"] = None
+    quotas.record_writes(1, table.undo_log)
+    assert quotas.is_over_quota(1)
+    table.clear()
+    quotas.record_writes(1, table.undo_log)
+    assert not quotas.is_over_quota(1)
