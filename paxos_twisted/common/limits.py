@@ -66,6 +66,8 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """Base delay before retrying an aborted snapshot. It is scaled by the node ID to stagger retries."""
     chunk_bytes: int = 64 * 1024
     """Target size of a snapshot chunk: a few thousand rows, which take a few milliseconds to encode."""
+    hash_checkpoint_interval_ms: int = 60_000
+    """Minimum time between comparisons of the replicas' states under continuous load."""
     shard_rows: int = 1024
     """Rows per shard of an application table. A shard is the unit of copy-on-write during a snapshot."""
     state_quota_mib: float = 512

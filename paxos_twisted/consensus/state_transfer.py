@@ -67,7 +67,7 @@ class SnapshotData(msgspec.Struct, array_like=True, tag=202, frozen=True, gc=Fal
 class ProgressReport(msgspec.Struct, array_like=True, tag=203, frozen=True, gc=False):
     """A report that the sender's log is durable up to `last_record_no`, which lets peers detect state loss.
 
-    An idle sender also reports the `digest` of its state at `slot`.
+    The sender also reports the latest `digest` of its state, taken at `slot`.
     """
 
     sender: NodeId
@@ -75,7 +75,7 @@ class ProgressReport(msgspec.Struct, array_like=True, tag=203, frozen=True, gc=F
     slot: Slot = NO_SLOT
     digest: Annotated[str, Meta(max_length=128)] = ""
     executed_set_hash: Annotated[str, Meta(max_length=128)] = ""
-    """The set of commands that the digest covers, for engines in which `slot` is only a count."""
+    """The hash checkpoint of the digest, or the set of commands that it covers if `slot` is only a count."""
     has_free_space: bool = True
     """Whether the sender has disk space for ordinary writes, as opposed to only those that free space."""
     wall_time_ms: int = 0

@@ -146,7 +146,8 @@ class EventReporter:
             case StateDiverged():
                 metrics.state_hash_mismatches += 1
                 log.critical(
-                    "state hash mismatch with node {peer} at slot {slot}; one of the two replicas is corrupt",
+                    "state hash mismatch with node {peer} at or before slot {slot}; the application is "
+                    "nondeterministic or a replica is corrupt (see PaxosStateDiverged in docs/runbooks.md)",
                     slot=event.slot,
                     peer=event.node,
                     event="diverged",

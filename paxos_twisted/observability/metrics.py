@@ -145,6 +145,10 @@ class LogMetrics(MetricGroup):
     session_ttl: int = gauge("paxos_session_ttl_slots", "Number of slots after which an idle session expires.")
     state_size: int = gauge("paxos_state_size_bytes", "Size of the application state, as counted against the quota.")
     state_quota: int = gauge("paxos_state_quota_bytes", "State size above which writes that grow it are rejected.")
+    state_hash_comparisons: int = counter(
+        "paxos_state_hash_comparisons_total",
+        "Total comparisons of a peer's state hash with this node's since the last reconfiguration.",
+    )
     state_hash_mismatches: int = counter(
         "paxos_state_hash_mismatches_total",
         "Total times a peer's state hash differed from this node's at the same slot.",

@@ -168,7 +168,21 @@ class SettingsChange(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=Fal
     op: ClassVar[None] = None
 
 
-InternalCommand = Barrier | Reconfiguration | UserChange | SettingsChange
+class HashCheckpoint(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False, forbid_unknown_fields=True):
+    """An internal command at which all replicas hash their state, in order to compare it. It changes nothing."""
+
+    nonce: Annotated[str, Meta(min_length=1, max_length=64)]
+    """Random value that identifies the checkpoint."""
+
+    client: ClassVar[int] = -1
+    seq: ClassVar[int] = 0
+    op: ClassVar[None] = None
+
+
+HASH_CHECKPOINT_PREFIX = msgspec.msgpack.encode(HashCheckpoint(""))[:2]
+"""Common prefix of all encoded hash checkpoints."""
+
+InternalCommand = Barrier | HashCheckpoint | Reconfiguration | UserChange | SettingsChange
 """Commands that replicas propose themselves. Each interferes with every other command."""
 
 

@@ -5,10 +5,10 @@ from functools import partial
 
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.divergence import DivergenceDetector, hash_executed_set
 from paxos_twisted.replica.driver import Driver, ReplicaComponents
 from paxos_twisted.replica.flow_control import FlowControl
 from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
-from paxos_twisted.replica.idle_state_hash import IdleStateHasher, hash_executed_set
 from paxos_twisted.replica.interfaces import NO_OBSERVERS, ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.join_guard import JoinGuard
 from paxos_twisted.replica.log_tail import LogTail
@@ -62,7 +62,10 @@ def build_replica(
     )
     apply_queue = ApplyQueue(state, limits, clock, observers.metrics)
     tail = LogTail(engine.adu, join_guard, state)
-    idle_hasher = IdleStateHasher(state, partial(hash_executed_set, node, recovered.partial_order_engine, apply_queue))
+    divergence = DivergenceDetector(
+        config, state, partial(hash_executed_set, node, recovered.partial_order_engine, apply_queue)
+    )
+    state.on_hash_checkpoint = divergence.on_checkpoint
     store = SnapshotStore(config, recovered, state, io.disk, writes)
     snapshots = SnapshotManager(
         recovered,
@@ -83,7 +86,7 @@ def build_replica(
             is_reachable=join_guard.is_established,
         ),
     )
-    progress = PeerProgress(config, join_guard, idle_hasher, cluster_clock)
+    progress = PeerProgress(config, join_guard, divergence, cluster_clock)
     status_reader = StatusReader(
         config,
         recovered,
@@ -124,7 +127,7 @@ def build_replica(
         join_guard=join_guard,
         apply_queue=apply_queue,
         tail=tail,
-        idle_hasher=idle_hasher,
+        divergence=divergence,
         snapshots=snapshots,
         progress=progress,
         status_reader=status_reader,

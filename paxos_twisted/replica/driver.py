@@ -13,7 +13,7 @@ from typing import Any, get_args
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output
 from paxos_twisted.consensus.events import StateDiverged
 from paxos_twisted.consensus.node_metadata import JoinHandshake
@@ -21,6 +21,8 @@ from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotMessage, Throttle, TransferMessage
 from paxos_twisted.protocol.command import (
     Command,
+    HashCheckpoint,
+    InternalCommand,
     MemberInfo,
     OpBatch,
     Reconfiguration,
@@ -31,9 +33,9 @@ from paxos_twisted.protocol.command import (
 from paxos_twisted.protocol.forwarding import ExpediteDecisions, ForwardedRun, ForwardingMessage, ForwardRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.divergence import DivergenceDetector, hash_executed_set
 from paxos_twisted.replica.flow_control import FlowControl, LoadSample
 from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
-from paxos_twisted.replica.idle_state_hash import IdleStateHasher, hash_executed_set
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.join_guard import JoinGuard
 from paxos_twisted.replica.log_tail import LogTail
@@ -67,7 +69,7 @@ class ReplicaComponents(msgspec.Struct, frozen=True, kw_only=True):
     join_guard: JoinGuard
     apply_queue: ApplyQueue
     tail: LogTail
-    idle_hasher: IdleStateHasher
+    divergence: DivergenceDetector
     snapshots: SnapshotManager
     progress: PeerProgress
     status_reader: StatusReader
@@ -118,7 +120,7 @@ class Driver:
         self.proposal_queue = components.proposal_queue
         self.forwarder = components.forwarder
         self._forward_receiver = components.forward_receiver
-        self._idle_hasher = components.idle_hasher
+        self.divergence = components.divergence
         self._progress = components.progress
         self._status_reader = components.status_reader
         self._flow_control = components.flow_control
@@ -129,6 +131,7 @@ class Driver:
         self._disk = io.disk
         self._clients = io.clients
         self._clock = io.clock
+        self._make_nonce = io.make_nonce
         self._metrics = observers.metrics
         self._subscriptions = observers.subscriptions
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
@@ -225,7 +228,8 @@ class Driver:
             self._on_throttle(throttle := Throttle(self.node))
             self.join_guard.send(self._peers, throttle)
         self.proposal_queue.propose_barrier_if_due(now_ms)
-        self._idle_hasher.on_tick(now_ms)
+        if self.divergence.on_tick(now_ms) and self.accepts_commands:
+            self._propose_change(HashCheckpoint(self._make_nonce()))
         self.reads.on_tick()
         spare_bytes = self._disk.free_bytes - self.snapshots.writer.reserve_bytes
         self._progress.on_tick(now_ms, spare_bytes, self.writes.durable_record_no)
@@ -348,7 +352,7 @@ class Driver:
         self.state.settings.pending_changes[change.nonce] = on_done
         self._propose_change(change)
 
-    def _propose_change(self, change: UserChange | SettingsChange) -> None:
+    def _propose_change(self, change: InternalCommand) -> None:
         self.proposal_queue.propose()
         self.engine.on_propose(Batch(msgspec.msgpack.encode(change), 1))
         self.host.flush_soon()
@@ -381,8 +385,9 @@ class Driver:
         )
 
     def _on_progress(self, report: ProgressReport) -> None:
-        if self._idle_hasher.diverges_from(report):
-            self.host.on_event(StateDiverged(report.sender, report.slot))
+        if self.divergence.detect_mismatch(report):
+            slot = self.state.applied if report.slot == NO_SLOT else report.slot
+            self.host.on_event(StateDiverged(report.sender, slot))
         self.join_guard.on_progress(report.sender, report.last_record_no)
         self._progress.on_progress(report)
 

@@ -5,7 +5,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.state_transfer import ProgressReport
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import ReplicaConfig
-from paxos_twisted.replica.idle_state_hash import IdleStateHasher
+from paxos_twisted.replica.divergence import DivergenceDetector
 from paxos_twisted.replica.interfaces import Network
 
 PROGRESS_INTERVAL_MS = 1000
@@ -25,7 +25,7 @@ class PeerProgress:
     """
 
     def __init__(
-        self, config: ReplicaConfig, network: Network, hasher: IdleStateHasher, cluster_clock: ClusterClock | None
+        self, config: ReplicaConfig, network: Network, hasher: DivergenceDetector, cluster_clock: ClusterClock | None
     ) -> None:
         self.has_free_space = True
         """Whether the local disk has free space beyond `DISK_RESERVE_BYTES` and the snapshot reserve."""

@@ -109,6 +109,7 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
     metrics.slots_decided["noop"] = state.noops
     metrics.proposals_pending = engine.pending_count
     metrics.buffered_decisions = engine.status()["log"].get("buffered_slots", 0)
+    metrics.state_hash_comparisons = driver.divergence.comparisons
     metrics.sessions = len(state.sessions)
     metrics.session_ttl = state.settings.session_ttl_slots
     metrics.idempotency_keys = len(state.idempotency.records)

@@ -16,6 +16,7 @@ from paxos_twisted.protocol.command import (
     CLIENT_ID_MAX,
     Barrier,
     Command,
+    HashCheckpoint,
     KeyedCommand,
     OpBatch,
     Reconfiguration,
@@ -110,6 +111,7 @@ class ReplicatedState:
         outcome_type: Any = application.result_type
         command_type = (
             make_request_type(application.op_type, application.op_batch_type)
+            | HashCheckpoint
             | Reconfiguration
             | UserChange
             | SettingsChange
@@ -164,6 +166,8 @@ class ReplicatedState:
         self._batch_progress: tuple[bool, int] | None = None  # (is new, remaining slots) of the current batch.
         self.is_awaited: Callable[[int], bool] = lambda client: True
         """Predicate for whether a client awaits its reply on this node. Other clients' logged reads are skipped."""
+        self.on_hash_checkpoint: Callable[[str, Slot], None] = lambda nonce, slot: None
+        """Observer of each `HashCheckpoint`. The slot is `NO_SLOT` if replicas number commands differently."""
         self._undo_log: list[UndoEntry] = []  # Rows modified by the current operation.
         for table in application.tables():
             table.undo_log = self._undo_log
@@ -229,6 +233,8 @@ class ReplicatedState:
                 if self.reconfiguration is not None:
                     slot += 1
                     break
+            elif isinstance(command, HashCheckpoint):
+                results.append(self._apply_hash_checkpoint(command, slot))
             elif isinstance(command, UserChange):
                 results.append(self._apply_user_change(command))
                 execute = self._select_executor()
@@ -339,6 +345,11 @@ class ReplicatedState:
         self.noops += 1
         if reconfiguration.epoch == self.epoch:
             self.reconfiguration = reconfiguration
+
+    def _apply_hash_checkpoint(self, checkpoint: HashCheckpoint, slot: Slot) -> None:
+        self._batch_progress = None
+        self.noops += 1
+        self.on_hash_checkpoint(checkpoint.nonce, slot)
 
     def _apply_user_change(self, change: UserChange) -> None:
         self._batch_progress = None
@@ -495,6 +506,8 @@ class ReplicatedState:
                 if self.reconfiguration is not None:
                     break
                 continue
+            elif isinstance(command, HashCheckpoint):
+                self._apply_hash_checkpoint(command, NO_SLOT)
             elif isinstance(command, UserChange):
                 self._apply_user_change(command)
             elif isinstance(command, SettingsChange):
@@ -581,7 +594,7 @@ class ReplicatedState:
 
     def begin_snapshot(self) -> "SnapshotBuilder":
         """Start a copy-on-write snapshot of the state as of slot `applied`."""
-        return SnapshotBuilder(self)
+        return SnapshotBuilder(self, self.applied)
 
     def install(self, slot: Slot, chunks: Sequence[bytes], digest: str) -> None:
         """Atomically replace the state with a snapshot.
@@ -678,8 +691,8 @@ class SnapshotBuilder:
     returns None, then call `digest`.
     """
 
-    def __init__(self, state: ReplicatedState) -> None:
-        self.slot = state.applied
+    def __init__(self, state: ReplicatedState, slot: Slot) -> None:
+        self.slot = slot
         self._chunk_bytes = state.limits.chunk_bytes
         self._tables = [(table_id, table.freeze()) for table_id, table in state.tables().items()]
         self._hasher = StateDigest(self.slot)

@@ -15,8 +15,8 @@ from paxos_twisted.consensus.read_index import LeaderClaim
 from paxos_twisted.protocol.client import NoLeader, Redirect, RequestRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState
+from paxos_twisted.replica.divergence import DivergenceDetector
 from paxos_twisted.replica.flow_control import FlowControl
-from paxos_twisted.replica.idle_state_hash import IdleStateHasher
 from paxos_twisted.replica.join_guard import JoinGuard, JoinState
 from paxos_twisted.replica.peer_progress import PeerProgress
 from paxos_twisted.replica.proposal_queue import ProposalQueue
@@ -72,7 +72,9 @@ class SnapshotNode:
 
 
 def make_progress(io: RecordingIO) -> PeerProgress:
-    return PeerProgress(make_config(), io, IdleStateHasher(ReplicatedState(Bank(), 1000), lambda: ""), None)
+    return PeerProgress(
+        make_config(), io, DivergenceDetector(make_config(), ReplicatedState(Bank(), 1000), lambda: ""), None
+    )
 
 
 def read_new_node_status() -> ReplicaStatus:

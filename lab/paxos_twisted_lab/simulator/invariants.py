@@ -23,7 +23,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
 from paxos_twisted.protocol.client import OpBatchReply, OpReply, Reply, RequestBatch
-from paxos_twisted.protocol.command import NOOP, Command, OpBatch, Reconfiguration
+from paxos_twisted.protocol.command import HASH_CHECKPOINT_PREFIX, NOOP, Command, OpBatch, Reconfiguration
 from paxos_twisted.statemachine.table import ShardedTable
 from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 
@@ -218,8 +218,8 @@ class Invariants:
         self.requests.add(raw)
 
     def check_validity(self, raw: bytes, location: str) -> None:
-        """Check validity: the command must be a registered request or a reconfiguration."""
-        if raw in self.requests or raw.startswith(RECONFIGURATION_PREFIX):
+        """Check validity: the command must be a registered request, a reconfiguration or a hash checkpoint."""
+        if raw in self.requests or raw.startswith((RECONFIGURATION_PREFIX, HASH_CHECKPOINT_PREFIX)):
             return
         if self.strip_timestamp is None or self.strip_timestamp(raw) not in self.requests:
             raise InvariantError("validity", f"{location}: no client has sent {raw!r}")

@@ -1,0 +1,119 @@
+"""Background hashing of the state, which replicas compare to detect divergence.
+
+Digests are comparable only if they cover the same commands. Idle replicas reach such a point by themselves. Under
+continuous load, a replica proposes a `HashCheckpoint`, at which all of them take a copy-on-write view of their state.
+Either way, they hash one chunk per tick and publish the digest in their `ProgressReport`.
+"""
+
+from collections.abc import Callable
+
+from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.engine import PartialOrderEngine
+from paxos_twisted.consensus.state_transfer import ProgressReport
+from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.config import ReplicaConfig
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
+
+IDLE_THRESHOLD_MS = 1000
+"""Time for which the state must be unchanged before it is hashed."""
+
+COOLDOWN_PER_CHUNK_MS = 400
+"""Minimum time between checkpoints for each chunk of the state. A chunk takes a few milliseconds, or 1% of this."""
+
+STAGGER_DIVISOR = 20
+"""Each replica waits longer than the previous one by the interval divided by this, so that usually one proposes."""
+
+
+def hash_executed_set(node: NodeId, engine: PartialOrderEngine | None, apply_queue: ApplyQueue) -> str:
+    """Return an identifier of the set of applied commands, or "" if the applied slot determines it."""
+    if engine is None:
+        return ""
+    return f"node {node} is applying" if apply_queue.command_count else engine.executed_set_hash()
+
+
+class DivergenceDetector:
+    """Hasher of the local state, which also compares its latest digest with those of the peers.
+
+    For hashing on demand, see `paxos_twisted.server.state_hash`.
+
+    Args:
+        config: Identifies this node and its peers, and provides the checkpoint interval.
+        state: The state to hash.
+        executed_set_hash: Returns an identifier of the set of applied commands, or "" if the applied slot determines
+            it.
+    """
+
+    def __init__(self, config: ReplicaConfig, state: ReplicatedState, executed_set_hash: Callable[[], str]) -> None:
+        self.slot = NO_SLOT
+        """The slot of `digest`, or `NO_SLOT` for a checkpoint whose slot differs between replicas."""
+        self.digest = ""
+        self.executed_set_hash = ""
+        self.comparisons = 0
+        """Number of peer digests compared so far."""
+        self._state = state
+        self._get_executed_set_hash = executed_set_hash
+        self._config = config
+        self._interval_ms = config.limits.hash_checkpoint_interval_ms
+        self._builder: SnapshotBuilder | None = None
+        self._checkpoint = ""  # Nonce of the checkpoint that is being hashed, if any.
+        self._chunk_count = 0
+        self._checkpoint_due_ms: int | None = None
+        self._compared_peers: set[NodeId] = set()
+        self._idle_slot = self._hashed_idle_slot = NO_SLOT
+        self._idle_since_ms = 0
+
+    def on_checkpoint(self, nonce: str, slot: Slot) -> None:
+        """Start hashing the current state, abandoning any unfinished digest."""
+        self._builder = SnapshotBuilder(self._state, slot)
+        self._checkpoint, self._chunk_count = nonce, 0
+
+    def on_tick(self, now_ms: int) -> bool:
+        """Hash the next chunk, and return whether the caller should propose a checkpoint."""
+        applied = self._state.applied
+        has_changed = applied != self._idle_slot
+        if has_changed:
+            self._idle_slot, self._idle_since_ms = applied, now_ms
+        if self._checkpoint:
+            self._hash_chunk()
+        elif has_changed:
+            self._builder = None
+            return self._poll_checkpoint_timer(now_ms)
+        elif self._hashed_idle_slot != applied and now_ms - self._idle_since_ms >= IDLE_THRESHOLD_MS:
+            self._builder = self._builder or self._state.begin_snapshot()
+            self._hash_chunk()
+        return False
+
+    def detect_mismatch(self, peer: ProgressReport) -> bool:
+        """Return whether a peer reports a different digest for the same commands. Each pair is compared once."""
+        is_comparable = self.digest and (peer.slot, peer.executed_set_hash) == (self.slot, self.executed_set_hash)
+        if not is_comparable or peer.sender in self._compared_peers:
+            return False
+        self._compared_peers.add(peer.sender)
+        self.comparisons += 1
+        return peer.digest != self.digest
+
+    def _poll_checkpoint_timer(self, now_ms: int) -> bool:
+        """Return whether the timer has expired. It starts at the first change after a digest or an expiry."""
+        if self._checkpoint_due_ms is None:
+            rank = sorted(self._config.addresses).index(self._config.node)
+            self._checkpoint_due_ms = now_ms + self._interval_ms + rank * self._interval_ms // STAGGER_DIVISOR
+        if now_ms < self._checkpoint_due_ms:
+            return False
+        self._checkpoint_due_ms = None
+        return bool(self._config.peers)
+
+    def _hash_chunk(self) -> None:
+        builder = self._builder
+        assert builder is not None
+        if builder.next_chunk() is not None:
+            self._chunk_count += 1
+            return
+        self.slot, self.digest = builder.slot, builder.digest()
+        if self._checkpoint:
+            self.executed_set_hash = f"checkpoint {self._checkpoint}"
+            cooldown_ms = COOLDOWN_PER_CHUNK_MS * self._chunk_count
+            self._interval_ms = max(self._config.limits.hash_checkpoint_interval_ms, cooldown_ms)
+        else:
+            self.executed_set_hash, self._hashed_idle_slot = self._get_executed_set_hash(), builder.slot
+        self._builder, self._checkpoint, self._checkpoint_due_ms = None, "", None
+        self._compared_peers.clear()

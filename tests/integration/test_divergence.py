@@ -1,0 +1,81 @@
+"""End-to-end test of detecting a nondeterministic application while the cluster is under load."""
+
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+from paxos_twisted.admin.admin_client import make_admin_clients
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
+from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted_client import connect
+from paxos_twisted_lab.local.cluster import LocalCluster
+
+pytestmark = pytest.mark.integration
+
+APPLICATION = """\
+import random
+import sys
+
+from msgspec.structs import force_setattr
+
+from paxos_twisted.api import Application, Message, Table
+from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.replica import divergence
+
+if "pytest" not in sys.modules:  # Make the nodes use frequent checkpoints, and nothing else.
+    force_setattr(LIMITS, "hash_checkpoint_interval_ms", 1000)
+    divergence.IDLE_THRESHOLD_MS = 10**9
+
+
+class Roll(Message):
+    sides: int
+
+
+class Dice(Application):
+    op_type = result_type = Roll
+
+    def __init__(self):
+        self.rolls = Table("rolls", int, int)
+
+    def apply(self, op, client):
+        self.rolls[len(self.rolls)] = random.randrange(op.sides)
+        return op
+"""
+
+
+@pytest.fixture
+def dice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    (tmp_path / "dice.py").write_text(APPLICATION)
+    find_application("dice.py", tmp_path)
+    yield sys.modules["dice"]
+    del APPLICATIONS["dice"], sys.modules["dice"]
+
+
+def read_counters(cluster: LocalCluster, name: str) -> list[float]:
+    pattern = rf"(?m)^paxos_state_hash_{name}_total\S* (\S+)"
+    return [float(re.findall(pattern, api.metrics())[0]) for api in make_admin_clients(cluster.config).values()]
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_nondeterminism_is_logged_and_exported(dice: ModuleType, tmp_path: Path, engine: str) -> None:
+    with LocalCluster.create(tmp_path / "cluster", engine=engine, application="dice") as cluster:
+        cluster.start()
+        cluster.wait_ready()
+        with connect(cluster.config_path, "dice") as client:
+
+            def write_until(counter: str) -> None:
+                cluster.wait_until(
+                    lambda: client.execute(dice.Roll(1)) and all(read_counters(cluster, counter)), 90, f"no {counter}"
+                )
+
+            write_until("comparisons")
+            assert read_counters(cluster, "mismatches") == [0, 0, 0]
+            client.execute(dice.Roll(2**60))
+            write_until("mismatches")
+        for node in cluster.stop(*cluster.alive()):
+            assert "state hash mismatch with node" in cluster.log_path(node).read_text()
