@@ -4,7 +4,7 @@
 #
 #   ansible-playbook upgrade.yml
 #   ansible-playbook upgrade.yml -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
-#   ansible-playbook upgrade.yml -e upgrade_finalize=yes             switch to the new format version, which prevents a rollback
+#   ansible-playbook upgrade.yml -e upgrade_finalize=yes             activate the new format and application versions for good
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -37,7 +37,7 @@
         name: cluster
         tasks_from: start_load
 
-    - name: Switch the cluster to the new format version
+    - name: Switch the cluster to the new format and application versions
       ansible.builtin.command:
         argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, --output, json, upgrade, finalize]
       register: upgrade_started

@@ -21,7 +21,7 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.node_metadata import LearnerStatus
 from paxos_twisted.observability.recording_segment import RecordingUpdate
 from paxos_twisted.observability.trace_types import TraceBatch
-from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo
 from paxos_twisted.security.identity import (
     Certificate,
     Identity,
@@ -201,6 +201,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The cluster format version; see `paxos_twisted.common.format_version`."""
     newest_format: int = 0
     """The highest format version that this node supports."""
+    application_version: ApplicationVersion | None = None
+    """The active application version; see `paxos_twisted.statemachine.versions`."""
+    supported_application_versions: list[ApplicationVersion] = []
     settings: dict[str, str] = {}
     """The configured settings that a joining node must match, by configuration key."""
     replicated_settings: SettingsStatus | None = None

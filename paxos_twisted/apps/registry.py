@@ -21,6 +21,7 @@ from paxos_twisted.apps.generator import OpGenerator
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.statemachine.application import Application, get_union_members
 from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.versions import check_version_history
 
 BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
 """The applications that have a dedicated client program. All others use `paxosclient`."""
@@ -77,12 +78,14 @@ class App:
 
 @cache
 def _find_component(module: str, submodule: str, base: Any) -> type[Any] | None:
-    """Return the subclass of `base` defined in `module` or its `submodule`, or None."""
+    """Return the most derived subclass of `base` defined in `module` or its `submodule`, or None."""
     for name in (module, f"{module}.{submodule}"):
         if name != module and (not hasattr(sys.modules[module], "__path__") or find_spec(name) is None):
             continue
-        for candidate in vars(import_module(name)).values():
-            if inspect.isclass(candidate) and issubclass(candidate, base) and candidate.__module__ == name:
+        classes = [value for value in vars(import_module(name)).values() if inspect.isclass(value)]
+        candidates = [cls for cls in classes if issubclass(cls, base) and cls.__module__ == name]
+        for candidate in candidates:
+            if not any(candidate in other.__mro__[1:] for other in candidates):
                 return candidate
     return None
 
@@ -155,6 +158,7 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
         _check_definition(machine_class())
     except TypeError as error:
         raise ValueError(f"{spec} is not a valid application: {error}") from error
+    check_version_history(machine_class)
     app = App(machine_class.name, module, spec)
     if APPLICATIONS.setdefault(app.name, app).spec != spec:
         raise ValueError(f"{spec}: application name {app.name} is already in use")

@@ -288,6 +288,9 @@ def _build_initial_state(config: Config, restored: RestoredState, file: Path) ->
     application = APPLICATIONS[shared.application].state_machine()
     application.format = header.format
     state = ReplicatedState(application, shared.session_ttl_slots, is_ordered=is_ordered)
+    if problem := state.installed_versions.describe_incompatibility(header.application_version):
+        fail(f"{file} {problem}")
+    state.activate_version(header.application_version)
     loader, chunks, digest = SnapshotLoader(state, restored.slot), restored.chunks, restored.digest
     try:
         for chunk in chunks:

@@ -24,6 +24,7 @@ from paxos_twisted.consensus.records import payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
+from paxos_twisted.statemachine.versions import ApplicationVersionError
 from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_storage_id, read_metadata
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.member_cache import MemberJoinTimes, load_initial_members, load_last_known_members
@@ -173,7 +174,7 @@ def read_surviving_state(config: Config, node_id: NodeId, path: Path) -> Survivi
         fail(f"node {node_id} cannot be recovered: " + "; ".join(recovered.findings))
     try:
         state, unusable_commands = _replay_as_decided(config, node_id, recovered, codec.store_header.format)
-    except (SnapshotError, UnsupportedCommandError) as error:
+    except (SnapshotError, UnsupportedCommandError, ApplicationVersionError) as error:
         fail(f"node {node_id} cannot be recovered: {error}")
     if state.applied == NO_SLOT:
         fail(f"node {node_id} has no data to recover")
@@ -200,7 +201,7 @@ def _replay_as_decided(
     records = [*recovered.records, engine_spec.force_commit_record(recovered.records)]
     stored = StoredState(records, recovered.lost_headers, recovered.floor, state.applied, state.engine_state)
     try:
-        engine = engine_spec.factory(node_id, config.members, shared.settings, Random(0), stored, application)
+        engine = engine_spec.factory(node_id, config.members, shared.settings, Random(0), stored, state.application)
     except LogCorruptError as error:
         fail(f"node {node_id} cannot be recovered: {error}")
     while runs := engine.take_output().decided:
@@ -267,6 +268,7 @@ def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, s
         is_member=True,
         epoch=state.epoch + 1,
         members=(member,),
+        application_version=state.application_version,
         forced_recovery_id=f"{time.strftime('%Y-%m-%d %H:%M:%S UTC', now)} {secrets.token_hex(4)}",
     )
     enter_epoch(path, config.shared.cluster, node_id, storage_id, metadata, make_recovery_state(state))

@@ -1,9 +1,9 @@
-"""`paxosctl member` and `paxosctl upgrade`: membership changes and format upgrades."""
+"""`paxosctl member` and `paxosctl upgrade`: membership changes and upgrades."""
 
 import time
 from collections.abc import Collection
 from itertools import combinations
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import click
 from rich.console import Console
@@ -38,6 +38,7 @@ from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.node_metadata import LearnerStatus, has_quorum_joined, select_initial_quorum
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
+from paxos_twisted.protocol.command import ApplicationVersion
 
 STARTING_ERROR = NodeError("replaying its log")
 """Placeholder for the status of a node that has not finished starting."""
@@ -46,6 +47,13 @@ RESUBMIT_INTERVAL_S = 2.0
 POLL_INTERVAL_S = 0.2
 SETTLE_DELAY_S = 0.6
 """Pause after submitting a change. Polling while the members reconnect would prolong the outage."""
+
+
+class _EpochVersions(NamedTuple):
+    """The versions that a reconfiguration requests. An application version of None keeps the current one."""
+
+    format: int
+    application_version: ApplicationVersion | None = None
 
 
 wait_option = click.option(
@@ -117,7 +125,7 @@ def upgrade_group() -> None:
 @wait_option
 @pass_options
 def finalize(options: GlobalOptions, wait: float) -> None:
-    """Enable the latest format that all members support.
+    """Enable the latest format and application version that all members support.
 
     Nodes can be rolled back to the previous release until the upgrade is finalized.
     """
@@ -125,7 +133,7 @@ def finalize(options: GlobalOptions, wait: float) -> None:
 
 
 def _run_change(options: GlobalOptions, action: str, nodes: tuple[int, ...], wait: float) -> NoReturn:
-    """Run a membership change or format upgrade, then print the members."""
+    """Run a membership change or an upgrade, then print the members."""
     config = options.config()
     deadline = time.monotonic() + wait
     configured_ids = {"apply": config.members, "add": nodes, "replace": nodes[1:]}.get(action, ())
@@ -297,6 +305,11 @@ def _print_members(
     common_format = _highest_common_format(latest, statuses)
     if common_format > latest.format:
         console.print(f"\nAll members support format {common_format}. To enable it, run: paxosctl upgrade finalize")
+    if (version := _find_application_upgrade(latest, statuses)) is not None:
+        console.print(
+            f"\nAll members support application version {version.number}. To enable it, run: paxosctl upgrade finalize",
+            soft_wrap=True,
+        )
     raise SystemExit(EXIT_OK)
 
 
@@ -316,16 +329,48 @@ def _highest_common_format(latest: NodeStatus, statuses: Statuses) -> int:
     return min(status.newest_format if isinstance(status, NodeStatus) else 0 for status in member_statuses)
 
 
+def _list_newer_versions(latest: NodeStatus, statuses: Statuses) -> dict[int, set[ApplicationVersion]]:
+    """Return each member's application versions that are newer than the active one."""
+    active = latest.application_version
+    return {
+        member.node: {version for version in status.supported_application_versions if version.number > active.number}
+        if active is not None and isinstance(status := statuses.get(NodeId(member.node)), NodeStatus)
+        else set()
+        for member in latest.members
+    }
+
+
+def _find_application_upgrade(latest: NodeStatus, statuses: Statuses) -> ApplicationVersion | None:
+    """Return the newest application version that all members support, unless it is already active."""
+    return max(set.intersection(*_list_newer_versions(latest, statuses).values()), default=None)
+
+
 def _finalize_upgrade(options: GlobalOptions, config: Config, statuses: Statuses, deadline: float) -> None:
     latest = _latest_status(statuses)
     common_format = _highest_common_format(latest, statuses)
     reachable = [status for status in statuses.values() if isinstance(status, NodeStatus)]
-    if common_format > latest.format:
+    version, newer_versions = _find_application_upgrade(latest, statuses), _list_newer_versions(latest, statuses)
+    if common_format and version is None and any(newer_versions.values()):
+        installed = ", ".join(
+            f"node {node} has {max(versions, default=latest.application_version)}"
+            for node, versions in sorted(newer_versions.items())
+        )
+        fail(f"the members have different application code: {installed}. Upgrade them first. Nothing was changed")
+    if common_format > latest.format or version is not None:
         apis = {NodeId(member.node): options.api(config, member) for member in latest.members}
         _prepare_snapshots(apis, latest, latest.members, deadline)
         _reconfigure(
-            config, options, statuses, latest.members, latest.members, len(latest.members), deadline, common_format
+            config,
+            options,
+            statuses,
+            latest.members,
+            latest.members,
+            len(latest.members),
+            deadline,
+            _EpochVersions(common_format, version),
         )
+        if version is not None:
+            click.echo(f"application {version} is now active", err=True)
     elif not common_format:
         fail("cannot determine the versions of unreachable members. Nothing was changed", EXIT_UNKNOWN)
     elif max(status.newest_format for status in reachable) > common_format:
@@ -468,7 +513,7 @@ def _apply_membership(
     try:
         leaving = {NodeId(node): options.api(config, members[node]) for node in intact_nodes if node not in step_apis}
         _prepare_snapshots(leaving | step_apis, latest, step, deadline)
-        _reconfigure(config, options, statuses, step, target, len(step_apis), deadline, latest.format)
+        _reconfigure(config, options, statuses, step, target, len(step_apis), deadline, _EpochVersions(latest.format))
         if step != target:
             _apply_membership(
                 options,
@@ -657,7 +702,7 @@ def _reconfigure(
     final_target: list[MemberStatus],
     live_count: int,
     deadline: float,
-    format_version: int,
+    versions: _EpochVersions,
 ) -> None:
     """Submit a reconfiguration and wait until `live_count` members are ready in the new epoch.
 
@@ -669,7 +714,7 @@ def _reconfigure(
     # The leader may be a node that is being removed.
     old_apis = [options.api(config, member) for member in ranked_members]
     new_apis = {NodeId(member.node): options.api(config, member) for member in target}
-    request = {"epoch": latest.epoch, "members": target, "format": format_version}
+    request = {"epoch": latest.epoch, "members": target, **versions._asdict()}
     submitted_s, errors = float("-inf"), list[str]()
     while True:
         polled_s = time.monotonic()
@@ -678,7 +723,9 @@ def _reconfigure(
             status for status in statuses.values() if isinstance(status, NodeStatus) and status.epoch > latest.epoch
         ]
         if not all(
-            {*target} <= {*status.members} <= {*final_target} and status.format == format_version
+            {*target} <= {*status.members} <= {*final_target}
+            and status.format == versions.format
+            and versions.application_version in (None, status.application_version)
             for status in in_new_epoch
         ):
             fail("the membership was changed concurrently; check `paxosctl member list` and retry")

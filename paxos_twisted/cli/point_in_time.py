@@ -31,6 +31,7 @@ from paxos_twisted.statemachine.replicated_state import (
     iter_snapshot_chunks,
     replay,
 )
+from paxos_twisted.statemachine.versions import ApplicationVersionError
 from paxos_twisted.storage.archive import BACKUP_SUFFIX, ArchivedSegment, find_problems, list_logs, read_segments
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
 
@@ -209,8 +210,9 @@ class ArchiveReplayer:
         self.state.epoch = header.epoch
         self.state.is_awaited = lambda client: False  # No client awaits a reply, so reads are skipped.
         try:
+            self.state.activate_version(header.application_version)
             self.state.install(backup.slot, backup.chunks, backup.digest)
-        except SnapshotError as error:
+        except (SnapshotError, ApplicationVersionError) as error:
             fail(str(error))
 
     def replay_log(self, path: Path, until: RecoveryTarget | None) -> bool:
@@ -238,11 +240,17 @@ class ArchiveReplayer:
         except UnsupportedCommandError as error:
             fail(str(error))
         if state.reconfiguration is not None:  # Switch epochs, as a node does after a reconfiguration.
-            if problem := describe_incompatibility(state.reconfiguration.format):
+            problem = state.installed_versions.describe_incompatibility(state.reconfiguration.application_version)
+            if problem := describe_incompatibility(state.reconfiguration.format) or problem:
                 fail(f"after slot {state.applied}, the archive {problem}")
             state.finish_epoch(state.reconfiguration)
             state.start_epoch(state.epoch + 1)
-            self._header = replace(self._header, epoch=state.epoch, format=state.application.format)
+            self._header = replace(
+                self._header,
+                epoch=state.epoch,
+                format=state.application.format,
+                application_version=state.application_version,
+            )
 
     def restored_state(self) -> RestoredState:
         """Serialize the current state."""

@@ -9,6 +9,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 
 
@@ -19,6 +20,7 @@ class InitialState(NamedTuple):
     chunks: Sequence[bytes]
     format: int = LATEST_FORMAT
     """Cluster format version."""
+    application_version: ApplicationVersion | None = None
 
 
 def make_initial_state(state: ReplicatedState) -> InitialState:
@@ -28,6 +30,7 @@ def make_initial_state(state: ReplicatedState) -> InitialState:
         SnapshotCompleteRecord(state.applied, len(chunks), compute_snapshot_digest(state.applied, chunks)),
         chunks,
         state.application.format,
+        state.application_version,
     )
 
 

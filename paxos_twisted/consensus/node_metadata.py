@@ -11,7 +11,7 @@ from msgspec import Meta
 
 from paxos_twisted.common.incarnation import derive_incarnation
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo
 
 INCARNATION_HISTORY_MAX = 64
 """Number of recent incarnation IDs that a node retains as proof of its history."""
@@ -74,6 +74,8 @@ class NodeMetadata(msgspec.Struct, array_like=True, frozen=True, kw_only=True, t
     """The last slot of the previous epoch. An `EpochTransitionRecord` covers the gap from an older snapshot."""
     inherited_incarnation: ShortStr = ""
     """The cluster incarnation, or "" in the epoch that founded it."""
+    application_version: ApplicationVersion | None = None
+    """The application version of this epoch, or None before the node's first start."""
 
     @property
     def cluster_incarnation(self) -> str:

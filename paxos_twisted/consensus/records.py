@@ -8,6 +8,7 @@ import msgspec
 
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.protocol.command import ApplicationVersion
 
 
 class RecordHeader(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -112,6 +113,8 @@ class EpochTransitionRecord(msgspec.Struct, array_like=True, tag=9, frozen=True,
     """The node's metadata in the new epoch."""
     format_versions: tuple[int, int] | None = None
     """The format versions of the old data and of the new log, or None if both match the data directory."""
+    previous_application_version: ApplicationVersion | None = None
+    """The application version that wrote the snapshot and applied `runs`."""
 
 
 class AppendRecord(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):

@@ -107,6 +107,10 @@ REJECTION_MESSAGES: Final = {
     "forbidden": "permission denied",
     "key-reused": "the idempotency key was already used for a different operation or with different arguments",
     "keys-full": "the cluster has no capacity for more idempotency keys; raise the state quota or delete unused users",
+    "unsupported": (
+        "the active version of the application has no such operation; upgrade all nodes, then run `paxosctl upgrade "
+        "finalize`"
+    ),
 }
 """Human-readable message for each `Rejection.reason`. The replicated state stores only the codes."""
 

@@ -101,6 +101,17 @@ class MemberInfo(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
     """Random ID of the data directory. A node that loses its disk gets a new one and is no longer this member."""
 
 
+class ApplicationVersion(msgspec.Struct, frozen=True, order=True, gc=False):
+    """The identity of the code that applies an epoch's commands. See `paxos_twisted.statemachine.versions`."""
+
+    number: int
+    fingerprint: Annotated[str, Meta(pattern=r"^[0-9a-f]{0,16}\Z")]
+    """A hash of the code, or "" for a built-in application, whose behavior the format version covers."""
+
+    def __str__(self) -> str:
+        return f"version {self.number}" + (f" (fingerprint {self.fingerprint})" if self.fingerprint else "")
+
+
 class Reconfiguration(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False, forbid_unknown_fields=True):
     """An internal command that ends an epoch and transfers the state to the next membership.
 
@@ -117,6 +128,8 @@ class Reconfiguration(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=Fa
     """Cluster format version of the next epoch."""
     leader: NodeId = NO_NODE
     """Node that leads the next epoch without an election, or `NO_NODE`."""
+    application_version: ApplicationVersion | None = None
+    """Application version of the next epoch, or None to keep the current one."""
 
     client: ClassVar[int] = -1
     seq: ClassVar[int] = 0

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.protocol.command import ApplicationVersion
 
 PROTOCOL_VERSION = 2
 """Version of the client protocol. Peers use the cluster format version instead."""
@@ -65,6 +66,8 @@ class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):
     """Number of reconfigurations so far."""
     forced_recovery_id: Name = ""
     """ID of the forced recovery that created this cluster, or "" if there was none."""
+    application_version: ApplicationVersion = ApplicationVersion(1, "")
+    """The application version that the sender runs in this epoch."""
 
 
 class PeerWelcome(msgspec.Struct, array_like=True, tag=103, frozen=True):

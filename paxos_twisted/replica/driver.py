@@ -20,6 +20,7 @@ from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotMessage, Throttle, TransferMessage
 from paxos_twisted.protocol.command import (
+    ApplicationVersion,
     Command,
     HashCheckpoint,
     InternalCommand,
@@ -338,9 +339,10 @@ class Driver:
         members: tuple[MemberInfo, ...],
         format_version: int = LATEST_FORMAT,
         on_proposed: Callable[[], None] = _noop,
+        application_version: ApplicationVersion | None = None,
     ) -> None:
-        """Propose a new membership or cluster format version. See `ReconfigurationProposer.propose`."""
-        self._reconfiguration_proposer.propose(members, format_version, on_proposed)
+        """Propose a membership change or an upgrade. See `ReconfigurationProposer.propose`."""
+        self._reconfiguration_proposer.propose(members, format_version, on_proposed, application_version)
 
     def change_users(self, change: UserChange, on_done: Callable[[UserChangeOutcome], object]) -> None:
         """Propose a user change. `on_done` receives the outcome, and is never called if the proposal is lost."""

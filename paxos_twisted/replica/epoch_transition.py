@@ -16,19 +16,26 @@ from paxos_twisted.common.types import NO_NODE, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun, LinkState
 from paxos_twisted.consensus.node_metadata import NodeMetadata, select_initial_quorum
 from paxos_twisted.consensus.records import EpochTransitionRecord, SnapshotCompleteRecord
+from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.replica.driver import Driver
 
 FIRST_SNAPSHOT_DELAY_MS = 250
 """Delay before an epoch's first snapshot, so that its writes do not hold up the first votes."""
 
 
-def switch_epoch(driver: Driver, metadata: NodeMetadata, formats: tuple[int, int] | None = None) -> NodeMetadata | None:
+def switch_epoch(
+    driver: Driver,
+    metadata: NodeMetadata,
+    formats: tuple[int, int] | None = None,
+    previous_version: ApplicationVersion | None = None,
+) -> NodeMetadata | None:
     """Submit the epoch transition record as the driver's final write.
 
     Args:
         driver: A driver that has applied the reconfiguration and receives no further input.
         metadata: The node metadata for the next epoch.
         formats: The cluster format versions before and after the transition.
+        previous_version: The application version before the transition.
 
     Returns:
         The metadata as written. None if the stored snapshot and the log tail cannot reproduce the state, in which case
@@ -39,7 +46,9 @@ def switch_epoch(driver: Driver, metadata: NodeMetadata, formats: tuple[int, int
         return None
     if (runs := driver.tail.get_runs_after(base)) is None:
         return None
-    return _write_transition(driver, base, runs, msgspec.structs.replace(metadata, epoch_base_slot=start_slot), formats)
+    return _write_transition(
+        driver, base, runs, msgspec.structs.replace(metadata, epoch_base_slot=start_slot), formats, previous_version
+    )
 
 
 def switch_epoch_as_learner(
@@ -48,6 +57,7 @@ def switch_epoch_as_learner(
     runs: Sequence[DecidedRun],
     metadata: NodeMetadata,
     formats: tuple[int, int],
+    previous_version: ApplicationVersion,
 ) -> NodeMetadata:
     """Commit a learner's staged snapshot together with the epoch transition record.
 
@@ -55,15 +65,22 @@ def switch_epoch_as_learner(
     directory, so the staged state can never bootstrap a cluster.
     """
     driver.writes.add(snapshot)
-    return _write_transition(driver, snapshot.slot, runs, metadata, formats)
+    return _write_transition(driver, snapshot.slot, runs, metadata, formats, previous_version)
 
 
 def _write_transition(
-    driver: Driver, base: Slot, runs: Sequence[DecidedRun], metadata: NodeMetadata, formats: tuple[int, int] | None
+    driver: Driver,
+    base: Slot,
+    runs: Sequence[DecidedRun],
+    metadata: NodeMetadata,
+    formats: tuple[int, int] | None,
+    previous_version: ApplicationVersion | None,
 ) -> NodeMetadata:
     metadata = msgspec.structs.replace(metadata, file_id=metadata.file_id or driver.join_guard.file_id)
     driver.writes.add(
-        EpochTransitionRecord(base, tuple((run.slot, run.count, run.body) for run in runs), metadata, formats)
+        EpochTransitionRecord(
+            base, tuple((run.slot, run.count, run.body) for run in runs), metadata, formats, previous_version
+        )
     )
     driver.writes.submit((), 0)
     return metadata

@@ -32,6 +32,7 @@ from paxos_twisted.replica.peer_requests import (
 )
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, SnapshotLoader, replay
 from paxos_twisted.statemachine.users import UserTable
+from paxos_twisted.statemachine.versions import ApplicationVersionError
 
 FAILURES_MAX: Final = 3
 """Number of consecutive failed polls after which the learner discards its state."""
@@ -72,6 +73,7 @@ class StagedSnapshot:
 
     def __init__(self, state: ReplicatedState, limits: Limits) -> None:
         self.format_version = state.application.format
+        self.application_version = state.application_version
         self.completion_record: SnapshotCompleteRecord | None = None
         """The record that completes the snapshot, or None until all chunks have been produced."""
         self.runs: list[DecidedRun] = []
@@ -165,12 +167,13 @@ class Learner:
         state = download.make_empty_state()
         state.application.format = download.format
         state.is_awaited = lambda client: False  # A learner has no clients, so reads can be skipped.
-        loader = SnapshotLoader(state, download.slot)
         try:
+            state.activate_version(download.application_version)
+            loader = SnapshotLoader(state, download.slot)
             for chunk in download.chunks:
                 loader.add(chunk)
             loader.verify(download.get_digest())
-        except SnapshotError as error:
+        except (SnapshotError, ApplicationVersionError) as error:
             raise RequestError(str(error)) from error
         state.install_from(loader)
         state.start_epoch(epoch)
@@ -194,6 +197,9 @@ class Learner:
             if (command := state.reconfiguration) is not None:
                 if not self._config.supports(command.format):
                     yield from self.discard_state(f"the cluster {describe_incompatibility(command.format)}")
+                    return None
+                if problem := state.installed_versions.describe_incompatibility(command.application_version):
+                    yield from self.discard_state(f"the cluster {problem}")
                     return None
                 state.finish_epoch(command)
                 state.start_epoch(command.epoch + 1)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from paxos_twisted.common.types import NO_NODE, NodeId, Slot
-from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
 from paxos_twisted.replica.log_tail import LogPosition
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -79,6 +79,7 @@ class SnapshotDownload(NamedTuple):
     """Returns the state's digest once `chunks` is exhausted."""
     make_empty_state: Callable[[], ReplicatedState]
     """Creates a state into which the chunks can be loaded."""
+    application_version: ApplicationVersion | None = None
 
 
 class QueryPeers(NamedTuple):

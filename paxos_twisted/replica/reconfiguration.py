@@ -14,11 +14,12 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
 from paxos_twisted.consensus.exported_state import InitialState, LogSegment, make_initial_state
 from paxos_twisted.consensus.node_metadata import LearnerStatus, NodeMetadata, describe_removal, metadata_for_epoch
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
-from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.epoch_transition import start_epoch, switch_epoch, switch_epoch_as_learner
 from paxos_twisted.replica.learner import Learner, ReconfigurationConfig, StagedSnapshot, check_epoch
@@ -96,9 +97,10 @@ class SaveLastKnown(NamedTuple):
 
 
 class StopForUpgrade(NamedTuple):
-    """Output: stop the node, because the next epoch has a format that this release does not support."""
+    """Output: stop the node, because the next epoch has a format or application version that it does not support."""
 
     format: int
+    problem: str
 
 
 Output: TypeAlias = (
@@ -371,14 +373,17 @@ class Reconfigurator:
 
     def _transition_as_member(self, command: Reconfiguration) -> Procedure:
         driver, state = self._driver, self._driver.state
-        yield from self._require_format(command.format)
+        yield from self._require_support(command.format, command.application_version)
         yield SuspendDriver()
         yield FinishTurn()
         last_slot, formats = state.applied, (state.application.format, command.format)
+        previous_version = state.application_version
         state.finish_epoch(command)
         epoch = EpochInfo.after(command, driver.join_guard.metadata.forced_recovery_id, state.incarnation)
-        metadata = yield from self._leave_epoch(epoch, driver.tail.close_epoch(last_slot, state.applied))
-        if (written := switch_epoch(driver, metadata, formats)) is None:
+        metadata = yield from self._leave_epoch(
+            epoch, driver.tail.close_epoch(last_slot, state.applied), state.application_version
+        )
+        if (written := switch_epoch(driver, metadata, formats, previous_version)) is None:
             yield ReplaceLog(metadata, partial(make_initial_state, state))
         else:
             yield from self._start_when_durable(written, None)
@@ -388,7 +393,7 @@ class Reconfigurator:
     ) -> Procedure:
         """Promote the learner, using its staged snapshot if possible and writing a new log otherwise."""
         yield SuspendDriver()
-        metadata = yield from self._leave_epoch(epoch, ())
+        metadata = yield from self._leave_epoch(epoch, (), state.application_version)
         snapshot = None if staged is None else staged.completion_record
         # A bootstrap during this poll may have discarded the staged chunks.
         if self._has_joined or staged is None or snapshot is None or snapshot.slot >= state.applied:
@@ -396,7 +401,9 @@ class Reconfigurator:
         else:
             metadata = msgspec.structs.replace(metadata, epoch_base_slot=state.applied)
             formats = staged.format_version, state.application.format
-            written = switch_epoch_as_learner(self._driver, snapshot, staged.runs, metadata, formats)
+            written = switch_epoch_as_learner(
+                self._driver, snapshot, staged.runs, metadata, formats, staged.application_version
+            )
             yield from self._start_when_durable(written, state)
 
     def _transition_from_peer(self, source: PeerReport) -> Procedure:
@@ -407,19 +414,21 @@ class Reconfigurator:
         except RequestError as error:
             yield LogMessage(f"cannot fetch snapshot from node {source.peer.node}: {error}", is_warning=True)
             return
-        yield from self._require_format(state.format)
+        yield from self._require_support(state.format, state.application_version)
         segments = yield from _fetch_missed_segments(source.peer, (tail.log_id, tail.last_slot))
         yield SuspendDriver()
         closed_logs = _complete_log_tail(tail, segments, self._now_ms) if segments else ()
-        metadata = yield from self._leave_epoch(source.epoch, closed_logs)
+        metadata = yield from self._leave_epoch(source.epoch, closed_logs, state.application_version)
         yield ReplaceLog(metadata, lambda: state)
 
-    def _require_format(self, format_version: int) -> Procedure:
+    def _require_support(self, format_version: int, application_version: ApplicationVersion | None) -> Procedure:
         if not self._config.supports(format_version):
-            yield StopForUpgrade(format_version)
+            yield StopForUpgrade(format_version, describe_incompatibility(format_version))
+        if problem := self._driver.state.installed_versions.describe_incompatibility(application_version):
+            yield StopForUpgrade(format_version, problem)
 
     def _leave_epoch(
-        self, epoch: EpochInfo, closed_logs: tuple[ClosedLog, ...]
+        self, epoch: EpochInfo, closed_logs: tuple[ClosedLog, ...], application_version: ApplicationVersion | None
     ) -> Generator[Output, Any, NodeMetadata]:
         """End the current epoch, and return the node's metadata for the next one."""
         node, join_guard = self._config.node, self._driver.join_guard
@@ -436,7 +445,7 @@ class Reconfigurator:
         successor = next((member for member in epoch.members if member.node == successor_id and epoch.is_applied), None)
         yield LeaveEpoch(epoch, bool(metadata.fence_reason), successor)
         self.learner.release_state()
-        return join_guard.prepare_next_epoch(metadata)
+        return join_guard.prepare_next_epoch(msgspec.structs.replace(metadata, application_version=application_version))
 
     def _start_when_durable(self, metadata: NodeMetadata, learner_state: ReplicatedState | None) -> Procedure:
         yield WriteTransition(self._driver.writes.last_write_no)
@@ -454,7 +463,10 @@ def _read_initial_state(epoch: int, download: SnapshotDownload) -> InitialState:
         raise RequestError("it has lost its snapshot")
     chunks = list(download.chunks)
     return InitialState(
-        SnapshotCompleteRecord(download.slot, len(chunks), download.get_digest()), chunks, download.format
+        SnapshotCompleteRecord(download.slot, len(chunks), download.get_digest()),
+        chunks,
+        download.format,
+        download.application_version,
     )
 
 

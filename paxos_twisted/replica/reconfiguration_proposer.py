@@ -7,7 +7,7 @@ import msgspec
 
 from paxos_twisted.common.types import NO_NODE, NodeId, Slot
 from paxos_twisted.consensus.engine import Engine
-from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.join_guard import JoinGuard
@@ -17,7 +17,7 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 
 class ReconfigurationProposer:
-    """Proposer of membership and format changes."""
+    """Proposer of membership changes and upgrades."""
 
     def __init__(
         self,
@@ -38,8 +38,14 @@ class ReconfigurationProposer:
         self._apply_queue = apply_queue
         self._reads = reads
 
-    def propose(self, members: tuple[MemberInfo, ...], format_version: int, on_proposed: Callable[[], None]) -> None:
-        """Propose a new membership or cluster format version.
+    def propose(
+        self,
+        members: tuple[MemberInfo, ...],
+        format_version: int,
+        on_proposed: Callable[[], None],
+        application_version: ApplicationVersion | None = None,
+    ) -> None:
+        """Propose a new membership, format version or application version.
 
         The command is piggybacked on the next run, at which point `on_proposed` is called. This node then serves no
         linearizable reads for the rest of its round, because it may be the last to learn that the epoch has ended.
@@ -58,6 +64,7 @@ class ReconfigurationProposer:
                     position,
                     format_version,
                     candidates[0] if candidates else NO_NODE,
+                    application_version,
                 )
                 self._proposal_queue.add(msgspec.msgpack.encode(reconfiguration), [cast(Entry, reconfiguration)])
                 on_proposed()

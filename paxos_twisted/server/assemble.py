@@ -99,7 +99,8 @@ class ComponentFactory:
         """Build and connect an epoch's components without starting any network activity.
 
         On an epoch transition, `previous` contains the components of the old epoch, whose replicated state and client
-        port are reused. A promoted learner also passes `learner_state`, and gets a new client port.
+        port are reused. A promoted learner also passes `learner_state`. It gets a new client port, as does a node
+        whose application version has changed.
 
         Raises:
             SnapshotError: The snapshot has a valid digest but cannot be decoded by this version.
@@ -116,8 +117,8 @@ class ComponentFactory:
             )
         else:
             state = learner_state or previous.driver.state
-        application = state.application
         recovered.restore_state(state)
+        application = state.application
         stored = make_stored_state(recovered, state)
         engine: Engine = engine_spec.factory(
             self.node, config.members, shared.settings, random.Random(os.urandom(16)), stored, application
@@ -131,6 +132,7 @@ class ComponentFactory:
             epoch=state.epoch,
             forced_recovery_id=recovered.metadata.forced_recovery_id,
             format_version=application.format,
+            application_version=state.application_version,
             identity=self.network.identity,
         )
         metadata = recovered.metadata
@@ -139,7 +141,7 @@ class ComponentFactory:
             recovered = msgspec.structs.replace(recovered, metadata=metadata)
         clients = (
             previous.clients
-            if previous and learner_state is None
+            if previous and previous.clients.application is application
             else ClientPort(
                 local_node=local_node,
                 state=state,
@@ -176,7 +178,7 @@ class ComponentFactory:
             ReplicaConfig(
                 node=self.node, addresses=config.addresses, snapshot_interval_slots=shared.snapshot_interval_slots
             ),
-            make_recovered_state(recovered, engine, store.file_id, is_epoch_transition=previous is not None),
+            make_recovered_state(recovered, state, engine, store.file_id, is_epoch_transition=previous is not None),
             state,
             ReplicaIO(
                 disk=store,

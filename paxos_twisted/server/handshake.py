@@ -7,6 +7,7 @@ from paxos_twisted.common.principal import NODE, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import describe_mismatch
+from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
     ClientHello,
@@ -41,6 +42,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     """ID of the cluster's last forced recovery, or an empty string."""
     format_version: int = LATEST_FORMAT
     """The cluster format version (see `paxos_twisted.common.format_version`)."""
+    application_version: ApplicationVersion = ApplicationVersion(1, "")
     identity: Identity | None = None
     """The TLS identity for mutual authentication, or None if TLS is disabled."""
 
@@ -54,6 +56,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             settings=self.settings,
             epoch=self.epoch,
             forced_recovery_id=self.forced_recovery_id,
+            application_version=self.application_version,
         )
 
     def check_peer(self, hello: PeerHello, principal: Principal | None = None) -> HandshakeRejected | None:
@@ -98,6 +101,13 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
         if hello.settings != self.settings:
             detail = describe_mismatch(self.node, self.settings, hello.sender, hello.settings)
             return HandshakeRejected("settings", f"{detail}, or run `paxosctl member apply` if an address has changed")
+        if hello.application_version != self.application_version:
+            return HandshakeRejected(
+                "version",
+                f"node {hello.sender} runs application {hello.application_version}, but node {self.node} runs "
+                f"{self.application_version}; bootstrap all nodes with the same application code, or add the new node "
+                "with `paxosctl member apply`",
+            )
         return None
 
     def check_client(self, hello: ClientHello) -> HandshakeRejected | None:

@@ -116,6 +116,7 @@ class PeerFetcher:
                     self._until_stopped(backup),
                     lambda: backup.digest,
                     partial(_make_empty_state, header),
+                    header.application_version,
                 )
             )
 

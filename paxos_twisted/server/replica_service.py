@@ -18,7 +18,6 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.process import tune_garbage_collection
 from paxos_twisted.common.types import NO_NODE
 from paxos_twisted.consensus.engine import DiskState
@@ -266,7 +265,7 @@ class ReplicaService(Service):
             case SaveLastKnown():
                 self._storage.save_last_known(output.last_known)
             case StopForUpgrade():
-                self._lifecycle.fail(f"the next epoch {describe_incompatibility(output.format)}")
+                self._lifecycle.fail(f"the next epoch {output.problem}")
             case LogMessage():
                 log.emit(LogLevel.warn if output.is_warning else LogLevel.info, "{text}", text=output.text)
             case _:
@@ -309,7 +308,7 @@ class ReplicaService(Service):
         self._events.await_members(node for node, _ in {*metadata.initial_members} - {*old_metadata.initial_members})
         self._activate(components)
         if components.clients is not previous.clients:
-            for stream in list(previous.clients.streams):  # A learner serves no requests, so none are lost.
+            for stream in list(previous.clients.streams):  # The clients reconnect and retry.
                 stream.connection.finish()
             pause_clients(previous._replace(clients=components.clients), self.inputs)
         if recovered.snapshot is not None and components.clients.subscriptions is not None:

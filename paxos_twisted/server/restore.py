@@ -1,5 +1,7 @@
 """Conversion of a recovered log into the inputs of the engine and the driver. The simulator uses it too."""
 
+import msgspec
+
 from paxos_twisted.consensus.engine import Engine, StoredState
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -19,9 +21,12 @@ def make_stored_state(recovered: RecoveryResult, state: ReplicatedState) -> Stor
 
 
 def make_recovered_state(
-    recovered: RecoveryResult, engine: Engine, file_id: str, *, is_epoch_transition: bool
+    recovered: RecoveryResult, state: ReplicatedState, engine: Engine, file_id: str, *, is_epoch_transition: bool
 ) -> RecoveredState:
-    """Return the input of `build_replica`, given the `engine` that was restored from `recovered`."""
+    """Return the input of `build_replica`, given the `state` and `engine` that were restored from `recovered`.
+
+    The metadata names the application version, so that a new node records it when it joins, before its first vote.
+    """
     return RecoveredState(
         engine=engine,
         snapshot=recovered.current_snapshot,
@@ -29,6 +34,6 @@ def make_recovered_state(
         last_record=recovered.last_seq,
         storage_id=recovered.storage_id,
         file_id=file_id,
-        metadata=recovered.metadata,
+        metadata=msgspec.structs.replace(recovered.metadata, application_version=state.application_version),
         is_epoch_transition=is_epoch_transition,
     )

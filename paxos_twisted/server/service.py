@@ -46,6 +46,7 @@ from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.status import NodeStatusProvider
 from paxos_twisted.server.web_service import WebService, make_node_site
 from paxos_twisted.statemachine.replicated_state import SnapshotError, UnsupportedCommandError
+from paxos_twisted.statemachine.versions import ApplicationVersionError, get_installed_versions
 from paxos_twisted.storage.directory import create
 from paxos_twisted.transport.tls import OptionalTlsServerFactory
 from paxos_twisted.transport.transport import SocketFactory
@@ -100,6 +101,7 @@ def make_node(
     node = config.node(node.id)
     application = APPLICATIONS[config.shared.application].state_machine()
     application.format = storage.format_at_startup
+    get_installed_versions(application)  # Read the source now, before a deployment can replace it.
     monitor = MonitorService(config, node.id, reactor, application, storage, identity)
     connections = ConnectionRegistry(
         reactor, TurnScheduler(reactor), monitor.metrics.connections_rejected, raise_fd_limit(DESIRED_FD_LIMIT)
@@ -205,7 +207,7 @@ class NodeService(MultiService):
         return not self.lifecycle.is_terminating
 
     def _on_start_failed(self, failure: Failure) -> None:
-        if failure.check(LogCorruptError, SnapshotError, UnsupportedCommandError):
+        if failure.check(LogCorruptError, SnapshotError, UnsupportedCommandError, ApplicationVersionError):
             self.lifecycle.fail(f"cannot open storage: {failure.value}")
         else:
             self.lifecycle.fail("cannot restore the node from its log", failure)

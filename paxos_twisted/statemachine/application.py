@@ -112,10 +112,23 @@ class Application(ABC):
     result_type: Any
     """The type returned by `apply`."""
 
+    version: ClassVar[int] = 1
+    """The version of the application's behavior.
+
+    Nodes refuse to run a class that was edited after a cluster started to use it. To change the behavior, define a
+    subclass with a higher version, which takes effect when the upgrade is finalized.
+    """
+
+    harmless_edits: ClassVar[Mapping[str, str]] = {}
+    """Edits that affect neither results nor state, as a mapping from recorded fingerprint to current fingerprint.
+
+    The error message about edited code contains the entry to add.
+    """
+
     format: int = LATEST_FORMAT
     """The cluster format version. See `paxos_twisted.common.format_version`.
 
-    Make changed behavior conditional on this value, so that all replicas switch at the same log position.
+    Built-in applications make changed behavior conditional on this value. Custom applications use `version`.
     """
 
     @abstractmethod

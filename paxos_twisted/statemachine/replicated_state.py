@@ -14,6 +14,7 @@ from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.protocol.command import (
     CLIENT_ID_MAX,
+    ApplicationVersion,
     Barrier,
     Command,
     HashCheckpoint,
@@ -35,6 +36,7 @@ from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, Sessi
 from paxos_twisted.statemachine.settings import ReplicatedSettings
 from paxos_twisted.statemachine.table import EncodedRows, ShardedTable, UndoEntry, roll_back
 from paxos_twisted.statemachine.users import UserTable, extract_user_id
+from paxos_twisted.statemachine.versions import get_installed_versions
 
 _encode = msgspec.msgpack.Encoder().encode
 ENGINE_STATE_ID = 255
@@ -88,7 +90,7 @@ class ReplicatedState:
     barrier is decided. After that, operations that would grow it are rejected. `QuotaTracker` enforces per-user quotas.
 
     Args:
-        application: The application to run.
+        application: The newest installed version of the application.
         session_ttl_slots: Initial number of idle slots after which a session expires.
         is_ordered: Whether all replicas apply commands in the same total order. If not, session age is measured in
             generations.
@@ -106,17 +108,12 @@ class ReplicatedState:
         limits: Limits = LIMITS,
     ) -> None:
         self.application = application
+        """The active version of the application. The instance is replaced when the version changes."""
+        self.installed_versions = get_installed_versions(application)
+        self.application_version = self.installed_versions.newest
         self.limits = limits
         self.is_ordered = is_ordered
         outcome_type: Any = application.result_type
-        command_type = (
-            make_request_type(application.op_type, application.op_batch_type)
-            | HashCheckpoint
-            | Reconfiguration
-            | UserChange
-            | SettingsChange
-            | None
-        )
         if application.op_batch_type is not None:
             # Batches support neither timestamps nor subscriptions.
             assert not (application.uses_timestamps or application.event_type)
@@ -132,18 +129,11 @@ class ReplicatedState:
         self.idempotency = IdempotencyStore(limits)
         self._decode_result = msgspec.msgpack.Decoder(application.result_type).decode
         self.users = UserTable()
-        self._permissions = PermissionFilter(application, self.users)
         self._quota_bytes = int((state_quota_mib or limits.state_quota_mib) * 2**20)
         self.settings = ReplicatedSettings(self._quota_bytes, session_ttl_slots)
         self.quotas = QuotaTracker(self.users.table, self._quota_bytes // 2, is_ordered=is_ordered)
         self.applied: Slot = NO_SLOT
         """The slot up to which all commands have been applied."""
-        if not is_ordered:
-            command_type |= Barrier
-        self.decoder: msgspec.msgpack.Decoder[list[Command[Any] | OpBatch[Any] | None]] = msgspec.msgpack.Decoder(
-            list[command_type]  # type: ignore[valid-type]
-        )
-        """Decoder for a run that has been passed through `wrap_in_array`."""
         self.commands_applied = 0
         self.duplicates = 0
         self.noops = 0
@@ -169,11 +159,42 @@ class ReplicatedState:
         self.on_hash_checkpoint: Callable[[str, Slot], None] = lambda nonce, slot: None
         """Observer of each `HashCheckpoint`. The slot is `NO_SLOT` if replicas number commands differently."""
         self._undo_log: list[UndoEntry] = []  # Rows modified by the current operation.
-        for table in application.tables():
-            table.undo_log = self._undo_log
-            table.shard_rows = limits.shard_rows
+        self._attach_application()
         self.failures: list[ApplicationFailed] = []
         """Application exceptions that have not been reported yet. The consumer clears the list."""
+
+    def _attach_application(self) -> None:
+        """Set up everything that depends on the active version of the application."""
+        application = self.application
+        command_type = (
+            make_request_type(application.op_type, application.op_batch_type)
+            | HashCheckpoint
+            | Reconfiguration
+            | UserChange
+            | SettingsChange
+            | None
+        )
+        if not self.is_ordered:
+            command_type |= Barrier
+        self.decoder: msgspec.msgpack.Decoder[list[Command[Any] | OpBatch[Any] | None]] = msgspec.msgpack.Decoder(
+            list[command_type]  # type: ignore[valid-type]
+        )
+        """Decoder for a run that has been passed through `wrap_in_array`."""
+        self._permissions = PermissionFilter(application, self.users)
+        for table in application.tables():
+            table.undo_log = self._undo_log
+            table.shard_rows = self.limits.shard_rows
+
+    def activate_version(self, version: ApplicationVersion | None) -> None:
+        """Select the application version, before loading data or between epochs. None keeps the current one.
+
+        Raises:
+            ApplicationVersionError: The installed code does not implement the version.
+        """
+        if version is not None and version != self.application_version:
+            self.application = self.installed_versions.switch(self.application, version)
+            self.application_version = version
+            self._attach_application()
 
     def apply(self, slot: Slot, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> list[Any]:
         """Apply the commands of consecutive slots.
@@ -525,6 +546,7 @@ class ReplicatedState:
     def finish_epoch(self, reconfiguration: Reconfiguration) -> None:
         """Convert the state after a reconfiguration into the initial state of the next epoch."""
         self.application.format = reconfiguration.format
+        self.activate_version(reconfiguration.application_version)
         self.engine_state = b""
         if not self.is_ordered:
             self.slots_from_snapshot += reconfiguration.position - self.applied

@@ -17,6 +17,7 @@ import msgspec
 
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import Slot
+from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.statemachine.replicated_state import SnapshotBuilder, SnapshotError, StateDigest
 
 RECORD_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -51,6 +52,8 @@ class BackupHeader(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twis
     """The cluster's initial state quota, needed to replay later commands deterministically."""
     incarnation: str = ""
     """The cluster incarnation. See `paxos_twisted.common.incarnation`."""
+    application_version: ApplicationVersion | None = None
+    """The application version that was active, or None for imported rows."""
 
 
 class BackupTrailer(msgspec.Struct, array_like=True, frozen=True, tag="end"):

@@ -83,7 +83,9 @@ def create(
         database.create(temp_file, encode_store_header(codec.store_header), codec.encode_end_marker(LogEndMarker()))
         if initial_state is not None:
             database.write_initial_snapshot(temp_file, codec, initial_state.snapshot, initial_state.chunks)
-        database.write_meta(temp_file, "metadata", codec.encode_metadata(NodeMetadata(file_id=get_file_id(temp_file))))
+        version = None if initial_state is None else initial_state.application_version
+        metadata = NodeMetadata(file_id=get_file_id(temp_file), application_version=version)
+        database.write_meta(temp_file, "metadata", codec.encode_metadata(metadata))
         database.checkpoint_file(temp_file)
         temp_file.rename(path / DATABASE_FILE)
         sync_directory(path)
@@ -108,7 +110,9 @@ def bootstrap(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> N
     for is_member in (False, True):  # All nodes must record the initial members before any becomes one.
         for node, (path, storage_id) in directories.items():
             file = path / DATABASE_FILE
-            metadata = NodeMetadata(initial_members=initial_members, is_member=is_member, file_id=get_file_id(file))
+            metadata = msgspec.structs.replace(
+                read_metadata(path), initial_members=initial_members, is_member=is_member, file_id=get_file_id(file)
+            )
             database.write_meta(
                 file,
                 "metadata",

@@ -114,7 +114,15 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
 
         Raises:
             SnapshotError: The snapshot is intact but cannot be decoded by this version.
+            ApplicationVersionError: The data was written by application code that is not installed.
         """
+        version = self.metadata.application_version
+        is_unused = not (self.metadata.epoch or self.last_seq) and self.floor == NO_SLOT
+        if self.transition is not None:
+            state.activate_version(self.transition.previous_application_version)
+        elif not is_unused or (self.metadata.initial_members and version in state.installed_versions.supported):
+            # Otherwise, no result depends on the version yet, so a node that started with the wrong code can be fixed.
+            state.activate_version(version)
         state.enter_incarnation(self.metadata.cluster_incarnation)
         if self.transition is not None and self.transition.format_versions is not None:
             state.application.format, _ = self.transition.format_versions

@@ -8,6 +8,7 @@ import msgspec
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted.protocol.command import MemberInfo, SettingsChange, UserChange
+from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.node import SimNode
 from paxos_twisted_lab.simulator.trace_filter import format_nodes
@@ -30,11 +31,16 @@ class Operator:
 
         Args:
             members: The new members, each identified by its current data directory.
-            format_version: The cluster format version to switch to, or 0 to keep the current one.
+            format_version: The cluster format version to switch to, or 0 to keep the current one. The application
+                switches to the version in the same release.
         """
         env, membership = self._env, self._env.membership
         description = "finalize the upgrade" if format_version else f"change the membership to {format_nodes(members)}"
         format_version = format_version or env.model.application.format
+        newest = get_installed_versions(env.spec.workload.make_application(format_version)).newest
+        upgrade: dict[str, Any] = (
+            {"application_version": newest} if newest.number > env.model.application.version else {}
+        )
         epoch = membership.epoch
         member_infos = tuple(
             MemberInfo(node, env.spec.addresses[node], "", self._nodes[node].disk.storage_id) for node in members
@@ -50,7 +56,9 @@ class Operator:
                 )
                 if is_available and can_propose:
                     env.tracer.on_change(host.node, f"is asked to {description}", Transition.MEMBERSHIP_CHANGE)
-                    host.run_admin_request(lambda driver: driver.propose_reconfiguration(member_infos, format_version))
+                    host.run_admin_request(
+                        lambda driver: driver.propose_reconfiguration(member_infos, format_version, **upgrade)
+                    )
                     break
             env.scheduler.after(200, submit)
 

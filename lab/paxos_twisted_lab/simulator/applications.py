@@ -7,12 +7,13 @@ import msgspec
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.apps.generator import WorkloadProfile
-from paxos_twisted.apps.kv.state_machine import CompareAndSet, KeyValueStore, KvOp, KvResult, Put
+from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyValueStore, KvOp, KvResult, List, Put
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.table import Table
 
 NEXT_FORMAT: Final = LATEST_FORMAT + 1
 """The format version of a hypothetical next release, used to simulate upgrades."""
@@ -47,6 +48,29 @@ class FaultyStore(KeyValueStore):
         return result
 
 
+class StoreVersion1(KeyValueStore):
+    """The first version of a custom key-value store, which has only the basic operations."""
+
+    op_type: Any = Get | Put | Delete | List
+
+
+class StoreVersion2(StoreVersion1):
+    """The next version, which adds operations and a table, and appends a marker to each value that is put."""
+
+    version = 2
+    op_type = KvOp
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.put_counts: Table[str, int] = Table("put_counts", str, int)
+
+    def apply(self, op: KvOp, client: int) -> KvResult:
+        if isinstance(op, Put):
+            self.put_counts[op.key] = self.put_counts.get(op.key, 0) + 1
+            op = msgspec.structs.replace(op, value=op.value + b"!")
+        return super().apply(op, client)
+
+
 class Workload:
     """An application together with its operation generator and checker model.
 
@@ -76,6 +100,16 @@ class Workload:
     def get_checker_model(self) -> CheckerModel[Any, Any]:
         """Return the application's model for the linearizability checker."""
         return self._app.make_model()
+
+
+class VersionedStoreWorkload(Workload):
+    """A workload whose application has a second version in the next release. Clients use its operations throughout."""
+
+    def __init__(self) -> None:
+        super().__init__(KeyValueStore.name)
+
+    def make_application(self, version: int = NEXT_FORMAT) -> Application:
+        return StoreVersion2() if version >= NEXT_FORMAT else StoreVersion1()
 
 
 __all__ = ["Workload", "WorkloadProfile"]

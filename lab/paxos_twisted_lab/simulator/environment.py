@@ -5,7 +5,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from paxos_twisted.checker.history import History
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
 from paxos_twisted_lab.simulator.invariants import StopChecker
 from paxos_twisted_lab.simulator.membership import MembershipTracker
@@ -34,7 +36,9 @@ class SimEnvironment:
         self.clock = VirtualClock(self.scheduler)
         """The reactor clock that simulated clients use."""
         self.tracer = Tracer(spec, self.scheduler, trace)
-        self.model = ReferenceModel(spec.workload.make_application(NEXT_FORMAT))
+        application = spec.workload.make_application(NEXT_FORMAT)
+        first_version = get_installed_versions(spec.workload.make_application(LATEST_FORMAT)).newest
+        self.model = ReferenceModel(get_installed_versions(application).switch(application, first_version))
         self.history: History[Any, Any] = History()
         self.stops = StopChecker()
         self.membership = MembershipTracker(spec, self.model, self.stops, self.tracer)

@@ -6,6 +6,7 @@ from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus import node_metadata
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.protocol.command import Reconfiguration
+from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, StopChecker
 from paxos_twisted_lab.simulator.message_trace import Tracer
 from paxos_twisted_lab.simulator.model import ReferenceModel
@@ -61,6 +62,9 @@ class MembershipTracker:
             self.invariants = next_checker
             self.reconfigurations.append(reconfiguration)
             self._model.application.format = reconfiguration.format
+            if (version := reconfiguration.application_version) is not None:
+                installed = get_installed_versions(self._spec.workload.make_application())
+                self._model.application = installed.switch(self._model.application, version)
             for node in self._spec.ids:
                 if node not in members:
                     self.banned.add(node)

@@ -198,7 +198,7 @@ class SimNode:
                 snapshot_interval_slots=env.get_tuning(self.node, self.incarnation).snapshot_interval_slots,
                 limits=env.spec.limits,
             ),
-            make_recovered_state(recovered, engine, self.disk.file_id, is_epoch_transition=is_epoch_transition),
+            make_recovered_state(recovered, state, engine, self.disk.file_id, is_epoch_transition=is_epoch_transition),
             self.state,
             ReplicaIO(
                 disk=self.disk,
@@ -285,6 +285,7 @@ class SimNode:
             )
             recovered.restore_state(plain_state)
             initial_state = make_initial_state(plain_state)
+            state.activate_version(plain_state.application_version)
             state.install(plain_state.applied, initial_state.chunks, initial_state.snapshot.digest)
             state.start_epoch(self.epoch)
         stored = make_stored_state(recovered, state)
@@ -294,7 +295,7 @@ class SimNode:
             env.get_tuning(self.node, self.incarnation + 1).settings,
             random.Random(self._rng.getrandbits(64)),
             stored,
-            application,
+            state.application,
         )
         return state, engine
 

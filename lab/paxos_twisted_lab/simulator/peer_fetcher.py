@@ -89,6 +89,7 @@ class SimPeerFetcher:
             chunks,
             builder.digest,
             self._make_empty_state,
+            state.application_version,
         )
         try:
             response = request.load(download)

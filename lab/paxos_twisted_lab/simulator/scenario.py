@@ -9,7 +9,7 @@ import msgspec
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster, describe
 from paxos_twisted_lab.simulator.environment import make_rng
 from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
@@ -31,7 +31,7 @@ class Scenario(msgspec.Struct, frozen=True):
     script: Script
     limits: Limits
     engine: str = "multipaxos"
-    application: str = "bank"
+    application: str | Workload = "bank"
 
 
 SCENARIOS: dict[str, Scenario] = {}
@@ -88,7 +88,7 @@ def scenario(
     limits: Limits = REDUCED_LIMITS,
     *,
     engine: str = "multipaxos",
-    application: str = "bank",
+    application: str | Workload = "bank",
 ) -> Callable[[Script], Script]:
     """Return a decorator that registers a script as a scenario."""
 

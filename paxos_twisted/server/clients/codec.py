@@ -9,6 +9,7 @@ import msgspec
 
 from paxos_twisted.common.limits import (
     BYTES_PER_COST_UNIT,
+    COMMAND_BYTES_MAX,
 )
 from paxos_twisted.protocol.client import (
     EnableForwarding,
@@ -26,7 +27,17 @@ from paxos_twisted.server.clients.interfaces import (
     CommandRun,
     ReadRun,
 )
-from paxos_twisted.statemachine.application import Application, get_cost_function
+from paxos_twisted.statemachine.application import Application, get_cost_function, get_union_members
+
+_envelope_decoder = msgspec.msgpack.Decoder(
+    make_request_type(msgspec.Raw, None) | RequestBatch[msgspec.Raw] | ReadRequestBatch[msgspec.Raw]
+)
+
+
+class _ArrayHead(msgspec.Struct, array_like=True):
+    """The first element of an operation that is encoded as an array."""
+
+    tag: msgspec.Raw
 
 
 class RequestCodec:
@@ -51,6 +62,40 @@ class RequestCodec:
         self.application_name = application.name
         self.supports_read_index = supports_read_index
         self._op_cost = get_cost_function(application)
+        self._op_configs = [struct.__struct_config__ for struct in get_union_members(application.op_type)]
+
+    def remove_unknown_operations(self, payload: bytes) -> tuple[list[Command[Any] | ReadRequest[Any]], bytes]:
+        """Find the calls in an undecodable frame whose operation the active application version does not have.
+
+        Returns:
+            Those calls, and a frame with the other calls or empty bytes. There are no calls if the frame is malformed.
+        """
+        try:
+            message = _envelope_decoder.decode(payload)
+            is_read = type(message) is ReadRequestBatch
+            calls = message.reads if is_read else message.commands if type(message) is RequestBatch else (message,)
+            unknown, known = [], []
+            for call in calls:
+                if self._has_unknown_tag(call.op):
+                    unknown.append(call)
+                else:
+                    known.append(self.encode(call))
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            return [], b""
+        if not known:
+            return unknown, b""
+        return unknown, encode_read_batch(message.max_staleness_ms, known) if is_read else encode_request_batch(known)
+
+    def _has_unknown_tag(self, op: msgspec.Raw) -> bool:
+        config = self._op_configs[0]  # All members of a union are tagged in the same way.
+        if config.tag is None or len(op) > COMMAND_BYTES_MAX:
+            return False
+        if config.array_like:
+            encoded_tag = msgspec.msgpack.decode(op, type=_ArrayHead).tag
+        else:
+            encoded_tag = msgspec.msgpack.decode(op, type=dict[str, msgspec.Raw]).get(config.tag_field, msgspec.Raw())
+        tag = msgspec.msgpack.decode(encoded_tag, type=type(config.tag))
+        return all(tag != other.tag for other in self._op_configs)
 
     def compute_cost(self, body: bytes, calls: Sequence[Command[Any] | ReadRequest[Any]]) -> int:
         """Return the admission cost of `calls`, whose encoding is `body`."""

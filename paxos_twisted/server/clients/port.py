@@ -85,6 +85,7 @@ class ClientPort:
         limits: Limits = LIMITS,
     ) -> None:
         application, turn = state.application, connections.turn
+        self.application = application
         self.local_node = local_node
         self.connections = connections
         self.request_sink = request_sink

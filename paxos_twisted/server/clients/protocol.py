@@ -23,8 +23,9 @@ from paxos_twisted.protocol.client import (
     Subscribe,
     Unsubscribe,
     extract_run,
+    make_rejection_reply,
 )
-from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, split_run
+from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Rejection, split_run
 from paxos_twisted.protocol.frames import FrameError
 from paxos_twisted.server.clients.admission import FRAMES_PER_TURN_MAX, AdmissionController
 from paxos_twisted.server.clients.codec import RequestCodec
@@ -135,9 +136,8 @@ class ClientProtocol:
         try:
             message = codec.decode(payload)
             body = extract_run(payload) if type(message) is RequestBatch else payload
-        except Exception as error:  # Any decoding error on untrusted input is a protocol error.
-            self.fail(f"invalid request for application {codec.application_name!r}: {error}")
-            return None
+        except Exception as error:  # Untrusted input can make the decoder raise anything.
+            return self._reject_undecodable(payload, error)
         commands: Sequence[Command[Any]]
         if type(message) is Command or type(message) is KeyedCommand:
             commands = (message,)
@@ -260,6 +260,16 @@ class ClientProtocol:
             self._unparsed_frames = frames, self._admission.arrival_time if received_at is None else received_at
         if count:
             self.mark_active()
+
+    def _reject_undecodable(self, payload: bytes, error: Exception) -> Request | None:
+        """Reject a frame's unknown operations and return its other calls. Anything else is a protocol error."""
+        unknown, remainder = self._codec.remove_unknown_operations(payload)
+        if not unknown:
+            self.fail(f"invalid request for application {self._codec.application_name!r}: {error}")
+            return None
+        for call in unknown:
+            self.send(make_rejection_reply(call.client, call.seq, Rejection("unsupported")))
+        return self.decode(remainder) if remainder else None
 
     def _check_size(self, encoded: bytes, call: Command[Any] | OpBatch[Any]) -> bool:
         """Return whether a call fits in a log entry, and reject it otherwise."""

@@ -37,7 +37,7 @@ from paxos_twisted.observability.event_log import EventLog
 from paxos_twisted.observability.trace_types import TraceBatch
 from paxos_twisted.protocol.client import NoLeader
 from paxos_twisted.protocol.client import Reply as ClientReply
-from paxos_twisted.protocol.command import MemberInfo, SettingsChange, UserChange
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, SettingsChange, UserChange
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
@@ -167,6 +167,7 @@ class AdminApi:
             shared.session_ttl_slots,
             shared.state_quota_mib,
             incarnation=state.incarnation,
+            application_version=state.application_version,
         )
         chunks = stream_backup(header, builder)
         if learner != NO_NODE:
@@ -225,7 +226,7 @@ class AdminApi:
 
         Args:
             params: `epoch` is the current epoch, `members` lists the new members as in `/status`, and `format` is the
-                format version of the new epoch.
+                format version of the new epoch. The optional `application_version` upgrades the application.
 
         Raises:
             AdminRequestError: The node cannot propose, the epoch is stale, or the format is unsupported.
@@ -234,10 +235,16 @@ class AdminApi:
         epoch = params.pop("epoch", None)
         new_members = _parse_members(params.pop("members", None))
         format_version = params.pop("format", None)
+        version = msgspec.convert(params.pop("application_version", None), ApplicationVersion | None)
         components = self._require_running(params)
         driver = components.driver
         if type(format_version) is not int or not driver.state.application.format <= format_version <= LATEST_FORMAT:
             raise AdminRequestError(f"node {driver.node} cannot switch to format {format_version}")
+        if version is not None and (
+            version not in driver.state.installed_versions.supported
+            or version.number <= driver.state.application_version.number
+        ):
+            raise AdminRequestError(f"node {driver.node} cannot switch to application {version}")
         if epoch != driver.state.epoch:
             raise AdminRequestError(
                 f"membership changed concurrently (now epoch {driver.state.epoch}); review it and retry"
@@ -249,7 +256,7 @@ class AdminApi:
                 raise ValueError(f"node {member.node} was revoked; use another ID so that its old key stays invalid")
         # Commands ordered after the reconfiguration would be discarded.
         pause = partial(pause_clients, components, self._inputs)
-        self._inputs.call(driver.propose_reconfiguration, new_members, format_version, pause)
+        self._inputs.call(driver.propose_reconfiguration, new_members, format_version, pause, version)
         return {"epoch": epoch + 1}
 
     def handover(self, params: dict[str, Any]) -> dict[str, Any]:

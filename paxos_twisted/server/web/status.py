@@ -119,6 +119,8 @@ class NodeStatusProvider:
             "epoch": driver.status.metadata.epoch,
             "format": driver.state.application.format,
             "newest_format": LATEST_FORMAT,
+            "application_version": driver.state.application_version,
+            "supported_application_versions": driver.state.installed_versions.supported,
             "settings": config.shared.join_settings,
             "replicated_settings": SettingsStatus.from_state(driver.state.settings),
             "incarnation": driver.state.incarnation,

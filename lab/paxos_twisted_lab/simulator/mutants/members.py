@@ -13,7 +13,7 @@ from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
 from paxos_twisted.consensus.primary_backup.view import FIRST_VIEW_NUMBER, first_view
 from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
-from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
 from paxos_twisted.replica import reconfiguration
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.learner import ReconfigurationConfig
@@ -450,6 +450,23 @@ def _new_format_used_early(patch: Any) -> None:
         self._driver.state.application.format = self._config.newest_format
 
     _after_startup(patch, set_format)
+
+
+@mutant(
+    "log-replayed-by-new-application",
+    "A log entry is always applied by the application version of its epoch.",
+    scenario="application-upgraded-multipaxos",
+    consequence="The upgraded node replays its log with the new rules, which changes acknowledged results.",
+)
+def _log_replayed_by_new_application(patch: Any) -> None:
+    """Run the newest installed application code, whichever version the data directory records."""
+    activate_version = ReplicatedState.activate_version
+
+    def mutated(self: ReplicatedState, version: ApplicationVersion | None) -> None:
+        activate_version(self, self.installed_versions.newest)
+        self.application_version = version or self.application_version
+
+    patch(ReplicatedState, "activate_version", mutated)
 
 
 @mutant(

@@ -5,7 +5,7 @@ from functools import partial
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, VersionedStoreWorkload
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_invariants
 from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
@@ -144,6 +144,15 @@ def versions_change_under_faults(harness: Harness) -> None:
     cluster.finish()
 
 
+def application_upgraded(harness: Harness) -> None:
+    """Upgrade an application under faults, while clients already send an operation that only the new version has."""
+    versions_change_under_faults(harness)
+    cluster = harness.cluster
+    assert cluster is not None
+    versions = {host.state and host.state.application.version for host in cluster.nodes.values()}
+    harness.check(versions == {2}, "all nodes run the new application version")
+
+
 def maintenance(harness: Harness) -> None:
     """Mix membership changes, upgrades and backups with the default faults."""
     cluster = harness.start_cluster(5, snapshot_interval_slots=40)
@@ -222,4 +231,11 @@ for engine in ("multipaxos", "epaxos", "primary-backup"):
     scenario(34, f"versions-change-{engine}", "agreement, durability, state-equality", engine=engine)(
         versions_change_under_faults
     )
+    scenario(
+        34,
+        f"application-upgraded-{engine}",
+        "agreement, state-equality",
+        engine=engine,
+        application=VersionedStoreWorkload(),
+    )(application_upgraded)
     scenario(34, f"maintenance-{engine}", "agreement, durability, state-equality", engine=engine)(maintenance)

@@ -1,0 +1,126 @@
+"""Application versions, which ensure that a log entry is always applied by the same code.
+
+Each version is a subclass of the previous one. An epoch runs one version, which is recorded with the fingerprint of
+its code wherever the epoch's data is stored. Because old rules stay in a class of their own, the fingerprint shows that
+they were kept, which would not be possible with a condition inside `apply`. See `docs/application-upgrades.md`.
+"""
+
+import inspect
+from functools import cache
+from itertools import pairwise
+from typing import Final
+
+from paxos_twisted.protocol.command import ApplicationVersion
+from paxos_twisted.statemachine.application import Application, get_union_members
+from paxos_twisted.statemachine.fingerprint import compute_fingerprint
+
+_GUIDE: Final = "See docs/application-upgrades.md"
+
+
+class ApplicationVersionError(Exception):
+    """Data belongs to a version of the application that the installed code does not implement."""
+
+
+class InstalledVersions:
+    """The versions that an application class and its base classes implement.
+
+    Construction reads source files. Use `get_installed_versions`, which does so once per process.
+    """
+
+    def __init__(self, newest_class: type[Application]) -> None:
+        self._classes = _find_classes(newest_class)
+        self._fingerprints = {number: compute_fingerprint(cls) for number, cls in self._classes.items()}
+        self.newest = ApplicationVersion(newest_class.version, self._fingerprints[newest_class.version])
+        """The version of a new cluster."""
+        self.supported = [
+            ApplicationVersion(number, fingerprint)
+            for number, actual in self._fingerprints.items()
+            for fingerprint in (
+                actual,
+                *(recorded for recorded, edited in self._classes[number].harmless_edits.items() if edited == actual),
+            )
+        ]
+        """All versions that this code can run, including those from before a harmless edit."""
+
+    def describe_incompatibility(self, version: ApplicationVersion | None) -> str:
+        """Return the end of an error message if `version` is unsupported, or "" if it is supported or None."""
+        if version is None or version in self.supported:
+            return ""
+        number, problem = version.number, f"requires application {version}"
+        if number > self.newest.number:
+            return f"{problem}, but version {self.newest.number} is installed. Install the newer code. {_GUIDE}"
+        if number not in self._classes:
+            return (
+                f"{problem}, which the installed code no longer contains. Restore the class of version {number} "
+                f"unchanged, and define version {self.newest.number} as a subclass of it. {_GUIDE}"
+            )
+        name, actual = self._classes[number].__name__, self._fingerprints[number]
+        return (
+            f"{problem}, but class {name} or code that it uses was edited (fingerprint {actual}), which could change "
+            f"earlier results. Revert the edit, and make the change in a subclass with `version = {number + 1}`. If "
+            f'the edit cannot affect any result or state, add `harmless_edits = {{"{version.fingerprint}": '
+            f'"{actual}"}}` to class {name} instead. {_GUIDE}'
+        )
+
+    def switch(self, application: Application, version: ApplicationVersion) -> Application:
+        """Return an instance of `version`, which replaces `application`.
+
+        A later version takes over the rows. An earlier one starts empty, ready for older data to be loaded.
+
+        Raises:
+            ApplicationVersionError: The version is unsupported.
+        """
+        if problem := self.describe_incompatibility(version):
+            raise ApplicationVersionError(f"the data {problem}")
+        if version.number == application.version:
+            return application
+        successor = self._classes[version.number]()
+        successor.name, successor.format = application.name, application.format
+        if version.number > application.version:
+            for table, previous in zip(successor.tables(), application.tables(), strict=False):
+                table.replace_contents(previous)
+            successor.rebuild_indexes()
+        return successor
+
+
+_load_versions = cache(InstalledVersions)
+
+
+def get_installed_versions(application: Application) -> InstalledVersions:
+    """Return the versions up to that of `application`."""
+    return _load_versions(type(application))
+
+
+def check_version_history(newest_class: type[Application]) -> None:
+    """Check that each version can take over the rows, cached results and retried requests of its predecessor.
+
+    Raises:
+        ValueError: A version number is invalid, or a version removes or changes something that must be kept.
+    """
+    for old_class, new_class in pairwise(_find_classes(newest_class).values()):
+        old, new = old_class(), new_class()
+        old_tables, new_tables = ([(table.name, table.row_type) for table in app.tables()] for app in (old, new))
+        old_ops = {*get_union_members(old.op_type)}
+        is_kept = {
+            "all operation types": old_ops <= {*get_union_members(new.op_type)},
+            "all result types": {*get_union_members(old.result_type)} <= {*get_union_members(new.result_type)},
+            "the read types": old_ops & {*old.read_types} == old_ops & {*new.read_types},
+            "the names, types and order of the tables": new_tables[: len(old_tables)] == old_tables,
+            "the op_batch_type": old.op_batch_type is new.op_batch_type,
+            "the timestamps": new.uses_timestamps or not old.uses_timestamps,
+        }
+        if missing := " and ".join(aspect for aspect in is_kept if not is_kept[aspect]):
+            raise ValueError(f"{new_class.__name__} must keep {missing} of {old_class.__name__}. {_GUIDE}")
+
+
+def _find_classes(newest_class: type[Application]) -> dict[int, type[Application]]:
+    """Return the most derived class of each version, oldest first."""
+    classes: dict[int, type[Application]] = {}
+    for cls in reversed(newest_class.__mro__):
+        is_complete = not inspect.isabstract(cls) and hasattr(cls, "op_type")
+        if issubclass(cls, Application) and (is_complete or cls is newest_class):
+            minimum = max(classes, default=1)
+            if type(cls.version) is not int or cls.version < minimum:
+                raise ValueError(f"{cls.__name__}.version must be an integer of at least {minimum}: {cls.version!r}")
+            classes[cls.version] = cls
+    return classes

@@ -1,0 +1,128 @@
+"""Tests for application versions and the fingerprints of their code."""
+
+import importlib
+import re
+import sys
+from collections.abc import Callable
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from paxos_twisted.protocol.client import encode_request_batch
+from paxos_twisted.server.clients.codec import RequestCodec
+from paxos_twisted.statemachine.versions import InstalledVersions, check_version_history
+from tests.versioned_application import EDITED_VERSION_1, VERSION_1, VERSION_2
+
+Install = Callable[..., tuple[InstalledVersions, Any]]
+
+
+@pytest.fixture
+def install(tmp_path: Path) -> Install:
+    """Return a function that loads an application from a new directory, and returns its versions and newest class."""
+    directories = (tmp_path / str(index) for index in count())
+
+    def load(source: str, helper: str = "") -> tuple[InstalledVersions, Any]:
+        directory = next(directories)
+        (directory / "rules").mkdir(parents=True)
+        (directory / "rules" / "fees.py").write_text(helper)
+        (directory / "sample_app.py").write_text(source)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.syspath_prepend(directory)
+            try:
+                module = importlib.import_module("sample_app")
+                newest = getattr(module, "TallyV2", module.Tally)
+                newest.name = "tally"
+                return InstalledVersions(newest), newest
+            finally:
+                for name in ("sample_app", "rules", "rules.fees"):
+                    sys.modules.pop(name, None)
+
+    return load
+
+
+@pytest.mark.parametrize(
+    ("source", "problem"),
+    [
+        pytest.param(VERSION_2, "^$", id="new version"),
+        pytest.param(VERSION_1.replace('"', "'").replace("op.amount", "(  # Note\nop.amount)"), "^$", id="formatting"),
+        pytest.param(VERSION_1.replace("(Application):", '(Application):\n    """Doc."""'), "^$", id="docstring"),
+        pytest.param(f"import os\n{VERSION_1}X = 1\nif __name__ == '__main__': print(X)", "^$", id="unrelated code"),
+        pytest.param(EDITED_VERSION_1, "was edited", id="rule"),
+        pytest.param(VERSION_1.replace("amount: int", "amount: int = 1"), "was edited", id="message"),
+        pytest.param(VERSION_1 + "Tally.apply = print", "was edited", id="patched"),
+        pytest.param(VERSION_2.replace("version = 2", ""), "was edited", id="subclass without version"),
+        pytest.param(VERSION_2.replace(VERSION_1, EDITED_VERSION_1), "was edited", id="old rule edited too"),
+        pytest.param(EDITED_VERSION_1 + "    version = 2", "no longer contains", id="old rule not kept"),
+    ],
+)
+def test_only_unchanged_rules_may_replay_a_log(install: Install, source: str, problem: str) -> None:
+    recorded = install(VERSION_1)[0].newest
+    assert re.search(problem, install(source)[0].describe_incompatibility(recorded))
+
+
+@pytest.mark.parametrize(
+    ("statement", "call"),
+    [
+        ("from rules.fees import fee", "fee"),
+        ("from rules.fees import *", "fee"),
+        ("from rules import fees", "fees.fee"),
+        ("import rules.fees", "rules.fees.fee"),
+        ("import rules.fees as other", "other.fee"),
+        ("def late():\n from rules.fees import fee\n return fee()", "late"),
+    ],
+)
+def test_fingerprint_covers_used_parts_of_helper_modules(install: Install, statement: str, call: str) -> None:
+    source = f"{statement}\n" + VERSION_1.replace("op.amount", f"{call}()")
+    helper = "RATES = [1]\ndef fee(): return RATES[-1]\n"
+    recorded = install(source, helper)[0].newest
+    assert install(source, helper + "def unused(): pass")[0].newest == recorded
+    for edited in helper.replace("[1]", "[2]"), helper + "RATES.append(2)", helper + "@RATES.append\ndef rate(): pass":
+        assert install(source, edited)[0].newest != recorded
+
+
+def test_suggested_declaration_accepts_exactly_one_edit(install: Install) -> None:
+    recorded = install(VERSION_1)[0].newest
+    renamed = VERSION_1.replace("self.totals", "self.sums")
+    (declaration,) = re.findall("`(harmless_edits.*?)`", install(renamed)[0].describe_incompatibility(recorded))
+    declared = f"{renamed}    {declaration}"
+    assert recorded in install(declared)[0].supported
+    assert recorded not in install(declared.replace("+ op", "- op"))[0].supported
+
+
+def test_fingerprint_is_stable_across_releases_and_python_versions(install: Install) -> None:
+    source = """
+from paxos_twisted.api import Application
+class Tally(Application):
+    def apply(self, op, client=None, *rest):
+        match op:
+            case [first, *_] if first > 1.5: return f"a{op!r:>{client}}" "é" f"{first=}"
+        return {key: lambda: b"x" for key in op[1:]}
+"""
+    assert install(source)[0].newest.fingerprint == "PINNED"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "problem"),
+    [
+        ("Tally.op_type | ", "", "operation types"),
+        ("version = 2", "version = 2; result_type = Add", "result types"),
+        ("(ReadFees,)", "(Add,)", "read types"),
+        ("super().__init__()", "self.totals = Table('totals', str, str)", "tables"),
+        ("version = 2", "version = 0", "at least 1"),
+    ],
+)
+def test_incompatible_version_is_rejected(install: Install, old: str, new: str, problem: str) -> None:
+    with pytest.raises(ValueError, match=problem):
+        check_version_history(install(VERSION_2.replace(old, new))[1])
+
+
+def test_unknown_operation_does_not_affect_the_rest_of_its_frame(install: Install) -> None:
+    codec = RequestCodec(install(VERSION_1)[1](), supports_read_index=True)
+    ops = [["Add", 1], ["ReadFees"], ["Add", 2]]
+    frame = encode_request_batch([msgspec.msgpack.encode([1, 7, -1, seq, 1, op]) for seq, op in enumerate(ops, 1)])
+    unknown, remainder = codec.remove_unknown_operations(frame)
+    assert [call.seq for call in unknown] == [2]
+    assert [command.op.amount for command in codec.decode(remainder).commands] == [1, 2]
