@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.cli.export import export_rows
 from paxos_twisted.cli.point_in_time import read_archive
 from paxos_twisted.storage.archive import list_logs
@@ -29,8 +29,9 @@ pytestmark = pytest.mark.integration
 def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
     source, archive, backup = tmp_path / "tally.py", tmp_path / "archive", tmp_path / "old.backup"
     source.write_text(VERSION_2)  # The clients in this process already know the new operation.
+    find_application(str(source))
     totals, is_done = [0], threading.Event()
-    with LocalCluster.create(tmp_path / "cluster", application=str(source)) as cluster, ExitStack() as stack:
+    with LocalCluster.create(tmp_path / "cluster", application="tally") as cluster, ExitStack() as stack:
         stack.callback(APPLICATIONS.pop, "tally")
         stack.callback(sys.modules.pop, "tally")
         stack.callback(sys.path.remove, str(tmp_path))

@@ -101,7 +101,7 @@ class Tally(Application):
             case [first, *_] if first > 1.5: return f"a{op!r:>{client}}" "é" f"{first=}"
         return {key: lambda: b"x" for key in op[1:]}
 """
-    assert install(source)[0].newest.fingerprint == "PINNED"
+    assert install(source)[0].newest.fingerprint == "62a8f81ee866004a"
 
 
 @pytest.mark.parametrize(

@@ -57,3 +57,24 @@
       - "{{ paxosnode_now.json.format }}"
   changed_when: false
   when: paxosnode_now.json.format is defined
+
+# The node would refuse edited application code anyway, but only after it has been stopped.
+- name: Check that the release contains the active application version
+  ansible.builtin.command:
+    argv:
+      - "{{ cluster_home }}/bin/python"
+      - -c
+      - |-
+        import sys
+        from paxos_twisted.apps.registry import find_application
+        from paxos_twisted.protocol.command import ApplicationVersion
+        from paxos_twisted.statemachine.versions import get_installed_versions
+        name, number, fingerprint = sys.argv[1].rsplit(":", 2)
+        installed = get_installed_versions(find_application(name).state_machine())
+        problem = installed.describe_incompatibility(ApplicationVersion(int(number), fingerprint))
+        sys.exit(f"The cluster {problem}. No node was modified." if problem else 0)
+      - "{{ cluster_application }}:{{ paxosnode_now.json.application_version.number }}:{{ paxosnode_now.json.application_version.fingerprint }}"
+  changed_when: false
+  when:
+    - paxosnode_now.json.application_version.fingerprint | default('') != ''
+    - paxosnode_now.json.learner is none
