@@ -15,7 +15,7 @@ from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment, make_initial_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata, select_initial_quorum
 from paxos_twisted.consensus.records import EpochTransitionRecord
-from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
 from paxos_twisted.replica.learner import LOG_BUDGET_FACTOR, Learner, ReconfigurationConfig, StagedSnapshot
 from paxos_twisted.replica.log_tail import TailPage
 from paxos_twisted.replica.peer_requests import (
@@ -76,7 +76,7 @@ def serve(reports: Sequence[PeerReport], **backup_overrides: Any) -> Callable[[R
         (report,) = [report for report in reports if report.peer == request.source]
         state = make_state()
         state.applied = Slot(report.applied)
-        snapshot, chunks, format_version = make_initial_state(state)
+        snapshot, chunks, format_version, _ = make_initial_state(state)
         download = SnapshotDownload(
             report.epoch.number, "log", snapshot.slot, format_version, chunks, lambda: snapshot.digest, make_state
         )
@@ -164,6 +164,10 @@ def test_source_without_snapshot_is_ignored() -> None:
 
 def test_snapshot_in_unknown_format_is_not_installed() -> None:
     assert types_of(poll(make_report(1, 20), format=LATEST_FORMAT + 1)) == [StopForUpgrade]
+
+
+def test_snapshot_of_unknown_application_version_is_not_installed() -> None:
+    assert types_of(poll(make_report(1, 20), application_version=ApplicationVersion(2, ""))) == [StopForUpgrade]
 
 
 @pytest.mark.parametrize(
