@@ -2,6 +2,7 @@
 
 from paxos_twisted_client.exceptions import (
     ClientClosedError,
+    ClusterRecoveredError,
     CompareFailedError,
     ConfigurationError,
     InsufficientFundsError,
@@ -15,6 +16,7 @@ from paxos_twisted_client.factory import connect
 
 __all__ = [
     "ClientClosedError",
+    "ClusterRecoveredError",
     "CompareFailedError",
     "ConfigurationError",
     "InsufficientFundsError",

@@ -111,12 +111,15 @@ class AuctionClient(Client[Runner]):
             is_last_page = page.is_last_page
 
     @runner_iterator
-    async def subscribe(self, name: str, start: int = -10) -> AsyncIterator[tuple[int, AuctionEvent]]:
+    async def subscribe(
+        self, name: str, start: int = -10, *, incarnation: str = ""
+    ) -> AsyncIterator[tuple[int, AuctionEvent]]:
         """Stream an auction's events. The stream never ends, because a closed auction can be restarted.
 
         Args:
             name: The auction.
             start: The position of the first event. Negative values count from the end.
+            incarnation: The value of `incarnation` when `start` was obtained. Required if `start` is positive.
 
         Yields:
             (position, event) pairs, in order.
@@ -124,9 +127,10 @@ class AuctionClient(Client[Runner]):
         Raises:
             UnavailableError: No node confirmed the subscription in time.
             RejectedError: The cluster rejected the credentials, or the client was closed.
-            ValueError: This asyncio or Twisted client is already subscribed to the auction.
+            ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
+            ValueError: `incarnation` is missing, or this asyncio or Twisted client already follows the auction.
         """
-        async for position, event in self._iter_events(name, start):
+        async for position, event in self._iter_events(name, start, incarnation):
             yield position, event
 
     def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> RejectedError | None:

@@ -81,12 +81,15 @@ class ChatClient(Client[Runner]):
             is_last_page = page.is_last_page
 
     @runner_iterator
-    async def subscribe(self, room: str, start: int = -10) -> AsyncIterator[tuple[int, Message]]:
+    async def subscribe(
+        self, room: str, start: int = -10, *, incarnation: str = ""
+    ) -> AsyncIterator[tuple[int, Message]]:
         """Stream a room's messages indefinitely.
 
         Args:
             room: The room name.
             start: The position of the first message. Negative values count from the end.
+            incarnation: The value of `incarnation` when `start` was obtained. Required if `start` is positive.
 
         Yields:
             (position, message) pairs, in order. A gap in the positions means that the room evicted messages before they
@@ -95,9 +98,10 @@ class ChatClient(Client[Runner]):
         Raises:
             UnavailableError: No node confirmed the subscription in time.
             RejectedError: The cluster rejected the credentials, or the client was closed.
-            ValueError: This asyncio or Twisted client is already subscribed to the room.
+            ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
+            ValueError: `incarnation` is missing, or this asyncio or Twisted client is already subscribed to the room.
         """
-        async for position, message in self._iter_events(room, start):
+        async for position, message in self._iter_events(room, start, incarnation):
             yield position, message
 
     def _get_rejection(self, op: ChatOp, result: ChatResult) -> RejectedError | None:

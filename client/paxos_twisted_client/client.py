@@ -8,7 +8,8 @@ import msgspec
 from paxos_twisted.protocol.client import Subscribe
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.executor import EventsCall, OperationCall
-from paxos_twisted_client.exceptions import RejectedError, make_rejection
+from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_recovery
+from paxos_twisted_client.exceptions import ClusterRecoveredError, RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_method
 
 
@@ -16,12 +17,19 @@ class Client(Generic[Runner]):
     """Base class for application clients. Custom applications use it directly through `execute`.
 
     Methods block, return a coroutine or return a Deferred, depending on how the client was opened. Any request can
-    raise `RejectedError`, for example if the user lacks permission or the cluster is unavailable.
+    raise `RejectedError`, for example if the user lacks permission or the cluster is unavailable, and
+    `ClusterRecoveredError` if the cluster may have lost writes.
     """
 
-    def __init__(self, runner: Runner, codec: Codec) -> None:
+    def __init__(self, runner: Runner, codec: Codec, incarnations: IncarnationTracker) -> None:
         self.runner: Runner = runner
         self._codec = codec
+        self._incarnations = incarnations
+
+    @property
+    def incarnation(self) -> str:
+        """The ID of the cluster's history, or "" before the first call. Save it along with subscription positions."""
+        return self._incarnations.latest
 
     @runner_method
     async def execute(self, op: Any) -> Any:
@@ -50,19 +58,26 @@ class Client(Generic[Runner]):
             raise error
         return call.result
 
-    async def _iter_events(self, topic: str, start: int) -> AsyncIterator[tuple[int, Any]]:
+    async def _iter_events(self, topic: str, start: int, incarnation: str) -> AsyncIterator[tuple[int, Any]]:
         """Yield a topic's (position, event) pairs, fetching more only after the previous ones are consumed."""
         try:
             msgspec.msgpack.decode(msgspec.msgpack.encode(Subscribe(topic, start)), type=Subscribe)
         except (msgspec.ValidationError, UnicodeError, OverflowError) as error:
             raise make_rejection("invalid", f"cannot subscribe to {topic!r} from {start!r}: {error}") from None
+        if start > 0 and not incarnation:
+            raise ValueError(
+                f"resuming at position {start} requires incarnation=, the value of client.incarnation when the "
+                "position was obtained, because a restored cluster reuses positions"
+            )
         while True:
-            call = EventsCall(topic, start)
+            call = EventsCall(topic, start, incarnation)
             await self.runner.perform(call)
             if call.error is not None:
                 raise call.error
-            first, events = call.result
+            (first, events), incarnation = call.result, call.incarnation
             for position, event in enumerate(events, first):
+                if self._incarnations.is_outdated(incarnation):
+                    raise ClusterRecoveredError(describe_recovery(self.incarnation))
                 yield position, event
             start = first + len(events)
 

@@ -59,6 +59,18 @@ class OutcomeUnknownError(PaxosError):
         super().__init__(f"the request may or may not have been applied: {text}")
 
 
+class ClusterRecoveredError(PaxosError):
+    """The cluster was restored or recreated, so earlier results, positions and idempotency keys may be invalid.
+
+    The client remains usable. This is not a `RejectedError`, so that retry loops do not hide the loss of data.
+    """
+
+    def __init__(self, text: str, *, may_be_applied: bool = False) -> None:
+        super().__init__(text + ("; this request may or may not have been applied" if may_be_applied else ""))
+        self.may_be_applied = may_be_applied
+        """Whether the request was sent before the recovery, so that the recovered state may include its effect."""
+
+
 _REJECTION_TYPES: dict[str, type[RejectedError]] = {
     "closed": ClientClosedError,
     "different": CompareFailedError,

@@ -98,13 +98,17 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
         Returns:
             An asynchronous context manager for a client whose methods return Deferreds.
         """
-        return TwistedConnection(reactor, self._target.application, self._create_pool)
+        return TwistedConnection(reactor, self._create_client, self._create_pool)
 
     def _attach(self, runner: BlockingRunner | AsyncioRunner) -> Any:
         if self._runner is not None:
             raise RuntimeError("this connection is already open; call connect() again for another client")
         self._runner = runner
-        return _create_client(self._target.application, runner)
+        return self._create_client(runner)
+
+    def _create_client(self, runner: Any) -> Any:
+        application = self._target.application
+        return CLIENT_CLASSES.get(application, Client)(runner, Codec(application), self._view.incarnations)
 
     def _create_pool(self, io: PoolIO) -> Pool:
         return Pool(
@@ -121,9 +125,11 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
 class TwistedConnection(Generic[TwistedClientT]):
     """An asynchronous context manager that opens a client on the caller's reactor."""
 
-    def __init__(self, reactor: Any, application: str, create_pool: Callable[[PoolIO], Pool]) -> None:
+    def __init__(
+        self, reactor: Any, create_client: Callable[[Any], Any], create_pool: Callable[[PoolIO], Pool]
+    ) -> None:
         self._reactor = reactor
-        self._application = application
+        self._create_client = create_client
         self._create_pool = create_pool
         self._runners: list[TwistedRunner] = []
 
@@ -131,14 +137,10 @@ class TwistedConnection(Generic[TwistedClientT]):
         from paxos_twisted_client.adapters import twisted  # noqa: PLC0415 - slow to import
 
         self._runners.append(twisted.TwistedRunner(self._create_pool(twisted.make_reactor_io(self._reactor))))
-        return cast(TwistedClientT, _create_client(self._application, self._runners[-1]))
+        return cast(TwistedClientT, self._create_client(self._runners[-1]))
 
     async def __aexit__(self, *exc_info: object) -> None:
         await self._runners.pop().close()
-
-
-def _create_client(application: str, runner: Any) -> Any:
-    return CLIENT_CLASSES.get(application, Client)(runner, Codec(application))
 
 
 class ConnectOptions(TypedDict, total=False):

@@ -78,6 +78,7 @@ class FakeNode:
         self.address = Address("10.0.0.1", 7101 + index)
         self.pending_dials: list[tuple[Deferred[Any], Any]] = []
         self.dial_count = 0
+        self.incarnation = ""
         self.transport: FakeTransport | None = None
         self.reader = FrameReader(1 << 20)
 
@@ -137,7 +138,10 @@ class FakeNode:
         """Accept any pending dial and complete the handshake, delivering `extra_messages` in the same read."""
         if self.pending_dials:
             self.accept()
-        return self.send(ClientWelcome(PROTOCOL_VERSION, "demo", self.node, applied, window), *extra_messages)
+        return self.send(
+            ClientWelcome(PROTOCOL_VERSION, "demo", self.node, applied, window, incarnation=self.incarnation),
+            *extra_messages,
+        )
 
     def send_result(self, command: Command[Any], balance: int = 7) -> "FakeNode":
         return self.send(OpReply(command.client, command.seq, BankResult(command.op.account, balance)))
@@ -188,7 +192,9 @@ class ClientHarness:
             cluster="demo",
             application="bank",
             timeouts=Timeouts(**timeouts),
-            identity=cast(Any, SimpleNamespace(token="")) if is_encrypted else None,
+            identity=cast(Any, SimpleNamespace(token="", explain_rejection=lambda reason: reason))
+            if is_encrypted
+            else None,
             io=make_reactor_io(
                 self.clock, rng=Random(1), now_ns=lambda: round(self.clock.seconds() * 1e9), endpoint=self._get_endpoint
             ),

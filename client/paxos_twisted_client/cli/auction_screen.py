@@ -24,6 +24,7 @@ from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import parse_slash_command
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
+from paxos_twisted_client.core.incarnation import RECOVERED
 from paxos_twisted_client.core.pool import Pool, ReconnectEvent
 from paxos_twisted_client.core.session import OK, UNKNOWN, Request
 from paxos_twisted_client.core.subscription import Subscription
@@ -134,6 +135,13 @@ class AuctionScreen:
 
     # Auction events
 
+    def _on_subscription_error(self, reason: str, text: str) -> None:
+        if reason == RECOVERED:
+            self._show_notice(f"{text}; reloading")
+            self._join(self._app_cli.auction)
+        elif reason != "closed":
+            self._show_notice(f"no longer receiving updates: {text}")
+
     def _join(self, auction: str) -> None:
         if self._subscription is not None:
             self._subscription.close()
@@ -141,7 +149,7 @@ class AuctionScreen:
         self._countdown = Countdown(monotonic)
         self._own_bids.clear()
         self._session.submit(self._app_cli.make_status(), self._on_status)
-        self._subscription = self._pool.subscribe(auction, -1, self._on_events)
+        self._subscription = self._pool.subscribe(auction, -1, self._on_events, on_error=self._on_subscription_error)
         app_cli, countdown = self._app_cli, self._countdown
 
         app_cli.format_status_line = lambda: (

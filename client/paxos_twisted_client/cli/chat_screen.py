@@ -16,6 +16,7 @@ from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_c
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
+from paxos_twisted_client.core.incarnation import RECOVERED
 from paxos_twisted_client.core.pool import Pool, ReconnectEvent
 from paxos_twisted_client.core.session import OK, Request
 from paxos_twisted_client.core.subscription import Subscription
@@ -191,6 +192,13 @@ class ChatScreen:
 
     # Room events
 
+    def _on_subscription_error(self, reason: str, text: str) -> None:
+        if reason == RECOVERED:
+            self._show_notice(f"{text}; reloading")
+            self._join(self._app_cli.room)
+        elif reason != "closed":
+            self._show_notice(f"no longer receiving updates: {text}")
+
     def _join(self, room: str) -> None:
         if self._subscription is not None:
             self._subscription.close()
@@ -198,7 +206,9 @@ class ChatScreen:
         self._recent_authors.clear()
         self._oldest = 0
         self._show_notice(f"— {escape_control_chars(room)} —")
-        self._subscription = self._pool.subscribe(room, -BACKLOG_MESSAGES, self._on_messages, self._on_gap)
+        self._subscription = self._pool.subscribe(
+            room, -BACKLOG_MESSAGES, self._on_messages, self._on_gap, on_error=self._on_subscription_error
+        )
 
     def _on_messages(self, first: int, messages: Sequence[Message]) -> None:
         self._notices.on_activity()

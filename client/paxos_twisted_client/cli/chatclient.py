@@ -17,12 +17,20 @@ from paxos_twisted.apps.struct_json import to_json
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.stdio import OutputError, standard_streams
 from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, expand_aliases
-from paxos_twisted_client.adapters.twisted import close_pool, connect_pool
+from paxos_twisted_client.adapters.twisted import close_pool
 from paxos_twisted_client.cli.chat_screen import ChatScreen
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.main import build_cli, make_pool_factory, run_reactor
 from paxos_twisted_client.core.connection import NS_PER_S
-from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_UNKNOWN, RenewingSession, format_outcome, get_exit_code
+from paxos_twisted_client.core.incarnation import RECOVERED
+from paxos_twisted_client.renewing_session import (
+    EXIT_FAILED,
+    EXIT_OK,
+    EXIT_UNKNOWN,
+    RenewingSession,
+    format_outcome,
+    get_exit_code,
+)
 
 CHAT_CLI: Final = ChatCli()
 
@@ -87,9 +95,14 @@ def talk(settings: ClientSettings, /, count: int, interval: float, words: int, s
 @click.option(
     "--count", type=click.IntRange(0), default=0, help="Exit after this many messages, or 0 for no limit.  [default: 0]"
 )
+@click.option("--incarnation", default="", help="Cluster incarnation that --from refers to, as in the JSON output.")
 @click.pass_obj
-def listen(settings: ClientSettings, /, room: str | None, start: int, count: int, **params: Any) -> None:
+def listen(
+    settings: ClientSettings, /, room: str | None, start: int, count: int, incarnation: str, **params: Any
+) -> None:
     """Print messages in ROOM as they arrive, like tail -f."""
+    if start > 0 and not incarnation:
+        click.echo("(without --incarnation, messages are skipped if the cluster has been restored since)", err=True)
     settings.update(params)
     is_json = settings.is_json
     make_pool = make_pool_factory(CHAT_CLI, settings)
@@ -111,7 +124,9 @@ def listen(settings: ClientSettings, /, room: str | None, start: int, count: int
                 if done.called:
                     return
                 if is_json:
-                    click.echo(json.dumps({"position": position} | to_json(message)))
+                    click.echo(
+                        json.dumps({"position": position, "incarnation": subscription.incarnation} | to_json(message))
+                    )
                 else:
                     click.echo(format_message(message))
                 remaining[0] -= 1
@@ -122,16 +137,18 @@ def listen(settings: ClientSettings, /, room: str | None, start: int, count: int
         def on_gap(first: int, stop: int) -> None:
             click.echo(f"(missed {stop - first} messages that are no longer retained)", err=True)
 
-        pool.subscribe(room or CHAT_CLI.room, start, on_messages, on_gap)
-        connected = connect_pool(pool)
-        connected.addCallback(lambda _: None if pool.current or done.called else done.callback(EXIT_UNKNOWN))
+        def on_error(reason: str, text: str) -> None:
+            if not done.called and reason != "closed":
+                click.echo(f"cannot subscribe: {text}", err=True)
+                done.callback(EXIT_FAILED if reason == RECOVERED else EXIT_UNKNOWN)
+
+        subscription = pool.subscribe(
+            room or CHAT_CLI.room, start, on_messages, on_gap, on_error=on_error, incarnation=incarnation
+        )
         try:
-            code = await done
-            if code:
-                click.echo(f"cannot subscribe: {pool.last_error}", err=True)
+            return await done
         finally:
             await close_pool(pool)
-        return code
 
     run_reactor(run)
 

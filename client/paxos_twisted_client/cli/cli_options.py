@@ -242,8 +242,6 @@ class ClientSettings:
             identity = load_client_identity(certs, identity_path) if user is None else prompt_for_identity(certs, user)
         except (ClusterFileError, IdentityError) as error:
             raise click.UsageError(str(error)) from error
-        if warning := identity.credentials.expiry_warning:
-            click.echo(warning, err=True)
         return identity
 
     def _is_plaintext(self) -> bool:

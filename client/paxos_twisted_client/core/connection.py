@@ -172,6 +172,8 @@ class NodeConnection:
         """Whether the node serves reads without writing them to the log."""
         self.user_id = 0
         """The ID of the user that the node authenticated."""
+        self.incarnation = ""
+        """The node's cluster incarnation, or "" if it has not joined a cluster."""
         self.handshake_s = 0.0
         """The time from dialing to the end of the handshake."""
         self.is_paused = False
@@ -250,6 +252,10 @@ class NodeConnection:
         self.is_closed = True
         self._on_closed = on_closed
         self._transport.close()
+
+    def close_as_outdated(self) -> None:
+        """Abort the connection because the node belongs to a superseded incarnation."""
+        self._abort(ERROR, f"{self.address} is left over from before a recovery (incarnation {self.incarnation})")
 
     def close_if_revoked(self, revoked: Container[str]) -> None:
         """Abort the connection if the name in the node's certificate is in `revoked`."""
@@ -344,6 +350,7 @@ class NodeConnection:
             )
         else:
             self.welcome = reply
+            self.incarnation = reply.incarnation
             self.handshake_s = self._get_dial_duration_s()
             self.applied_slot, self.window, self.supports_read_index = (
                 reply.applied,

@@ -6,10 +6,16 @@ from functools import partial
 from typing import Any, Final
 
 from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request, Session, WindowFullError
 from paxos_twisted_client.core.subscription import Subscription
-from paxos_twisted_client.exceptions import OutcomeUnknownError, make_closed_error, make_rejection
+from paxos_twisted_client.exceptions import (
+    ClusterRecoveredError,
+    OutcomeUnknownError,
+    make_closed_error,
+    make_rejection,
+)
 from paxos_twisted_client.limits import OUTSTANDING_MAX
 
 CONCURRENCY_MAX: Final = OUTSTANDING_MAX // 4
@@ -49,9 +55,11 @@ class EventsCall(_BaseCall):
 
     subscription: Subscription | None = None
 
-    def __init__(self, topic: str, start: int) -> None:
+    def __init__(self, topic: str, start: int, incarnation: str = "") -> None:
         self.topic = topic
         self.start = start
+        self.incarnation = incarnation
+        """The cluster incarnation that `start` and the result refer to."""
 
 
 Call = OperationCall | EventsCall
@@ -71,10 +79,13 @@ class RequestExecutor:
     def start(self, call: Call, started_ns: int) -> None:
         """Start a call whose deadline counts from `started_ns`. It may finish immediately."""
         call.started_ns = started_ns
+        self.pool.follow_incarnation()
         if self._is_closed:
             call.finish(error=make_closed_error())
         elif not isinstance(call, OperationCall):
             self._subscribe(call)
+        elif self.pool.incarnations.is_unreported:
+            self._report_recovery(call)
         elif self._running < CONCURRENCY_MAX and not self._waiting:
             self._submit(call)
         else:
@@ -119,6 +130,10 @@ class RequestExecutor:
             session.close()
         if request.outcome == OK:
             call.finish(request.result)
+        elif request.reason == RECOVERED:
+            self._report_recovery(
+                call, may_be_applied=request.outcome != FAILED and not self.pool.codec.is_read(call.op)
+            )
         elif request.outcome != FAILED and not self.pool.codec.is_read(call.op):
             call.finish(error=OutcomeUnknownError(request.text))
         elif request.reason == "expired" and not (call.has_renewed_session or self._is_closed):
@@ -128,6 +143,15 @@ class RequestExecutor:
             call.finish(error=make_rejection(request.reason, request.text))
         while self._waiting and self._running < CONCURRENCY_MAX and not self._is_closed:
             self._start_waiting(self._waiting.popitem(last=False)[0])
+
+    def _report_recovery(self, call: OperationCall, *, may_be_applied: bool = False) -> None:
+        """Fail `call` and the waiting calls, all of which may depend on results that were rolled back."""
+        self.pool.incarnations.is_unreported = False
+        text = describe_recovery(self.pool.incarnations.latest)
+        waiting, self._waiting = self._waiting, OrderedDict()
+        call.finish(error=ClusterRecoveredError(text, may_be_applied=may_be_applied))
+        for other in waiting:
+            other.finish(error=ClusterRecoveredError(text))
 
     def _start_waiting(self, call: OperationCall) -> None:
         timeout_s = self.pool.timeouts.request_s
@@ -146,12 +170,17 @@ class RequestExecutor:
         def on_events(first: int, events: Sequence[Any]) -> None:
             if events:
                 subscription.close()
+                call.incarnation = subscription.incarnation
                 call.finish((first, events))
+
+        def on_error(reason: str, text: str) -> None:
+            call.finish(error=ClusterRecoveredError(text) if reason == RECOVERED else make_rejection(reason, text))
 
         call.subscription = subscription = self.pool.subscribe(
             call.topic,
             call.start,
             on_events,
-            on_error=lambda reason, text: call.finish(error=make_rejection(reason, text)),
+            on_error=on_error,
+            incarnation=call.incarnation,
             timeout_s=self.pool.timeouts.request_s,
         )

@@ -78,6 +78,10 @@ class ClientIdentity(Protocol):
         """The current credentials."""
         ...
 
+    def explain_rejection(self, reason: str) -> str:
+        """Add the name of the credential to a node's reason for rejecting it."""
+        ...
+
     def record_revocations(self, nodes: Iterable[int], reporter: str) -> None:
         """Record that the node `reporter` reports the certificates of `nodes` as revoked."""
         ...

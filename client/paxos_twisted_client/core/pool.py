@@ -13,7 +13,7 @@ connection is lost, because a redirect to a dead process fails immediately and c
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
@@ -40,6 +40,7 @@ from paxos_twisted_client.core.connection import (
     TIMEOUT_DIAL,
     NodeConnection,
 )
+from paxos_twisted_client.core.incarnation import RECOVERED, IncarnationTracker, describe_recovery
 from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
 from paxos_twisted_client.core.leader_discovery import LeaderFinder
 from paxos_twisted_client.core.route import Route
@@ -86,8 +87,8 @@ class DiscoveryStep(NamedTuple):
 class ClusterView:
     """A client's knowledge of the cluster, which outlives any one pool.
 
-    A blocking client has one pool per concurrent call. They share this object across threads, so each field holds an
-    immutable value that is replaced in a single assignment.
+    A blocking client has one pool per concurrent call. They share this object across threads, so all values, including
+    those of `incarnations`, are immutable and are replaced in a single assignment.
     """
 
     addresses: tuple[Address, ...] = ()
@@ -96,6 +97,7 @@ class ClusterView:
     """The address that most recently started to serve requests."""
     handshake_s: float = 0.0
     """The time that it took to connect to `leader`."""
+    incarnations: IncarnationTracker = field(default_factory=IncarnationTracker)
 
 
 class Pool:
@@ -144,6 +146,8 @@ class Pool:
         self._cluster = cluster
         self._identity = identity
         self._view = view or ClusterView()
+        self.incarnations = self._view.incarnations
+        self._incarnation = self.incarnations.latest  # The incarnation to which the sessions belong.
         self._adaptive_timeouts = AdaptiveTimeouts(self.timeouts)
         self._finder = LeaderFinder(addresses, self.timeouts, io.rng)
         self._adopt_view()
@@ -186,6 +190,7 @@ class Pool:
         *,
         on_error: Callable[[str, str], None] | None = None,
         timeout_s: float | None = None,
+        incarnation: str = "",
     ) -> Subscription:
         """Subscribe to a topic. The subscription continues across failovers.
 
@@ -198,12 +203,14 @@ class Pool:
             on_error: Called with (error code, message) if the subscription ends because it is rejected, it times out or
                 the pool is closed.
             timeout_s: The maximum time to wait for any node to confirm the subscription, or None to keep retrying.
+            incarnation: The cluster incarnation that `start` refers to, or "" for that of the first node to reply. The
+                subscription fails in any other incarnation.
 
         Returns:
             The subscription. Close it to unsubscribe.
         """
         assert topic not in self.subscriptions
-        subscriber = Subscriber(on_events, on_gap, on_error, timeout_s)
+        subscriber = Subscriber(on_events, on_gap, on_error, timeout_s, incarnation)
         subscription = Subscription(self._route, self._io, topic, start, subscriber, self.subscriptions.pop)
         self.subscriptions[topic] = subscription
         self._send_pending()
@@ -247,6 +254,29 @@ class Pool:
             self._clear_confirmation()
         self._finder.leader_hint = address
         self.discover_leader()
+
+    def follow_incarnation(self) -> None:
+        """Abandon the sessions and connections of a superseded incarnation, which another pool may have detected."""
+        latest = self.incarnations.latest
+        if latest == self._incarnation:
+            return
+        previous, self._incarnation = self._incarnation, latest
+        for connection in list(self._connections.values()):
+            if self.incarnations.is_outdated(connection.incarnation):
+                if connection is self.current:
+                    self._route.current = None
+                    self._clear_confirmation()
+                self._drop(connection)
+        if previous:
+            # Callbacks may send requests, so they run only after every session has been restarted.
+            sessions = list(self.sessions.values())
+            aborted = [session.restart(keep_unsent=not self.incarnations.has_results) for session in sessions]
+            self.sessions = {session.client: session for session in sessions}
+            for session, requests in zip(sessions, aborted, strict=True):
+                for request in requests:
+                    session.cancel(request, RECOVERED, describe_recovery(latest))
+        if self._needs_connection():
+            self.discover_leader()
 
     def steps_since(self, time_ns: int) -> Sequence[DiscoveryStep]:
         """Return the leader discovery steps taken at or after `time_ns`, oldest first."""
@@ -310,6 +340,7 @@ class Pool:
 
     def confirm_leader(self, connection: NodeConnection) -> None:
         """End leader discovery, close surplus idle connections and schedule standby connections."""
+        self.incarnations.has_results = True
         if self.is_confirmed or connection is not self.current:
             return
         self.is_confirmed = True
@@ -333,6 +364,11 @@ class Pool:
 
     def on_open(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
         """Make the candidate the current connection and send pending requests, unless the node is not the leader."""
+        self.incarnations.observe(connection.incarnation)
+        if self.incarnations.is_outdated(connection.incarnation):
+            connection.close_as_outdated()
+            return
+        self.follow_incarnation()
         if connection is not self._candidate:
             return  # A standby connection.
         self._candidate = None
@@ -382,9 +418,13 @@ class Pool:
         return min((sent_ns for sent_ns in oldest_ns if sent_ns is not None), default=None)
 
     def on_events(self, connection: NodeConnection, events: Events[Any]) -> None:
+        self.follow_incarnation()
+        if connection.incarnation != self._incarnation:
+            return  # The node is outdated, or has not joined yet and may hold a restored state.
         subscription = self.subscriptions.get(events.topic)
         if subscription is not None and subscription.connection is connection:
-            subscription.handle_events(events)
+            self.incarnations.has_results = True
+            subscription.handle_events(events, connection.incarnation)
 
     def on_members(self, connection: NodeConnection, members: MembershipUpdate) -> None:
         """Learn the members' addresses and disconnect from nodes whose certificates are revoked."""
@@ -404,6 +444,8 @@ class Pool:
         """Requeue the connection's requests, and continue discovery if the connection was in use."""
         address, text = connection.address, escape_control_chars(text)
         self._connections.pop(address, None)
+        if self._identity is not None and connection.rejection and connection.rejection.reason == "certificate":
+            text = self._identity.explain_rejection(text)
         if not self.is_confirmed or connection is self.current:
             self.last_error = text
         if cause in TIMEOUT_CAUSES:

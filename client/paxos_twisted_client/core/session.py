@@ -178,9 +178,9 @@ class Session:
             self._schedule_timeout_check()
         return request
 
-    def cancel(self, request: Request) -> None:
+    def cancel(self, request: Request, reason: str = "canceled", text: str = "the request was canceled") -> None:
         """Stop retrying a request, and complete it as if it had timed out."""
-        self._fail(request, "canceled", "the request was canceled")
+        self._fail(request, reason, text)
 
     def close(self) -> None:
         """Fail all pending requests and remove the session from its pool. It cannot be used afterward."""
@@ -201,6 +201,28 @@ class Session:
         else:
             self.is_expired = True
             self.fail_all("expired", "the authenticated user has changed")
+
+    def restart(self, *, keep_unsent: bool) -> list[Request]:
+        """Continue under a new client ID, because a recovered cluster may have lost or rolled back this session.
+
+        Args:
+            keep_unsent: Whether to carry over the requests that cannot have been applied.
+
+        Returns:
+            The other pending requests. They are never resent, and the caller must cancel them.
+        """
+        self.client = make_session_id(extract_user_id(self.client), self._rng.randint(1, CLIENT_ID_MAX))
+        self.session_start = None
+        self._unsent.clear()
+        self._delayed.clear()
+        aborted = []
+        for request in self._outstanding.values():
+            if keep_unsent and (request.command is None or not (request.in_doubt or request.connection)):
+                request.client, request.command, request.connection, request.attempts = self.client, None, None, 0
+                self._unsent.append(request)
+            else:
+                aborted.append(request)
+        return aborted
 
     def send_pending(self) -> None:
         """Send queued requests as far as the window allows, or start leader discovery if there is no connection."""

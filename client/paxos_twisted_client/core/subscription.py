@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
 from paxos_twisted_client.core.connection import NodeConnection
+from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
 from paxos_twisted_client.core.interfaces import PoolIO, Timer
 from paxos_twisted_client.core.route import Route
 
@@ -17,12 +18,13 @@ PROBE_INTERVAL_S: Final = 2.0
 
 
 class Subscriber(NamedTuple):
-    """The callbacks and the timeout of a subscription. See `Pool.subscribe`."""
+    """The callbacks and options of a subscription. See `Pool.subscribe`."""
 
     on_events: Callable[[int, Sequence[Any]], None]
     on_gap: Callable[[int, int], None] | None = None
     on_error: Callable[[str, str], None] | None = None
     timeout_s: float | None = None
+    incarnation: str = ""
 
 
 class Subscription:
@@ -40,6 +42,8 @@ class Subscription:
         self.topic = topic
         self.position = start
         """The position of the next event. Before the first reply it may be negative, counting from the end."""
+        self.incarnation = subscriber.incarnation
+        """The cluster incarnation that `position` refers to, or "" if it is not known yet."""
         self.connection: NodeConnection | None = None
         """The connection that currently carries the subscription."""
         self.is_closed = False
@@ -95,8 +99,13 @@ class Subscription:
             self.connection = None
             self._start_deadline()
 
-    def handle_events(self, events: Events[Any]) -> None:
+    def handle_events(self, events: Events[Any], incarnation: str) -> None:
         """Deliver new events, skipping duplicates and reporting evicted positions."""
+        if self.incarnation not in ("", incarnation):
+            if incarnation:
+                self.fail(RECOVERED, describe_recovery(incarnation))
+            return
+        self.incarnation = incarnation
         was_requested = self._requested_ns is not None
         self._requested_ns = None
         self._cancel_deadline()

@@ -380,7 +380,7 @@ def test_events_arrive_once_and_in_order_across_failovers(seed: int) -> None:
         connection.node.end_turn()
         for events in connection.subscriber.drain():
             if connection is pool.current and not (lossy and rng.random() < 0.2):
-                subscription.handle_events(events)
+                subscription.handle_events(events, "")
         connection.node.subscriptions.on_writable(connection.subscriber)
         connection.node.end_turn()
 
@@ -439,7 +439,7 @@ def test_discarded_events_are_reported_as_gap() -> None:
     subscription.resubscribe()
     node.end_turn()
     for events in pool.current.subscriber.drain():
-        subscription.handle_events(events)
+        subscription.handle_events(events, "")
     assert gaps == [(2, 10)]
     assert received[0] == 10
     assert subscription.position == CHAT_ROOM_MESSAGES_MAX + 10
@@ -455,7 +455,7 @@ def test_idle_subscription_probes_node() -> None:
     assert subscription.get_oldest_pending_ns(connection) == 0, "the read timeout must cover the subscribe request"
     node.end_turn()
     (batch,) = pool.current.subscriber.drain()
-    subscription.handle_events(batch)
+    subscription.handle_events(batch, "")
     assert subscription.get_oldest_pending_ns(connection) is None
     clock.advance(PROBE_INTERVAL_S)
     assert subscription.get_oldest_pending_ns(connection) == 0
