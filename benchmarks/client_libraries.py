@@ -5,22 +5,27 @@
 Each client is one process that keeps a fixed number of requests in flight, on one connection unless stated otherwise.
 Workloads are interleaved. The table reports the median ± half the range and compares client and server CPU time;
 bankclient should use less than the leader. Libraries that are not installed (dependency group `bench`) are skipped.
+The blocking library is also compared with a bare TLS socket, which is the least that a Python client can cost.
 """
 
 import importlib
 import json
 import os
+import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from itertools import count as count_from
 from pathlib import Path
 from threading import Semaphore
 from typing import Any, Final, NamedTuple
 
 import click
+import msgspec
 from rich.console import Console
 
 from benchmarks.clusters import run_system, scratch_directory
@@ -33,6 +38,16 @@ from benchmarks.systems.paxos_cluster import PaxosTwisted, PaxosTwistedTls
 from benchmarks.systems.system import WireSystem
 from benchmarks.systems.zookeeper import ZooKeeper
 from benchmarks.usage import read_usage
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp
+from paxos_twisted.common.types import ClientId
+from paxos_twisted.protocol.client import OpReply, ReadRequest, ReadRequestBatch, ReplyBatch
+from paxos_twisted.protocol.command import Command
+from paxos_twisted.protocol.frames import HEADER_BYTES, encode_frame
+from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
+from paxos_twisted.security.identity import load_client_identity
+from paxos_twisted_client import connect as connect_library
+from paxos_twisted_client.cluster_file import read_cluster_file
+from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_lab.backend import ClusterError
 
 BANKCLIENT: Final = "from paxos_twisted_client.cli.bankclient import main; main()"
@@ -112,6 +127,78 @@ def _run_bankclient(system: PaxosTwisted, transactions: int, args: Sequence[str]
     )
 
 
+def measure_blocking_calls(work_dir: Path, seconds: float, rounds: int) -> Measurements:
+    """Alternate between the blocking library and a bare TLS socket, on the same cluster."""
+    system = PaxosTwistedTls(3)
+    measurements: Measurements = {}
+    with (
+        run_system(system, work_dir),
+        connect_library(system.cluster.config_path, "bank") as bank,
+        _open_bare_socket(system) as (read, write),
+    ):
+        calls: dict[tuple[str, str], Callable[[], object]] = {
+            ("blocking library", "1 × 1 reads"): lambda: bank.balance(1),
+            ("bare TLS socket", "1 × 1 reads"): read,
+            ("blocking library", "1 × 1"): lambda: bank.deposit(1, 1),
+            ("bare TLS socket", "1 × 1"): write,
+        }
+        for key, call in list(calls.items()) * rounds:
+            call()
+            measurements.setdefault(key, []).append(_measure(system, partial(_repeat, call, seconds)))
+    return measurements
+
+
+@contextmanager
+def _open_bare_socket(system: PaxosTwisted) -> Iterator[tuple[Callable[[], object], Callable[[], object]]]:
+    """Yield read and write functions that only encode, send, receive and decode, with a socket timeout."""
+    target, codec, seqs, client = (
+        read_cluster_file(system.cluster.config_path),
+        Codec("bank"),
+        count_from(1),
+        ClientId(1),
+    )
+    assert target.certs is not None
+    context = load_client_identity(target.certs).credentials.client_context
+    with context.wrap_socket(socket.create_connection(system.addresses()[system.leader()], 10)) as sock:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.sendall(encode_frame(codec.encode(ClientHello(PROTOCOL_VERSION, target.cluster, "bank", client))))
+        start = msgspec.msgpack.decode(sock.recv(4096)[HEADER_BYTES:], type=ClientWelcome).applied
+
+        def exchange(message: object) -> object:
+            sock.sendall(encode_frame(codec.encode(message)))
+            while (reply := codec.decode(sock.recv(4096)[HEADER_BYTES:])) == keepalive:
+                pass
+            if type(reply) not in (OpReply, ReplyBatch):
+                raise ClusterError(f"a request failed: {reply}")
+            return reply
+
+        keepalive: ReplyBatch[Any] = ReplyBatch(())
+        yield (
+            lambda: exchange(ReadRequestBatch(0, (ReadRequest(client, 1, BankOp(BALANCE, 1)),))),
+            lambda: exchange(Command(client, start, seq := next(seqs), seq, BankOp(DEPOSIT, 1, 1))),
+        )
+
+
+def _repeat(call: Callable[[], object], seconds: float) -> list[float]:
+    rtts: list[float] = []
+    end = time.perf_counter() + seconds
+    while (started := time.perf_counter()) < end or not rtts:
+        call()
+        rtts.append(time.perf_counter() - started)
+    return rtts
+
+
+def _measure(system: WireSystem, run: Callable[[], list[float]]) -> ClientMeasurement:
+    """Measure a workload that runs in this process and returns its round-trip times in seconds."""
+    servers, client, started = read_usage(system.pids()).cpu_s, time.process_time(), time.perf_counter()
+    rtts = run()
+    elapsed, client = time.perf_counter() - started, time.process_time() - client
+    servers = read_usage(system.pids()).cpu_s - servers
+    rtts.sort()
+    p50_ms, p99_ms, count = percentile(rtts, 50) * 1e3, percentile(rtts, 99) * 1e3, len(rtts)
+    return ClientMeasurement(count / elapsed, p50_ms, p99_ms, client / count * 1e6, None, None, servers / count * 1e6)
+
+
 Writer = Callable[[str, bytes, Callable[[BaseException | None], object]], object]
 """An asynchronous write function. Its callback receives the exception, or None on success."""
 
@@ -126,23 +213,10 @@ def measure_library(
         for load in LIBRARY_WORKLOADS * rounds:
             host, port = system.addresses()[system.leader()]
             write, close = connect(host, port)
-            servers, client, started = read_usage(system.pids()).cpu_s, time.process_time(), time.perf_counter()
-            rtts = run_writes(write, load.outstanding, seconds)
-            elapsed, client = time.perf_counter() - started, time.process_time() - client
-            servers = read_usage(system.pids()).cpu_s - servers
-            close()
-            sorted_rtts = sorted(rtts)
             measurements[name, str(load)].append(
-                ClientMeasurement(
-                    len(rtts) / elapsed,
-                    percentile(sorted_rtts, 50) * 1e3,
-                    percentile(sorted_rtts, 99) * 1e3,
-                    client / len(rtts) * 1e6,
-                    None,
-                    None,
-                    servers / len(rtts) * 1e6,
-                )
+                _measure(system, partial(run_writes, write, load.outstanding, seconds))
             )
+            close()
     return measurements
 
 
@@ -217,7 +291,7 @@ def main(seconds: float, rounds: int, directory: Path | None, markdown_path: Pat
     os.environ.setdefault("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
     console = Console()
     with scratch_directory(directory) as work_dir:
-        measurements = measure_bankclient(work_dir, seconds, rounds)
+        measurements = measure_bankclient(work_dir, seconds, rounds) | measure_blocking_calls(work_dir, seconds, rounds)
         for name, system_class, connect in LIBRARIES:
             reason = system_class.unavailable_reason()
             with suppress(ImportError):
