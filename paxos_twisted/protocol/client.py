@@ -239,6 +239,11 @@ def encode_read_batch(max_staleness_ms: int, encoded_requests: Sequence[bytes]) 
     )
 
 
+def format_subscription_denial(topic: str) -> str:
+    """Return the text of the `ProtocolError` by which clients recognize a forbidden subscription."""
+    return f"permission denied: cannot subscribe to {topic!r}"
+
+
 def make_rejection_reply(client: ClientId, seq: int, rejection: Rejection) -> RequestRejected:
     """Build the reply for a command that the state machine rejected."""
     text = REJECTION_MESSAGES[rejection.reason]

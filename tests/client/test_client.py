@@ -1,5 +1,6 @@
 """Tests for the client library's results and exceptions."""
 
+import pickle
 import subprocess
 import sys
 from collections.abc import Callable
@@ -10,9 +11,10 @@ import pytest
 
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.protocol.client import OpReply, RequestRejected
-from paxos_twisted_client import connect
+from paxos_twisted_client import ConfigurationError, OutcomeUnknownError, connect
 from paxos_twisted_client.adapters.twisted import TwistedRunner
 from paxos_twisted_client.bank import BankClient
+from paxos_twisted_client.exceptions import make_rejection
 from tests.client.harness import ClientHarness
 
 
@@ -100,6 +102,18 @@ def test_connect_uses_paxos_config(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setenv("PAXOS_CONFIG", str(tmp_path / "missing.yml"))
     with pytest.raises(ValueError, match=r"missing\.yml"):
         connect()
+
+
+@pytest.mark.parametrize("error", [make_rejection("funds", "a"), OutcomeUnknownError("b"), ConfigurationError("c")])
+def test_errors_can_be_pickled(error: Exception) -> None:
+    restored = pickle.loads(pickle.dumps(error))
+    assert (type(restored), str(restored), vars(restored)) == (type(error), str(error), vars(error))
+
+
+@pytest.mark.parametrize("timeout", [0, None, float("nan"), float("inf")])
+def test_connect_rejects_invalid_timeout(timeout: Any) -> None:
+    with pytest.raises(ConfigurationError, match="timeout must be a positive number"):
+        connect(timeout=timeout)
 
 
 def test_plaintext_cannot_be_combined_with_identity() -> None:

@@ -164,6 +164,7 @@ class NodeConnection:
         self.address = address
         self.welcome: ClientWelcome | None = None
         self.rejection: HandshakeRejected | None = None
+        self.protocol_error = ""
         self.applied_slot = -1
         """The node's last applied slot at the time of the handshake, which becomes the start slot of new sessions."""
         self.window = 0
@@ -392,6 +393,7 @@ class NodeConnection:
         elif type(reply) is MembershipUpdate:
             self._observer.on_members(self, reply)
         elif type(reply) is ProtocolError:
+            self.protocol_error = reply.text
             self._abort(ERROR, f"{self.address} reported a protocol error: {reply.text}")
         elif not self._has_opened and type(reply) in (Redirect, NoLeader) and reply.seq == 0:
             self._leader_hint = reply
@@ -451,6 +453,7 @@ class NodeConnection:
             self._read_timer = self._io.call_later(0, self._confirm_read_timeout)
 
     def _start_read_timer(self, delay_s: float) -> None:
+        delay_s = min(delay_s, self._timeouts.configured.read_s)  # An extended timeout may shrink again.
         self._read_due_ns = self._now_ns() + int(delay_s * NS_PER_S)
         self._read_timer = self._io.call_later(delay_s, self._check_read_timeout)
 

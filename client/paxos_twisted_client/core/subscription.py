@@ -7,7 +7,7 @@ duplicates events. A lagging node sends the events once it has applied them.
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
+from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe, format_subscription_denial
 from paxos_twisted_client.core.connection import NodeConnection
 from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
 from paxos_twisted_client.core.interfaces import PoolIO, Timer
@@ -98,6 +98,8 @@ class Subscription:
             self._cancel_probe()
             self.connection = None
             self._start_deadline()
+            if connection.protocol_error == format_subscription_denial(self.topic):
+                self.fail("forbidden", connection.protocol_error)
 
     def handle_events(self, events: Events[Any], incarnation: str) -> None:
         """Deliver new events, skipping duplicates and reporting evicted positions."""

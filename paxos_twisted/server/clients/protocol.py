@@ -23,6 +23,7 @@ from paxos_twisted.protocol.client import (
     Subscribe,
     Unsubscribe,
     extract_run,
+    format_subscription_denial,
     make_rejection_reply,
 )
 from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Rejection, split_run
@@ -296,7 +297,7 @@ class ClientProtocol:
             self.connection.finish()  # The client reconnects to another node.
             return
         if not self._subscriptions.can_subscribe(self.user_id, message.topic):
-            self.fail(f"permission denied: cannot subscribe to {message.topic!r}")
+            self.fail(format_subscription_denial(message.topic))
             return
         error = self._subscriptions.handle_request(self, message)
         if error is not None:

@@ -318,6 +318,7 @@ class FakeConnection:
         self.subscriber = FakeSubscriber()
         self.is_open = True
         self.is_lossy = False
+        self.protocol_error = ""
 
     def send(self, message: Subscribe | Unsubscribe) -> None:
         if not self.is_lossy:

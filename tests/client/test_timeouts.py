@@ -1,0 +1,97 @@
+"""Tests of adaptive timeouts, deadlines and cancellation, in virtual time."""
+
+import pytest
+from twisted.internet.defer import CancelledError
+
+from paxos_twisted.protocol.client import ProtocolError, RequestRejected, format_subscription_denial
+from paxos_twisted_client import UnavailableError
+from paxos_twisted_client.core.executor import CONCURRENCY_MAX
+from paxos_twisted_client.core.session import OK
+from tests.client.harness import OP, ClientHarness, count_reconnects
+from tests.client.test_client import capture_outcome, make_bank
+
+
+def get_waits(harness: ClientHarness) -> list[float]:
+    return [round(event.waited_s, 1) for event in harness.pool.reconnect_events]
+
+
+def test_dial_timeout_doubles_after_each_silent_round() -> None:
+    harness = ClientHarness(2)
+    harness.submit(harness.pool.open_session(), OP)
+    harness.advance(8, step=0.005)
+    assert get_waits(harness) == [0.5, 0.5, 1, 1, 2, 2]
+
+
+def test_slow_tcp_connect_extends_the_timeouts(harness: ClientHarness) -> None:
+    node, request = harness.nodes[0], harness.submit(harness.pool.open_session(), OP)
+    harness.advance(0.45)
+    node.accept()
+    harness.advance(0.9)
+    node.welcome()
+    harness.advance(1.2)
+    node.send_result(*node.read_commands())
+    assert (request.outcome, count_reconnects(harness)) == (OK, {})
+
+
+@pytest.mark.parametrize(("latency_s", "next_timeout_s"), [(1.5, 2), (0, 1)])
+def test_read_timeout_grows_and_stays_only_if_needed(latency_s: float, next_timeout_s: float) -> None:
+    harness = ClientHarness(1)
+    node, session = harness.nodes[0], harness.pool.open_session()
+    request = harness.submit(session, OP)
+    for wait_s in 1.1, 1.1, latency_s:
+        node.welcome()
+        harness.advance(wait_s)
+    node.send_result(*node.read_commands())
+    assert request.outcome == OK
+    harness.submit(session, OP)
+    harness.advance(next_timeout_s + 0.1)
+    assert get_waits(harness) == [1, 1, next_timeout_s]
+
+
+def test_deadline_includes_waiting_for_other_calls() -> None:
+    harness = ClientHarness(request_s=2)
+    bank = make_bank(harness)
+    outcomes = [capture_outcome(bank.deposit(1, 1)) for _ in range(3 * CONCURRENCY_MAX)]
+    harness.advance(0.3)
+    last = capture_outcome(bank.deposit(1, 1))
+    harness.advance(1.71)
+    assert {type(error) for (error,) in outcomes} == {UnavailableError}
+    assert not last
+    harness.advance(0.3)
+    assert isinstance(last[0], UnavailableError)
+
+
+def test_deadline_includes_session_renewal() -> None:
+    harness = ClientHarness(request_s=1)
+    outcome = capture_outcome(make_bank(harness).deposit(1, 1))
+    (command,) = harness.nodes[0].welcome().read_commands()
+    harness.advance(0.8)
+    harness.nodes[0].send(RequestRejected(command.client, command.seq, "expired", ""))
+    assert not outcome
+    harness.advance(0.21)
+    assert isinstance(outcome[0], UnavailableError)
+
+
+def test_canceled_calls_are_not_sent(harness: ClientHarness) -> None:
+    bank = make_bank(harness)
+    for call in reversed([bank.deposit(1, 1) for _ in range(CONCURRENCY_MAX + 2)]):
+        call.cancel()
+        assert isinstance(capture_outcome(call)[0], CancelledError)
+    capture_outcome(bank.deposit(1, 7))
+    assert [command.op.amount for command in harness.nodes[0].welcome().read_commands()] == [7]
+
+
+def test_forbidden_subscription_fails_immediately(harness: ClientHarness) -> None:
+    reasons: list[str] = []
+    for topic in "private", "public":
+        harness.pool.subscribe(topic, 0, print, on_error=lambda reason, text: reasons.append(reason))
+    harness.nodes[0].welcome().send(ProtocolError(format_subscription_denial("private")))
+    assert (reasons, list(harness.pool.subscriptions)) == (["forbidden"], ["public"])
+
+
+def test_probes_do_not_postpone_the_read_timeout() -> None:
+    harness = ClientHarness(read_s=5)
+    harness.pool.subscribe("hall", 0, print)
+    harness.nodes[0].welcome()
+    harness.advance(5.1, step=0.01)
+    assert get_waits(harness) == [5]
