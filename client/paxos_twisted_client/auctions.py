@@ -27,20 +27,21 @@ class AuctionClient(Client[Runner]):
     """A client for auctions. Starting or closing an auction requires the `auctioneer` permission."""
 
     @runner_method
-    async def bid(self, name: str, bidder: str, amount: int) -> None:
+    async def bid(self, name: str, bidder: str, amount: int, *, idempotency_key: str | None = None) -> None:
         """Place a bid, which must exceed the highest bid so far.
 
         Args:
             name: The auction.
             bidder: The name to bid under.
             amount: The bid, in the smallest currency unit.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Raises:
             RejectedError: The bid is too low (reason "low") or out of range ("amount"), or the auction is closed
                 ("over") or does not exist ("unknown").
             OutcomeUnknownError: No reply arrived in time. The bid may still take effect.
         """
-        await self._execute(Bid(name, bidder, amount))
+        await self._execute(Bid(name, bidder, amount), idempotency_key)
 
     @runner_method
     async def status(self, name: str, bidder: str = "") -> AuctionStatus:
@@ -60,12 +61,13 @@ class AuctionClient(Client[Runner]):
         return cast(AuctionStatus, await self._execute(Status(name, bidder)))
 
     @runner_method
-    async def start(self, name: str, duration: float = 0) -> AuctionStatus:
+    async def start(self, name: str, duration: float = 0, *, idempotency_key: str | None = None) -> AuctionStatus:
         """Start an auction, or restart a closed one.
 
         Args:
             name: The auction.
             duration: The number of seconds until the auction closes, or 0 for no deadline.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Returns:
             The status of the new auction.
@@ -74,14 +76,15 @@ class AuctionClient(Client[Runner]):
             RejectedError: The auction is already open (reason "open"), or its name is invalid ("name").
             OutcomeUnknownError: No reply arrived in time. The auction may still start.
         """
-        return cast(AuctionStatus, await self._execute(Start(name, round(duration * 1000))))
+        return cast(AuctionStatus, await self._execute(Start(name, round(duration * 1000)), idempotency_key))
 
     @runner_method
-    async def close(self, name: str) -> AuctionStatus:
+    async def close(self, name: str, *, idempotency_key: str | None = None) -> AuctionStatus:
         """Close an auction immediately. This has no effect on a closed auction.
 
         Args:
             name: The auction.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Returns:
             The final status, whose `bidder` is the winner.
@@ -90,7 +93,7 @@ class AuctionClient(Client[Runner]):
             RejectedError: The auction does not exist (reason "unknown").
             OutcomeUnknownError: No reply arrived in time. The auction may still be closed.
         """
-        return cast(AuctionStatus, await self._execute(Close(name)))
+        return cast(AuctionStatus, await self._execute(Close(name), idempotency_key))
 
     @runner_iterator
     async def auctions(self) -> AsyncIterator[AuctionStatus]:

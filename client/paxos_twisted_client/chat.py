@@ -5,6 +5,7 @@ from secrets import token_bytes
 from typing import cast
 
 from paxos_twisted.apps.chat.error_messages import format_chat_error
+from paxos_twisted.apps.chat.message_ids import derive_message_id
 from paxos_twisted.apps.chat.state_machine import (
     ChatError,
     ChatOp,
@@ -27,13 +28,14 @@ class ChatClient(Client[Runner]):
     """A client for the chat. Each message has a permanent, consecutive position in its room."""
 
     @runner_method
-    async def post(self, room: str, author: str, body: str) -> int:
+    async def post(self, room: str, author: str, body: str, *, idempotency_key: str | None = None) -> int:
         """Post a message, creating the room if necessary.
 
         Args:
             room: The room name.
             author: The name to post under.
             body: The message text.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Returns:
             The position of the message.
@@ -42,8 +44,8 @@ class ChatClient(Client[Runner]):
             RejectedError: The room name is invalid (reason "name"), or the user may not post as `author` ("forbidden").
             OutcomeUnknownError: No reply arrived in time. The message may still be posted.
         """
-        message_id = token_bytes(16)
-        return cast(Posted, await self._execute(Post(room, message_id, author, body))).position
+        message_id = token_bytes(16) if idempotency_key is None else derive_message_id(idempotency_key, author, body)
+        return cast(Posted, await self._execute(Post(room, message_id, author, body), idempotency_key)).position
 
     @runner_method
     async def history(self, room: str, start: int = -100) -> list[tuple[int, Message]]:

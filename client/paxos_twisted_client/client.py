@@ -6,7 +6,7 @@ from typing import Any, Generic
 import msgspec
 
 from paxos_twisted.protocol.client import Subscribe
-from paxos_twisted_client.core.codec import Codec
+from paxos_twisted_client.core.codec import Codec, validate_idempotency_key
 from paxos_twisted_client.core.executor import EventsCall, OperationCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_recovery
 from paxos_twisted_client.exceptions import ClusterRecoveredError, RejectedError, make_rejection
@@ -32,26 +32,32 @@ class Client(Generic[Runner]):
         return self._incarnations.latest
 
     @runner_method
-    async def execute(self, op: Any) -> Any:
+    async def execute(self, op: Any, *, idempotency_key: str | None = None) -> Any:
         """Execute an arbitrary operation.
 
         Args:
             op: An instance of the application's `op_type`.
+            idempotency_key: A string of 1 to 255 characters that identifies this write. While the cluster retains the
+                key, later calls by the same user with the same key return the first result. Reads ignore it.
 
         Returns:
             An instance of the application's `result_type`.
 
         Raises:
             TypeError: `op` does not match the application's schema.
+            ValueError: The idempotency key is invalid.
+            IdempotencyKeyReusedError: The key was first used for a different operation.
             RejectedError: The operation was not applied.
             OutcomeUnknownError: No reply arrived in time. The operation may still take effect.
         """
-        return await self._execute(op)
+        return await self._execute(op, idempotency_key)
 
-    async def _execute(self, op: Any) -> Any:
+    async def _execute(self, op: Any, idempotency_key: str | None = None) -> Any:
         """Execute `op` on behalf of a client method. The deadline applies to each use of this method."""
         self._codec.validate(op)
-        call = OperationCall(op)
+        if idempotency_key is not None:
+            validate_idempotency_key(idempotency_key)
+        call = OperationCall(op, idempotency_key)
         await self.runner.perform(call)
         error = call.error or self._get_rejection(op, call.result)
         if error is not None:

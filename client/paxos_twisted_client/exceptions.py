@@ -40,6 +40,10 @@ class InsufficientFundsError(RejectedError):
     """A withdrawal or transfer exceeds the account's balance."""
 
 
+class IdempotencyKeyReusedError(RejectedError):
+    """The idempotency key was first used for a different operation or with different arguments."""
+
+
 class UnavailableError(RejectedError):
     """The request timed out without taking effect, for example because no leader was reachable."""
 
@@ -76,6 +80,7 @@ _REJECTION_TYPES: dict[str, type[RejectedError]] = {
     "different": CompareFailedError,
     "exists": KeyExistsError,
     "funds": InsufficientFundsError,
+    "key-reused": IdempotencyKeyReusedError,
     "timeout": UnavailableError,
 }
 

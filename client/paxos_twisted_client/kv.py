@@ -10,6 +10,8 @@ from paxos_twisted.apps.kv.state_machine import (
     Delete,
     Deleted,
     Get,
+    Increment,
+    Incremented,
     InvalidArgument,
     KvOp,
     KvResult,
@@ -19,7 +21,7 @@ from paxos_twisted.apps.kv.state_machine import (
     Value,
 )
 from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import CompareFailedError, KeyExistsError, RejectedError, make_rejection
+from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 
 
@@ -39,57 +41,63 @@ class KVClient(Client[Runner]):
         Raises:
             UnavailableError: No reply arrived in time.
         """
-        return await self._get(key)
+        return cast(Value, await self._execute(Get(key))).value
 
     @runner_method
-    async def put(self, key: str, value: bytes | str) -> None:
+    async def put(self, key: str, value: bytes | str, *, idempotency_key: str | None = None) -> None:
         """Set `key` to `value`, replacing any existing value.
 
         Args:
             key: The key, 1 to 512 bytes in UTF-8.
             value: The value, at most 64 KiB.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Raises:
             RejectedError: The key (reason "key") or the value ("value") has an invalid size.
             OutcomeUnknownError: No reply arrived in time. The write may still take effect.
         """
-        await self._execute(Put(key, _to_bytes(value)))
+        await self._execute(Put(key, _to_bytes(value)), idempotency_key)
 
     @runner_method
-    async def create(self, key: str, value: bytes | str) -> None:
+    async def create(self, key: str, value: bytes | str, *, idempotency_key: str | None = None) -> None:
         """Atomically set `key` to `value` if the key does not exist.
 
         Args:
             key: The key to create.
             value: The initial value.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Raises:
             KeyExistsError: The key already exists.
             OutcomeUnknownError: No reply arrived in time. The write may still take effect.
         """
-        await self._execute(CompareAndSet(key, None, _to_bytes(value)))
+        await self._execute(CompareAndSet(key, None, _to_bytes(value)), idempotency_key)
 
     @runner_method
-    async def compare_and_set(self, key: str, expected: bytes | str, value: bytes | str) -> None:
+    async def compare_and_set(
+        self, key: str, expected: bytes | str, value: bytes | str, *, idempotency_key: str | None = None
+    ) -> None:
         """Atomically set `key` to `value` if its current value equals `expected`.
 
         Args:
             key: The key to update.
             expected: The value to compare with, byte for byte.
             value: The new value.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Raises:
             CompareFailedError: The key is missing or has a different value.
             OutcomeUnknownError: No reply arrived in time. The write may still take effect.
         """
-        await self._execute(CompareAndSet(key, _to_bytes(expected), _to_bytes(value)))
+        await self._execute(CompareAndSet(key, _to_bytes(expected), _to_bytes(value)), idempotency_key)
 
     @runner_method
-    async def delete(self, key: str) -> bool:
+    async def delete(self, key: str, *, idempotency_key: str | None = None) -> bool:
         """Delete a key if it exists.
 
         Args:
             key: The key to delete.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Returns:
             Whether the key existed.
@@ -97,7 +105,7 @@ class KVClient(Client[Runner]):
         Raises:
             OutcomeUnknownError: No reply arrived in time. The deletion may still take effect.
         """
-        return cast(Deleted, await self._execute(Delete(key))).existed
+        return cast(Deleted, await self._execute(Delete(key), idempotency_key)).existed
 
     @runner_iterator
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, bytes]]:
@@ -123,38 +131,26 @@ class KVClient(Client[Runner]):
             more = page.more
 
     @runner_method
-    async def increment(self, key: str, amount: int = 1) -> int:
-        """Atomically add to an integer stored as decimal text, retrying a compare-and-set until it succeeds.
+    async def increment(self, key: str, amount: int = 1, *, idempotency_key: str | None = None) -> int:
+        """Atomically add to a signed 64-bit integer that is stored as decimal text.
 
         Args:
             key: The counter's key. A missing key counts as 0.
             amount: The amount to add, which may be negative.
+            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
 
         Returns:
             The new value.
 
         Raises:
             TypeError: `amount` is not an integer.
-            RejectedError: The current value is not an integer (reason "number").
+            RejectedError: The current value is not an integer (reason "number"), or the sum is too large ("overflow").
             OutcomeUnknownError: No reply arrived in time. The increment may still take effect.
         """
         if type(amount) is not int:
             raise TypeError(f"amount must be an integer, got {amount!r}")
 
-        while True:
-            current = await self._get(key)
-            try:
-                total = int(current or b"0") + amount
-            except ValueError:
-                raise make_rejection("number", f"the value of {key} is not an integer") from None
-            try:
-                await self._execute(CompareAndSet(key, current, str(total).encode()))
-            except (CompareFailedError, KeyExistsError):
-                continue  # A concurrent write changed the key.
-            return total
-
-    async def _get(self, key: str) -> bytes | None:
-        return cast(Value, await self._execute(Get(key))).value
+        return cast(Incremented, await self._execute(Increment(key, amount), idempotency_key)).total
 
     def _get_rejection(self, op: KvOp, result: KvResult) -> RejectedError | None:
         if isinstance(result, InvalidArgument):

@@ -25,13 +25,13 @@ class RenewingSession:
         self._pool = pool
         self._session = pool.open_session()
 
-    async def execute(self, op: Any) -> Request:
+    async def execute(self, op: Any, idempotency_key: str | None = None) -> Request:
         """Send an operation and return the completed request, whatever its outcome."""
-        request = await send_request(self._session, op)
+        request = await send_request(self._session, op, idempotency_key)
         if self._session.is_expired:
             self._session = self._pool.renew(self._session)
             if request.outcome == FAILED:  # Not applied, so the new session can safely retry.
-                request = await send_request(self._session, op)
+                request = await send_request(self._session, op, idempotency_key)
         return request
 
     def submit(self, op: Any, on_done: Callable[[Request], object]) -> None:

@@ -275,6 +275,21 @@ class AppCli:
 
     # Options and benchmark
 
+    def make_repeatable(self, op: Any, idempotency_key: str) -> Any:
+        """Replace any part of an operation that would differ if the same command line ran again, such as a random ID.
+
+        Args:
+            op: The operation built from the command line.
+            idempotency_key: The value of `--idempotency-key`.
+
+        Returns:
+            The operation to send. The default is `op`.
+
+        Raises:
+            InputError: The operation cannot be repeated.
+        """
+        return op
+
     def add_command_options(self, command: Function) -> Function:
         """Add application-specific options to a subcommand.
 

@@ -151,10 +151,10 @@ def close_pool(pool: Pool | RequestExecutor) -> Deferred[None]:
     return done
 
 
-def send_request(session: Session, op: Any) -> Deferred[Request]:
+def send_request(session: Session, op: Any, idempotency_key: str | None = None) -> Deferred[Request]:
     """Call `Session.submit`, and return a Deferred that fires with the completed request, whatever its outcome."""
     done: Deferred[Request] = Deferred()
-    session.submit(op, done.callback)
+    session.submit(op, done.callback, idempotency_key=idempotency_key)
     return done
 
 

@@ -37,6 +37,7 @@ from paxos_twisted_client.cli.arguments import DataCommand
 from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
 from paxos_twisted_client.cli.cli_options import ClientSettings, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
+from paxos_twisted_client.core.codec import validate_idempotency_key
 from paxos_twisted_client.core.pool import Pool, ReconnectEvent
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.history import HistoryWriter
@@ -294,7 +295,7 @@ def _add_command(group: click.Group, app_cli: AppCli, spec: CliCommand) -> None:
     arguments: tuple[CliArgument, ...] = (*spec.arguments, *spec.optional)
     param_names = {argument.name: argument.name.lower() for argument in arguments}
 
-    def command(settings: ClientSettings, /, **params: Any) -> None:
+    def command(settings: ClientSettings, /, idempotency_key: str | None, **params: Any) -> None:
         tokens = [token for argument in arguments if (token := params.pop(param_names[argument.name])) is not None]
         settings.update(params)
         if len(tokens) == len(spec.arguments) - 1 and spec.arguments[-1].accepts_stdin:
@@ -303,12 +304,20 @@ def _add_command(group: click.Group, app_cli: AppCli, spec: CliCommand) -> None:
             builder = CommandBuilder.from_tokens(app_cli, [spec.name, *tokens])
             make_pool = make_pool_factory(app_cli, settings)
             op = builder.build_op()
+            if idempotency_key is not None:
+                op = app_cli.make_repeatable(op, idempotency_key)
         except InputError as error:
             raise click.UsageError(str(error)) from error
-        _run_command(app_cli, settings, make_pool, op)
+        _run_command(app_cli, settings, make_pool, op, idempotency_key)
 
     command.__doc__ = spec.summary
-    function = click.pass_obj(shared_options(app_cli.add_command_options(command)))
+    key_option = click.option(
+        "--idempotency-key",
+        type=_parse_idempotency_key,
+        metavar="TEXT",
+        help="Apply a write once, however often it is repeated with this key. Reads ignore it.",
+    )
+    function = click.pass_obj(key_option(shared_options(app_cli.add_command_options(command))))
     option_names = {option.name for option in getattr(function, "__click_params__", ())}
     for argument in reversed(arguments):
         is_required, metavar = argument in spec.arguments and not argument.accepts_stdin, None
@@ -317,6 +326,11 @@ def _add_command(group: click.Group, app_cli: AppCli, spec: CliCommand) -> None:
             metavar = argument.name.upper() if is_required else f"[{argument.name.upper()}]"
         function = click.argument(param_names[argument.name], required=is_required, metavar=metavar)(function)
     group.command(spec.name, cls=DataCommand)(function)
+
+
+def _parse_idempotency_key(text: str) -> str:
+    validate_idempotency_key(text)
+    return text
 
 
 def _read_stdin(argument: CliArgument) -> str:
@@ -349,7 +363,9 @@ def _add_completion(group: click.Group, app_cli: AppCli) -> None:
     group.command()(click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))(completion))
 
 
-def _run_command(app_cli: AppCli, settings: ClientSettings, make_pool: Callable[..., Pool], op: Any) -> None:
+def _run_command(
+    app_cli: AppCli, settings: ClientSettings, make_pool: Callable[..., Pool], op: Any, idempotency_key: str | None
+) -> None:
     import json  # noqa: PLC0415 - keeps startup fast
 
     from paxos_twisted_client.renewing_session import (  # noqa: PLC0415
@@ -364,7 +380,7 @@ def _run_command(app_cli: AppCli, settings: ClientSettings, make_pool: Callable[
 
     async def run(reactor: Any) -> int:
         pool = make_pool(reactor)
-        request = await RenewingSession(pool).execute(op)
+        request = await RenewingSession(pool).execute(op, idempotency_key)
         leader = pool.leader
         await close_pool(pool)
         code = get_exit_code(app_cli, request)

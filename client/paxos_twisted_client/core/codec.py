@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.common.limits import IDEMPOTENCY_KEY_CHARACTERS_MAX
 from paxos_twisted.protocol.client import (
     Events,
     MembershipUpdate,
@@ -63,3 +64,20 @@ class Codec:
         """Convert operations to the application's batch format. The application must support batches."""
         assert self._batch_type is not None
         return self._batch_type.from_ops(ops)
+
+
+def validate_idempotency_key(key: object) -> None:
+    """Check a key before it is sent, because a node would close the connection.
+
+    Raises:
+        TypeError: The key is not a string.
+        ValueError: The key is empty, too long or not valid Unicode.
+    """
+    if type(key) is not str:
+        raise TypeError(f"idempotency key must be a string, got {key!r}")
+    if not 0 < len(key) <= IDEMPOTENCY_KEY_CHARACTERS_MAX:
+        raise ValueError(f"idempotency key must have 1 to {IDEMPOTENCY_KEY_CHARACTERS_MAX} characters, got {len(key)}")
+    try:
+        key.encode()
+    except UnicodeEncodeError:
+        raise ValueError(f"idempotency key must be valid UTF-8, got {key!r}") from None

@@ -46,8 +46,9 @@ class OperationCall(_BaseCall):
     attempt: tuple[Session, Request] | None = None
     has_renewed_session = False
 
-    def __init__(self, op: Any) -> None:
+    def __init__(self, op: Any, idempotency_key: str | None = None) -> None:
         self.op = op
+        self.idempotency_key = idempotency_key
 
 
 class EventsCall(_BaseCall):
@@ -114,7 +115,9 @@ class RequestExecutor:
         if self._session.is_expired:
             self._session = self.pool.renew(self._session)
         try:
-            request = self._session.submit(call.op, partial(self._on_completed, call), call.started_ns)
+            request = self._session.submit(
+                call.op, partial(self._on_completed, call), call.started_ns, call.idempotency_key
+            )
         except WindowFullError:  # One stalled request is blocking the window, so leave the session to it.
             self._session = self.pool.open_session()
             self._submit(call)

@@ -27,7 +27,7 @@ from paxos_twisted.protocol.client import (
     Redirect,
     RequestRejected,
 )
-from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, OpBatch
+from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, KeyedCommand, OpBatch
 from paxos_twisted.statemachine.users import extract_user_id, make_session_id
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.connection import NS_PER_S, NodeConnection
@@ -58,6 +58,7 @@ class Request:
         "command",
         "connection",
         "finished_ns",
+        "idempotency_key",
         "in_doubt",
         "on_done",
         "op",
@@ -81,6 +82,7 @@ class Request:
         self.client = client
         self.seq = seq
         self.op = op
+        self.idempotency_key: str | None = None
         self.started_ns = started_ns
         self.on_done = on_done
         self.finished_ns = 0
@@ -145,7 +147,13 @@ class Session:
         """The number of pending requests."""
         return len(self._outstanding)
 
-    def submit(self, op: Any, on_done: Callable[[Request], None], started_ns: int | None = None) -> Request:
+    def submit(
+        self,
+        op: Any,
+        on_done: Callable[[Request], None],
+        started_ns: int | None = None,
+        idempotency_key: str | None = None,
+    ) -> Request:
         """Send an operation, retrying until it completes or times out.
 
         Args:
@@ -153,6 +161,7 @@ class Session:
                 earlier requests have completed, and its result is a tuple.
             on_done: Called with the request when it completes, never from within this call.
             started_ns: The time from which the timeout and the latency count. The default is now.
+            idempotency_key: A key that deduplicates the operation across sessions. A batch cannot have one.
 
         Returns:
             The pending request.
@@ -167,6 +176,9 @@ class Session:
             raise WindowFullError(f"request window is full: {len(outstanding)} pending, oldest seq {oldest}")
         now_ns = self._now_ns()
         request = Request(self.client, seq, op, now_ns if started_ns is None else started_ns, on_done)
+        if idempotency_key is not None:
+            assert type(op) is not tuple
+            request.idempotency_key = idempotency_key
         self._next_seq = seq + 1
         outstanding[seq] = request
         connection = self._route.current
@@ -334,6 +346,8 @@ class Session:
                 self.session_start = connection.applied_slot
             if is_batch:
                 command = OpBatch(self.client, self.session_start, seq, oldest, self._codec.pack_batch(op))
+            elif request.idempotency_key is not None:
+                command = KeyedCommand(self.client, self.session_start, seq, oldest, op, request.idempotency_key)
             else:
                 command = Command(self.client, self.session_start, seq, oldest, op)
             request.command = command

@@ -29,7 +29,15 @@ from paxos_twisted.apps.auction.state_machine import (
     Start,
     Status,
 )
-from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function, is_inherited_from_env
+from paxos_twisted.apps.cli import (
+    AppCli,
+    BenchOption,
+    CliArgument,
+    CliCommand,
+    Function,
+    InputError,
+    is_inherited_from_env,
+)
 from paxos_twisted.apps.names import is_valid_name
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -128,7 +136,7 @@ class AuctionCli(AppCli):
 
     def __init__(self) -> None:
         self.auction = DEFAULT_AUCTION
-        self.bidder = f"{os.environ.get('USER') or 'bidder'}-{os.getpid()}"
+        self.bidder = self._process_name = f"{os.environ.get('USER') or 'bidder'}-{os.getpid()}"
         self._has_explicit_name = False
         self.format_status_line: Callable[[], str] = lambda: ""
         """A callback, set by the interactive screen, that returns the auction status for the toolbar."""
@@ -202,6 +210,11 @@ class AuctionCli(AppCli):
     def make_close(self, auction: str | None = None) -> Close:
         """Build an operation that closes an auction immediately."""
         return Close(auction or self.auction)
+
+    def make_repeatable(self, op: AuctionOp, idempotency_key: str) -> AuctionOp:
+        if isinstance(op, Bid | Status) and op.bidder == self._process_name:
+            raise InputError("--idempotency-key requires --id, because the default bidder name differs in each process")
+        return op
 
     # Results
 

@@ -16,6 +16,7 @@ from paxos_twisted.apps.chat.limits import (
     CHAT_PAGE_MESSAGES_MAX,
     CHAT_ROOM_CHARACTERS_MAX,
 )
+from paxos_twisted.apps.chat.message_ids import derive_message_id
 from paxos_twisted.apps.chat.state_machine import (
     ChatError,
     ChatOp,
@@ -155,6 +156,11 @@ class ChatCli(AppCli):
     def make_post(self, room: str, body: str) -> Post:
         """Build a post with a random ID, which the state machine uses to deduplicate retries."""
         return Post(room, secrets.token_bytes(16), self.name, body)
+
+    def make_repeatable(self, op: ChatOp, idempotency_key: str) -> ChatOp:
+        if isinstance(op, Post):
+            return Post(op.room, derive_message_id(idempotency_key, op.author, op.body), op.author, op.body)
+        return op
 
     def format_result(self, op: ChatOp, result: ChatResult) -> str:
         match result:

@@ -56,8 +56,8 @@ def test_listen_exits_on_output_error(cluster: LocalCluster, stdout: str, err: s
 
 def test_library_posts_and_subscribes(cluster: LocalCluster) -> None:
     with connect(cluster.config_path, "chat", timeout=60) as chat:
-        assert [chat.post("lab", "ann", "one"), chat.with_idempotency_key("two").post("lab", "ann", "two")] == [0, 1]
-        assert chat.with_idempotency_key("two").post("lab", "ann", "two") == 1
+        assert [chat.post("lab", "ann", "one"), chat.post("lab", "ann", "two", idempotency_key="two")] == [0, 1]
+        assert chat.post("lab", "ann", "two", idempotency_key="two") == 1
         messages = chat.subscribe("lab", 0)
         assert [next(messages)[1].body, next(messages)[1].body] == ["one", "two"]
         assert chat.post("lab", "ben", "three") == 2

@@ -17,7 +17,7 @@ import pytest
 from paxos_twisted.apps.kv.limits import KV_VALUE_BYTES_MAX
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_history
-from paxos_twisted_client import CompareFailedError, KeyExistsError, connect
+from paxos_twisted_client import CompareFailedError, IdempotencyKeyReusedError, KeyExistsError, connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv, wait_for_convergence
 
@@ -211,13 +211,13 @@ def test_increments_apply_exactly_once_across_failover(cluster: LocalCluster) ->
         async with connect(cluster.config_path, timeout=60) as kv:
             await asyncio.gather(
                 *(kv.increment("count") for _ in range(50)),
-                *(kv.with_idempotency_key(str(n)).increment("count") for n in range(50)),
+                *(kv.increment("count", idempotency_key=str(n)) for n in range(50)),
             )
-            await asyncio.gather(*(kv.with_idempotency_key(str(n)).increment("count") for n in range(50)))
-            await kv.with_idempotency_key("put").put("word", "a")
+            await asyncio.gather(*(kv.increment("count", idempotency_key=str(n)) for n in range(50)))
+            await kv.put("word", "a", idempotency_key="put")
             for name, key, amount in ("1", "other", 1), ("1", "count", 2), ("put", "count", 1):
-                with pytest.raises(ValueError, match="was used for a different call"):
-                    await kv.with_idempotency_key(name).increment(key, amount)
+                with pytest.raises(IdempotencyKeyReusedError):
+                    await kv.increment(key, amount, idempotency_key=name)
 
     with connect(cluster.config_path, timeout=60) as kv, ThreadPoolExecutor(4) as threads:
         with pytest.raises(TypeError, match=r"an integer, got 1\.5"):
@@ -239,15 +239,16 @@ def test_increments_apply_exactly_once_across_failover(cluster: LocalCluster) ->
         cluster.wait_ready()
 
 
-def test_idempotency_keys_survive_repeated_crashes(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_idempotency_keys_survive_repeated_crashes(cluster: LocalCluster) -> None:
     code = """if True:
-        import sys
+        import resource, sys
         from paxos_twisted_client import connect
-        with connect(sys.argv[1], idempotency_file=sys.argv[2], timeout=60) as kv:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))  # Keys do not depend on the client's disk.
+        with connect(sys.argv[1], timeout=60) as kv:
             for event in range(300):
-                print(kv.with_idempotency_key(f"event {event}").increment("events"), flush=True)
+                print(kv.increment("events", idempotency_key=f"event {event}"), flush=True)
     """
-    args = [sys.executable, "-c", code, str(cluster.config_path), str(tmp_path / "names")]
+    args = [sys.executable, "-c", code, str(cluster.config_path)]
     for kill_at in (40, 120, 210):
         with subprocess.Popen(args, stdout=subprocess.PIPE) as program:
             assert program.stdout is not None
@@ -257,3 +258,30 @@ def test_idempotency_keys_survive_repeated_crashes(cluster: LocalCluster, tmp_pa
     result = subprocess.run(args, capture_output=True, timeout=TIMEOUT_S, check=True)
     assert result.stdout.split() == [str(number).encode() for number in range(1, 301)]
     assert run_kvclient(cluster, "get", "events").stdout == b"300"
+
+
+def test_idempotency_key_is_shared_by_library_and_command_line(cluster: LocalCluster) -> None:
+    with connect(cluster.config_path, timeout=60) as kv:
+        assert kv.increment("stock", -2, idempotency_key="order") == -2
+        assert run_kvclient(cluster, "increment", "stock", -2, "--idempotency-key", "order").stdout == b"-2\n"
+        reused = run_kvclient(cluster, "delete", "stock", "--idempotency-key", "order")
+        assert (reused.returncode, b"already used" in reused.stderr) == (1, True)
+        empty = run_kvclient(cluster, "delete", "stock", "--idempotency-key", "")
+        assert (empty.returncode, b"1 to 255 characters" in empty.stderr) == (2, True)
+        for key in "", "x" * 256, "\udc80":
+            with pytest.raises(ValueError, match="idempotency key must"):
+                kv.delete("stock", idempotency_key=key)
+        assert kv.get("stock") == b"-2"
+
+
+def test_contended_increments_need_a_linear_number_of_slots(cluster: LocalCluster) -> None:
+    async def increment() -> list[int]:
+        async with connect(cluster.config_path, timeout=60) as kv:
+            return await asyncio.gather(*(kv.increment("contended") for _ in range(200)))
+
+    def count_slots() -> int:
+        return max(status.applied for status in wait_for_convergence(cluster).values())
+
+    before = count_slots()
+    assert sorted(asyncio.run(increment())) == list(range(1, 201))
+    assert count_slots() - before < 5 * 200  # A busy host can cause retries.
