@@ -39,6 +39,8 @@ class SimClient:
         """The number of requests in flight."""
         self.replies: list[tuple[ClientId, int, Any]] = []
         """(client, seq, result) for each successful request except stale reads. Used to check durability."""
+        self.generate_keyed: Callable[[], tuple[Any, str]] | None = None
+        """A source of operations with idempotency keys, which replaces the application's generator."""
         self._env = env
         self._rng = env.make_rng(f"client {index}")
         self._remaining = profile.requests
@@ -118,11 +120,11 @@ class SimClient:
             self._env.scheduler.after(20, self._send_next)
             return
         self._remaining -= 1
-        op = self._generate_op()
+        op, key = (self._generate_op(), None) if self.generate_keyed is None else self.generate_keyed()
         # Stale reads are not linearizable, so the history omits them.
         is_stale = bool(self._max_staleness_ms) and type(op) is not tuple and self._is_read(op)
         self.pending += 1
-        request = self._session.submit(op, partial(self._on_completed, is_stale=is_stale))
+        request = self._session.submit(op, partial(self._on_completed, is_stale=is_stale), idempotency_key=key)
         if not is_stale:
             self._env.history.invoke(request.client, request.client, request.seq, op, request.started_ns)
         self._env.tracer.log(lambda: f"client {self.index} sends {request.client}/{request.seq}: {op!r}")

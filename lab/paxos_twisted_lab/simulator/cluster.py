@@ -453,4 +453,6 @@ def _list_tables(state: InstrumentedState) -> list[ShardedTable[Any, Any]]:
         state.users.table,
         state.users.tokens,
         state.quotas.table,
+        state.idempotency.records,
+        state.idempotency.counters,
     ]

@@ -5,14 +5,16 @@ engine, sessions, snapshots or rollback. It shares no code with `statemachine/se
 is verified separately against its checker model, by `search_order` and in the application's tests.
 """
 
+from collections import Counter
 from collections.abc import Iterable
 from operator import itemgetter
 from typing import Any
 
 import msgspec
 
+from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, InternalCommand, OpBatch, UserChange
+from paxos_twisted.protocol.command import Command, InternalCommand, KeyedCommand, OpBatch, UserChange
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import is_rejection
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
@@ -26,6 +28,47 @@ class ModelError(AssertionError):
         self.invariant = invariant
         self.description = description
         self.slots = tuple(slots)
+
+
+class IdempotencyModel:
+    """The documented contract of idempotency keys, with no knowledge of how replicas store or evict them.
+
+    Once its retention has ended, a key may be either replayed or executed again. The result shows which happened, so
+    the workload must use operations that never return the same result twice.
+    """
+
+    def __init__(self) -> None:
+        self.retained = LIMITS.idempotency_keys
+        """The number of newer keys of the same user after which a key may be forgotten."""
+        self.replays = self.conflicts = self.evictions = 0
+        self._counts: Counter[int] = Counter()  # Executions by user ID.
+        self._uses: dict[tuple[int, str], tuple[int, Slot, Any, Any]] = {}  # (count, slot, operation, result)
+
+    def check_conflict(self, slot: Slot, command: KeyedCommand[Any]) -> None:
+        """Check that a command that was rejected for reusing a key differs from the key's latest execution."""
+        use = self._uses.get((extract_user_id(command.client), command.idempotency_key))
+        if use is None or use[2] == command.op:
+            raise ModelError("exactly-once", f"slot {slot} rejects a valid idempotency key [{command!r}]", [slot])
+        self.conflicts += 1
+
+    def check_replay(self, slot: Slot, command: KeyedCommand[Any], result: Any) -> bool:
+        """Return whether `result` is a replay. If not, check that the command may be executed, and record it."""
+        user_id, key = extract_user_id(command.client), command.idempotency_key
+        if (user_id, key) in self._uses:
+            count, first_slot, op, first_result = self._uses[user_id, key]
+            if (op, first_result) == (command.op, result):
+                self.replays += 1
+                return True
+            if self._counts[user_id] - count < self.retained:
+                raise ModelError(
+                    "exactly-once",
+                    f"idempotency key {key} takes effect in slot {first_slot}, and again in slot {slot}",
+                    slots=[first_slot, slot],
+                )
+            self.evictions += 1
+        self._counts[user_id] += 1
+        self._uses[user_id, key] = self._counts[user_id], slot, command.op, result
+        return False
 
 
 class ReferenceModel:
@@ -46,6 +89,7 @@ class ReferenceModel:
         """The result of each slot, or None for a no-op."""
         self.rejection_reasons: dict[tuple[int, int], str] = {}
         """The latest rejection reason of each request that the replicated state rejected."""
+        self.idempotency = IdempotencyModel()
         self._read_types = application.read_types
         self._permissions: list[tuple[str, ...]] = [(ALL_PERMISSIONS,)]
         """The permissions of every user ever created, indexed by user ID."""
@@ -81,6 +125,9 @@ class ReferenceModel:
         is_cached = isinstance(command, OpBatch) or type(command.op) not in self._read_types
         ops = command.ops if isinstance(command, OpBatch) else (command.op,)
         if is_rejection(result):
+            if result.reason == "key-reused" and key not in self.rejection_reasons:
+                assert isinstance(command, KeyedCommand)
+                self.idempotency.check_conflict(slot, command)
             self.rejection_reasons[key] = result.reason
             if result.reason == "forbidden" and not (is_cached and key in self._forbidden):
                 if self._is_authorized(command.client, ops) or (is_cached and previous is not None):
@@ -112,6 +159,8 @@ class ReferenceModel:
             expected = msgspec.msgpack.encode(
                 [command.ops.compact_result(execute(op, command.client)) for op in command.ops]
             )
+        elif isinstance(command, KeyedCommand) and self.idempotency.check_replay(slot, command, result):
+            expected = result
         else:
             expected = execute(command.op, command.client)
         if result != expected:

@@ -42,12 +42,14 @@ from paxos_twisted.protocol.command import (
     RECOMPUTE_USAGE,
     Command,
     InternalCommand,
+    KeyedCommand,
     OpBatch,
     make_request_type,
     split_run,
     wrap_in_array,
 )
 from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.users import extract_user_id
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants, get_operations
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants
@@ -446,6 +448,8 @@ class EPaxosInvariants(PartialOrderInvariants):
             request_id = (command.client, command.seq)
             self.commit_counts[request_id] = self.commit_counts.get(request_id, 0) + 1
             writes.add(("client", command.client))
+            if isinstance(command, KeyedCommand):
+                writes.add(("idempotency", extract_user_id(command.client), command.idempotency_key))
             for op in get_operations(command):
                 footprint: Footprint = self._footprint(op)
                 (writes if footprint.writes else reads).update(("key", key) for key in footprint.keys)

@@ -5,6 +5,7 @@ Importing this package registers them, and `paxos_twisted_lab.simulator.mutation
 
 from paxos_twisted_lab.simulator.mutants import (
     epaxos,
+    idempotency,
     join_guard,
     members,
     multipaxos,
@@ -18,6 +19,7 @@ __all__ = [
     "MUTANTS",
     "epaxos",
     "find_failing_run",
+    "idempotency",
     "join_guard",
     "members",
     "multipaxos",
