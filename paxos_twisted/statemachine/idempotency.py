@@ -42,11 +42,24 @@ class KeyRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 def compute_fingerprint(op: Any) -> bytes:
     """Hash an operation, ignoring the order of its sets and string-keyed dictionaries."""
+    op = _omit_defaults(op)
     try:
         encoded = msgspec.msgpack.encode(op, order="deterministic")
     except TypeError:  # The operation contains a collection that msgspec cannot sort.
         encoded = msgspec.msgpack.encode(op)
     return blake2b(encoded, digest_size=FINGERPRINT_BYTES).digest()
+
+
+def _omit_defaults(value: Any) -> Any:
+    """Drop trailing default values, so that a retry still matches after a new application version adds a field."""
+    if not isinstance(value, msgspec.Struct):
+        return value
+    fields = list(msgspec.structs.astuple(value))
+    for default in reversed(value.__struct_defaults__):
+        if type(fields[-1]) is not type(default) or fields[-1] != default:
+            break
+        fields.pop()
+    return [value.__struct_config__.tag, *map(_omit_defaults, fields)]
 
 
 @dataclass(slots=True)

@@ -127,7 +127,6 @@ class ReplicatedState:
             limits=limits,
         )
         self.idempotency = IdempotencyStore(limits)
-        self._decode_result = msgspec.msgpack.Decoder(application.result_type).decode
         self.users = UserTable()
         self._quota_bytes = int((state_quota_mib or limits.state_quota_mib) * 2**20)
         self.settings = ReplicatedSettings(self._quota_bytes, session_ttl_slots)
@@ -180,6 +179,7 @@ class ReplicatedState:
             list[command_type]  # type: ignore[valid-type]
         )
         """Decoder for a run that has been passed through `wrap_in_array`."""
+        self._decode_result = msgspec.msgpack.Decoder(application.result_type).decode
         self._permissions = PermissionFilter(application, self.users)
         for table in application.tables():
             table.undo_log = self._undo_log

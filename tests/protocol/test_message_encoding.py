@@ -37,7 +37,7 @@ from paxos_twisted.protocol.client import (
     Unsubscribe,
     extract_run,
 )
-from paxos_twisted.protocol.command import NOOP, Command, OpBatch
+from paxos_twisted.protocol.command import NOOP, Command, KeyedCommand, OpBatch
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
     ClientHandshakeReply,
@@ -126,6 +126,12 @@ GOLDEN = [
     ),
     pytest.param(Subscribe("hall", -10), Subscribe | Unsubscribe, "93 08 a468616c6c f6", id="Subscribe"),
     pytest.param(Unsubscribe("hall"), Subscribe | Unsubscribe, "92 09 a468616c6c", id="Unsubscribe"),
+    pytest.param(
+        KeyedCommand(7, 41, 1, 1, BankOp(DEPOSIT, 17, 100), "k"),
+        KeyedCommand[BankOp],
+        "97 19 07 29 01 01 94 01 11 64 00 a1 6b",
+        id="KeyedCommand",
+    ),
     pytest.param(EnableForwarding(), EnableForwarding, "91 14", id="EnableForwarding"),
     pytest.param(
         Events("hall", 17, 3, (Message(bytes(16), 5, "a", "b"),)),

@@ -95,6 +95,14 @@ def test_comparison_ignores_timestamp_and_dictionary_order() -> None:
     assert compute_fingerprint({1: 1, "b": 2}) != compute_fingerprint({1: 2, "b": 2})
 
 
+def test_comparison_survives_a_new_field_with_a_default() -> None:
+    old = msgspec.defstruct("Add", ["name"], array_like=True, tag=True)
+    new = msgspec.defstruct("Add", ["name", ("by", int, 1)], array_like=True, tag=True)
+    other = msgspec.defstruct("Reset", ["name"], array_like=True, tag=True)
+    assert compute_fingerprint(old("a")) == compute_fingerprint(new("a"))
+    assert len({compute_fingerprint(op) for op in (old("a"), new("a", 2), other("a"))}) == 3
+
+
 @both_orders
 @pytest.mark.parametrize("limit", [{"idempotency_keys": 10}, {"idempotency_bytes": 1100}])
 def test_retention_is_guaranteed_bounded_and_per_user(is_ordered: bool, limit: dict[str, int]) -> None:

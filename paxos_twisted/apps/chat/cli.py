@@ -31,7 +31,15 @@ from paxos_twisted.apps.chat.state_machine import (
     RoomList,
     Rooms,
 )
-from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, Function, is_inherited_from_env
+from paxos_twisted.apps.cli import (
+    AppCli,
+    BenchOption,
+    CliArgument,
+    CliCommand,
+    Function,
+    InputError,
+    is_inherited_from_env,
+)
 from paxos_twisted.apps.names import is_valid_name
 from paxos_twisted.common.sanitize import escape_control_chars
 
@@ -159,6 +167,8 @@ class ChatCli(AppCli):
 
     def make_repeatable(self, op: ChatOp, idempotency_key: str) -> ChatOp:
         if isinstance(op, Post):
+            if op.author == get_default_name():
+                raise InputError("--idempotency-key requires --name, because the default name differs in each process")
             return Post(op.room, derive_message_id(idempotency_key, op.author, op.body), op.author, op.body)
         return op
 
