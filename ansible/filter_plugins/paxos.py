@@ -329,9 +329,8 @@ def _variable_problems(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> l
             options.update(entry.get("options", {}))
     hosts_by_problem: dict[str, list[str]] = {}
     for host, host_info in hosts.items():
-        source = Path(host_info["variables"].get("cluster_source") or roles.parents[1])
-        applications = sorted(file.parent.name for file in source.glob("paxos_twisted/apps/*/__init__.py"))
-        options["cluster_application"] = {"type": "str", "choices": applications}
+        if problem := _application_problem(host_info["variables"], roles.parents[1]):
+            hosts_by_problem.setdefault(problem, []).append(host)
         for name, value in host_info["variables"].items():
             if not name.startswith(tuple(prefixes)):
                 continue
@@ -346,6 +345,21 @@ def _variable_problems(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> l
         f"{_join_names(affected[:3])}{' …' if len(affected) > 3 else ''}: {problem}"
         for problem, affected in hosts_by_problem.items()
     ]
+
+
+def _application_problem(variables: Mapping[str, Any], repository: Path) -> str:
+    """Check that `cluster_application` is either built in or has a source."""
+    source = Path(variables.get("cluster_source") or repository)
+    built_in = sorted(file.parent.name for file in source.glob("paxos_twisted/apps/*/__init__.py"))
+    name, has_source = variables.get("cluster_application", "bank"), variables.get("cluster_application_source")
+    if not re.fullmatch(r"\w[\w-]*", str(name)):
+        return f"cluster_application is {name!r}; it must be a name, and a path belongs in cluster_application_source"
+    if has_source and name in built_in:
+        return f"cluster_application_source is set, so cluster_application must name your application, not {name!r}"
+    if built_in and name not in built_in and not (has_source or variables.get("cluster_extra_wheels")):
+        choices = " or ".join(built_in)
+        return f"cluster_application is {name!r}; it must be {choices}, unless cluster_application_source is set"
+    return ""
 
 
 def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:

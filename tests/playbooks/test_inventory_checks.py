@@ -109,6 +109,16 @@ def test_valid_inventory_passes() -> None:
             {"monitor": make_host("10.0.0.9", cluster_application="shop")}, "'shop'; it must be ", id="no application"
         ),
         pytest.param(
+            {"monitor": make_host("10.0.0.9", cluster_application="shop.py")},
+            "a path belongs in",
+            id="application path",
+        ),
+        pytest.param(
+            {"monitor": make_host("10.0.0.9", cluster_application_source="shop.py")},
+            "must name your application",
+            id="unnamed application",
+        ),
+        pytest.param(
             {"monitor": make_host("10.0.0.9", cluster_snapshot_interval_slots="often")},
             "cluster_snapshot_interval_slots is 'often'; it must be an integer",
             id="string instead of integer",

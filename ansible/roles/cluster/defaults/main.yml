@@ -1,6 +1,7 @@
 ---
 cluster_name: lab
 cluster_application: bank
+cluster_application_source: ""
 cluster_engine: multipaxos
 cluster_profile: default
 cluster_failure_detector: {}

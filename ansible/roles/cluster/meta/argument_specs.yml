@@ -11,7 +11,12 @@ argument_specs:
         description: Cluster name. Nodes reject peers and clients that use a different name.
       cluster_application:
         type: str
-        description: Application to replicate. The name of a package in paxos_twisted/apps, such as bank, kv, chat or auction.
+        description: Application to replicate, such as bank, kv, chat, auction or the name of a custom one.
+      cluster_application_source:
+        type: str
+        description: >-
+          Path of a custom application on the controller, relative to the playbook: a Python file, a package directory, a
+          project directory with a pyproject.toml, or a wheel. List its dependencies in cluster_extra_wheels.
       cluster_engine:
         type: str
         choices: [epaxos, multipaxos, primary-backup]

@@ -1,5 +1,8 @@
 ---
 # These tasks run even in check mode, because later tasks need the release ID. They write only to cluster_build_dir.
+- name: Package the custom application
+  ansible.builtin.import_tasks: application.yml
+
 - name: Build the wheelhouse on the controller
   check_mode: false
   run_once: true
@@ -54,7 +57,7 @@
         path: "{{ item }}"
         follow: true
         checksum_algorithm: sha256
-      loop: "{{ [cluster_built.stdout] + cluster_extra_wheels }}"
+      loop: "{{ [cluster_built.stdout] + ([cluster_application_build.wheel] if cluster_application_build else []) + cluster_extra_wheels }}"
       register: cluster_wheels
 
     - name: Check that the extra wheels exist

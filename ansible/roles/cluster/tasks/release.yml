@@ -28,7 +28,7 @@
       diff: false
       when: not ansible_check_mode
 
-    - name: Upload the project's wheel and the extra wheels
+    - name: Upload the project's, the application's and the extra wheels
       ansible.builtin.copy:
         src: "{{ item }}"
         dest: "{{ cluster_wheelhouse }}/"
@@ -42,3 +42,22 @@
         executable: /bin/sh
         cmd: install.sh {{ cluster_machine.facts.python_executable | quote }} {{ cluster_home | quote }} paxosnode paxosctl {{ cluster_client[0] }}
       changed_when: true
+
+# The configuration is validated only when it changes, so an upgrade would not notice a broken application.
+- name: Check that the release can load the custom application
+  ansible.builtin.command:
+    argv:
+      - "{{ cluster_home }}/bin/python"
+      - -Ic
+      - |-
+        import sys
+        from paxos_twisted.apps.registry import find_application
+        name = sys.argv[1]
+        app = find_application(name)
+        if app is None:
+            sys.exit(f"The release has no module or entry point named {name}. Check cluster_application_source.")
+        if app.name != name:
+            sys.exit(f"The application class is named {app.name}, but cluster_application is {name}. They must match.")
+      - "{{ cluster_application }}"
+  changed_when: false
+  when: cluster_client[0] == 'paxosclient'

@@ -16,6 +16,7 @@ cluster_lock_dir: "{{ cluster_source_dir if (cluster_source_dir ~ '/requirements
 cluster_lock_digest: "{{ lookup('ansible.builtin.file', cluster_lock_dir ~ '/runtime.txt', cluster_lock_dir ~ '/build.txt') | hash('sha256') }}"
 cluster_cache_dir: "{{ [playbook_dir, cluster_build_dir | expanduser, cluster_lock_digest[:12]] | path_join }}"
 cluster_inspect_service_script: "{{ lookup('ansible.builtin.file', cluster_repository ~ '/ansible/roles/cluster/files/inspect-service.sh') }}"
+cluster_application_build: "{{ cluster_application_built.stdout | default('{}') | from_json }}"
 cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
 # The client command: bankclient, kvclient, chatclient, auctionclient or paxosclient NAME.
 cluster_client: >-

@@ -46,6 +46,7 @@
         argv: >-
           {{ crash_test_runner + ['report', crash_test_work_dir, crash_test_report_path] + crash_test_selected.stdout_lines
              + (['--strict'] if crash_test_enforce_outage_limits | bool else []) }}
+      environment: "{{ crash_test_environment }}"
       register: crash_test_report
       changed_when: true
       failed_when: false

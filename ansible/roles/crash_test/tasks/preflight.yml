@@ -19,3 +19,30 @@
       neither --check nor a --limit that excludes a node.{% endif %}
   when: crash_test_selected.rc != 0 or ansible_check_mode or groups['paxosnodes'] is not subset(ansible_play_hosts)
   run_once: true
+
+# The test's clients and checker run on the controller.
+- name: Package the custom application
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: application
+
+- name: Check that the controller can generate operations for the custom application
+  ansible.builtin.command:
+    argv:
+      - "{{ ansible_playbook_python }}"
+      - -c
+      - |-
+        import sys
+        from paxos_twisted.apps.registry import find_application
+        app = find_application(sys.argv[1])
+        if app is None:
+            sys.exit("The test needs the application on the controller. Set cluster_application_source.")
+        if not app.make_generator().make_final_reads(1):
+            sys.exit("The test must read the state. Define read_types or OpGenerator.make_final_reads.")
+      - "{{ cluster_application }}"
+  environment: "{{ crash_test_environment }}"
+  changed_when: false
+  become: false
+  delegate_to: localhost
+  run_once: true
+  when: cluster_client[0] == 'paxosclient'

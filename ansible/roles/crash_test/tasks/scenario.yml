@@ -5,6 +5,7 @@
 - name: Run scenario {{ '%s (%d of %d)' | format(crash_test_scenario, ansible_loop.index, ansible_loop.length) }}
   ansible.builtin.command:
     argv: "{{ crash_test_runner + ['run', crash_test_work_dir, crash_test_report_path, crash_test_scenario] }}"
+  environment: "{{ crash_test_environment }}"
   register: crash_test_result
   changed_when: true
   become: false

@@ -21,4 +21,5 @@ crash_test_machines:
   relay: "{{ crash_test_relay }}"
   relay_token: "{{ crash_test_relay_token }}"
 crash_test_work_dir: "{{ crash_test_agents_dir | default(crash_test_temporary.path) }}"
+crash_test_environment: "{{ {'PYTHONPATH': cluster_application_build.unpacked} if cluster_application_build else {} }}"
 crash_test_runner: ["{{ ansible_playbook_python }}", -m, paxos_twisted_lab.machines]

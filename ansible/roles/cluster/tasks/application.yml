@@ -1,0 +1,17 @@
+---
+# Package cluster_application_source on the controller. The result is in cluster_application_build.
+- name: Build the application's wheel
+  ansible.builtin.command:
+    argv:
+      - "{{ ansible_playbook_python }}"
+      - "{{ cluster_repository }}/ansible/roles/cluster/files/build_application.py"
+      - "{{ cluster_application }}"
+      - "{{ [playbook_dir, cluster_application_source | expanduser] | path_join }}"
+      - "{{ cluster_cache_dir }}"
+  register: cluster_application_built
+  changed_when: false
+  check_mode: false
+  run_once: true
+  become: false
+  delegate_to: localhost
+  when: cluster_application_source | length > 0
