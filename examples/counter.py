@@ -1,5 +1,5 @@
 # counter.py
-from paxos_twisted.api import Application, Message, Table
+from paxos_twisted.api import Application, Footprint, Message, Table
 
 
 class Add(Message):
@@ -27,3 +27,6 @@ class Counter(Application):
         if isinstance(op, Add):
             self.totals[op.name] = self.totals.get(op.name, 0) + op.by
         return Total(self.totals.get(op.name, 0))
+
+    def footprint(self, op):
+        return Footprint((op.name,), writes=isinstance(op, Add))
