@@ -16,6 +16,7 @@ class Message(msgspec.Struct, array_like=True, tag=True, frozen=True, forbid_unk
     """Base class for operations, results and events. Declare fields with annotations, as in a dataclass.
 
     The encoding consists of the class name and the field values in order, so neither can change after deployment.
+    Results are validated: if `apply` returns one that does not match `result_type`, the operation is rejected.
     """
 
 

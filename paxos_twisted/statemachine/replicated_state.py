@@ -27,7 +27,7 @@ from paxos_twisted.protocol.command import (
     make_request_type,
     wrap_in_array,
 )
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.application import Application, Message, get_union_members
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.idempotency import IdempotencyStore, compute_fingerprint
 from paxos_twisted.statemachine.permissions import PermissionFilter
@@ -114,6 +114,7 @@ class ReplicatedState:
         self.limits = limits
         self.is_ordered = is_ordered
         outcome_type: Any = application.result_type
+        self._result_decoder = _make_result_decoder(application)
         if application.op_batch_type is not None:
             # Batches support neither timestamps nor subscriptions.
             assert not (application.uses_timestamps or application.event_type)
@@ -193,6 +194,7 @@ class ReplicatedState:
         """
         if version is not None and version != self.application_version:
             self.application = self.installed_versions.switch(self.application, version)
+            self._result_decoder = _make_result_decoder(self.application)
             self.application_version = version
             self._attach_application()
 
@@ -300,7 +302,7 @@ class ReplicatedState:
                 extract_user_id(client), self.application.required_permissions(op)
             ):
                 return self._permissions.make_rejection((op,))
-            result = self.application.apply(op, client)
+            result = self._execute(op, client)
             assert not self._undo_log, "a read-only operation modified the state"
             return result if client <= CLIENT_ID_MAX else self._permissions.redact(extract_user_id(client), op, result)
         except Exception as error:
@@ -397,7 +399,19 @@ class ReplicatedState:
 
     def _select_executor(self) -> Callable[[Any, int], Any]:
         """Return the function that executes operations. It is valid until the quota status or the users change."""
-        return self._execute_if_allowed if self.is_full or self.users.has_users else self.application.apply
+        if self.is_full or self.users.has_users:
+            return self._execute_if_allowed
+        return self.application.apply if self._result_decoder is None else self._execute
+
+    def _execute(self, op: Any, client: int) -> Any:
+        """Apply an operation. An invalid `Message` result raises, because caching it would break later snapshots."""
+        result = self.application.apply(op, client)
+        if self._result_decoder is None:
+            return result
+        try:
+            return self._result_decoder.decode(_encode(result))
+        except (msgspec.ValidationError, OverflowError) as error:
+            raise TypeError(f"apply returned a {type(result).__name__} that is not a valid result: {error}") from None
 
     def _execute_if_allowed(self, op: Any, client: int) -> Any:
         user_id = extract_user_id(client)
@@ -405,7 +419,7 @@ class ReplicatedState:
             raise _PermissionDeniedError
         if self._is_over_quota(user_id) and self.application.would_grow_state(op):
             raise _QuotaExceededError
-        result = self.application.apply(op, client)
+        result = self._execute(op, client)
         if self._undo_log:
             self.quotas.record_writes(user_id, self._undo_log)
         return self._permissions.redact(user_id, op, result) if user_id else result
@@ -427,7 +441,7 @@ class ReplicatedState:
             raise _KeysFullError
         if self._is_over_quota(user_id) and self.application.would_grow_state(op):
             raise _QuotaExceededError
-        result = self.application.apply(op, command.client)
+        result = self._execute(op, command.client)
         # Everything that can raise comes first, because a rollback covers only the application's tables.
         encoded, redacted = _encode(result), self._permissions.redact(user_id, op, result)
         self.quotas.record_writes(user_id, self._undo_log)
@@ -818,6 +832,12 @@ def replay(state: ReplicatedState, slot: Slot, count: int, body: bytes, last_slo
         stop = None if last_slot is None else last_slot + 1 - slot
         state.apply(next_slot, state.decode_run(slot, count, body)[next_slot - slot : stop])
         state.failures.clear()
+
+
+def _make_result_decoder(application: Application) -> msgspec.msgpack.Decoder[Any] | None:
+    """Return a decoder that validates results, or None if they are plain structs, as in the built-in applications."""
+    is_validated = any(Message in getattr(cls, "__mro__", ()) for cls in get_union_members(application.result_type))
+    return msgspec.msgpack.Decoder(application.result_type) if is_validated else None
 
 
 def _reraise_if_nondeterministic(error: Exception) -> None:

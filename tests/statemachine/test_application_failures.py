@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from paxos_twisted.api import Message, Table
 from paxos_twisted.apps.auction import state_machine as auction
 from paxos_twisted.apps.auction.limits import AUCTION_EVENTS_MAX
 from paxos_twisted.apps.auction.state_machine import AuctionHouse, Auctions, Bid, Close, Remove, Start, Status
@@ -251,3 +252,31 @@ def test_retry_with_new_timestamp_is_deduplicated() -> None:
     )
     (opened,) = apply_commands(state, first)
     assert apply_commands(state, retry, other) == [opened, Rejection("reused")]
+
+
+class Number(Message):
+    value: int
+
+
+INVALID_RESULTS = (None, 1, Number(2**64), Number("one"))
+
+
+class Careless(Application):
+    name = "careless"
+    op_type = result_type = Number
+
+    def __init__(self) -> None:
+        self.rows: Table[int, int] = Table("rows", int, int)
+
+    def apply(self, op: Number, client: int) -> Any:
+        self.rows[0] = 1
+        return INVALID_RESULTS[op.value]
+
+
+@pytest.mark.parametrize("index", range(len(INVALID_RESULTS)))
+def test_invalid_result_is_rejected_and_leaves_snapshots_usable(index: int) -> None:
+    state = ReplicatedState(application := Careless(), 1000)
+    assert apply_commands(state, make_command(1, Number(index)), make_command(2, Number(index))) == [FAILED, FAILED]
+    assert "not a valid result" in state.failures[0].text
+    assert not application.rows
+    state.install(state.applied, list(iter_snapshot_chunks(state)), compute_digest(state))
