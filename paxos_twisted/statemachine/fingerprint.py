@@ -213,10 +213,10 @@ def _serialize(node: Any) -> str:
     if isinstance(node, list):
         return f"[{','.join(_serialize(item) for item in node if not _is_ignored(item))}]"
     if isinstance(node, ast.JoinedStr):  # Python versions split the literal text of an f-string differently.
-        pieces = [
-            piece for part in node.values for piece in (str(part.value) if isinstance(part, ast.Constant) else [part])
+        tokens = [
+            token for part in node.values for token in (str(part.value) if isinstance(part, ast.Constant) else [part])
         ]
-        return f"f{_serialize(pieces)}"
+        return f"f{_serialize(tokens)}"
     if not isinstance(node, ast.AST):
         return ascii(node)
     fields = [  # Fields that newer Python versions add are empty unless the code uses new syntax.
