@@ -244,24 +244,24 @@ class RecoveryManager:
 
     def _check_blockers(self, recovery: Recovery) -> None:
         """Advance a waiting recovery if its blockers have committed."""
-        instance_id = recovery.instance.id
         if recovery.phase is not RecoveryPhase.WAIT or not recovery.is_current:
             return
-        all_committed = True
-        for replica, slot in recovery.blockers:
-            blocker = self._instances.get(replica, slot)
-            if blocker is None or blocker.status < COMMITTED:
-                # A compacted blocker was executed before this instance, so it cannot depend on it.
-                if self._instances.is_executed(replica, slot) and recovery.on_blocker_committed(False, False):
-                    self._enter_phase(recovery)
-                    return
-                all_committed = False
-            elif not blocker.is_noop and not covers(blocker.deps, *instance_id):
-                if recovery.on_blocker_committed(False, False):
-                    self._enter_phase(recovery)
-                return
-        if all_committed and recovery.on_blocker_committed(True, True):
+        verdicts = {self._is_compatible(blocker, recovery) for blocker in recovery.blockers}
+        if recovery.on_blocker_committed(is_compatible=False not in verdicts, all_committed=None not in verdicts):
             self._enter_phase(recovery)
+
+    def _is_compatible(self, blocker_id: InstanceId, recovery: Recovery) -> bool | None:
+        """Return whether a blocker became a no-op or depends on the recovered instance, or None if that is unknown."""
+        instance, blocker = recovery.instance, self._instances.get(*blocker_id)
+        if blocker is not None and blocker.status >= COMMITTED:
+            return blocker.is_noop or covers(blocker.deps, *instance.id)
+        if not self._instances.is_executed(*blocker_id) or not instance.body:
+            return None
+        # A compacted blocker was executed first, so it does not depend on the instance, but it may have been a no-op.
+        # The conflict index can tell the difference, because it records the execution of commands only.
+        assert recovery.candidate is not None
+        conflicts = self._acceptor.find_conflicts(instance, recovery.candidate.init_deps)
+        return None if conflicts is None else not any(conflict.committed for conflict in conflicts)
 
     def _retransmit(self, recovery: Recovery) -> None:
         """Resend the current request with backoff, or abort if the recovery is preempted or out of attempts."""

@@ -4,6 +4,7 @@ from random import Random
 from typing import Any
 
 import msgspec
+import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.types import NO_SLOT
@@ -16,7 +17,7 @@ from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import Instance, InstanceSpace
 from paxos_twisted.consensus.epaxos.interference import make_footprint_decoder
 from paxos_twisted.consensus.epaxos.journal import Journal
-from paxos_twisted.consensus.epaxos.messages import Commit
+from paxos_twisted.consensus.epaxos.messages import Accept, Commit, PreAccept
 from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.overdue import OverdueTracker
 from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
@@ -24,7 +25,7 @@ from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.epaxos.recovery_manager import RecoveryManager
 from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.consensus.epaxos.snapshot_state import empty_executed_set
-from paxos_twisted.protocol.command import Command
+from paxos_twisted.protocol.command import NOOP, Command
 
 MEMBERS = (1, 2, 3)
 SETTINGS = Settings()
@@ -91,3 +92,31 @@ def test_instance_without_votes_is_recovered_as_noop() -> None:
     assert harness.decided == []
     harness.recoveries.on_accept_reply(vote)
     assert [(instance.id, instance.is_noop) for instance in harness.decided] == [((2, 0), True)]
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+@pytest.mark.parametrize(
+    ("blocker_value", "recovered_value"), [(NOOP, BATCH.body), (BATCH.body, NOOP)], ids=["noop", "op"]
+)
+def test_executed_blocker_rules_out_a_fast_commit_unless_it_is_a_noop(
+    blocker_value: bytes, recovered_value: bytes, is_compacted: bool
+) -> None:
+    harness = Harness()
+    acceptor, peer, no_deps = harness.acceptor, harness.peer, (NO_SLOT,) * 3
+    # With node 1's vote, node 3 may have committed instance 2.0. Node 2 knows only its own conflicting instance 1.0.
+    acceptor.handle_pre_accept(PreAccept(3, 2, 0, no_deps, 1, BATCH.body, 1))
+    peer.handle_pre_accept(PreAccept(2, 1, 0, no_deps, 1, BATCH.body, 1))
+    harness.recoveries.start(acceptor.instances.logs[2].entries[0])
+    promise: Any = peer.handle_prepare(*harness.flush())
+    harness.recoveries.on_prepare_reply(promise)
+    validation: Any = peer.handle_validate(*harness.flush())
+
+    blocker = acceptor.handle_commit(Commit(3, 1, 0, no_deps, 1, blocker_value, 1))
+    assert blocker is not None
+    acceptor.index.on_executed(1, 0, blocker.access)
+    acceptor.instances.logs[1].mark_executed(0)
+    if is_compacted:
+        del acceptor.instances.logs[1].entries[0]
+    harness.recoveries.on_validate_reply(validation)
+
+    assert [message.body for message in harness.flush() if isinstance(message, Accept)] == [recovered_value]
