@@ -230,9 +230,12 @@ def test_clients_reject_node_with_revoked_certificate(cluster: LocalCluster, tmp
     with attacker, ThreadPoolExecutor() as pool, client as bank:
         bank.deposit(19, 1)
         assert "ca.revoked" in run("paxosctl", "-c", cluster.config_path, "user", "revoke-credentials", "node-5").stderr
-        cluster.wait_until(
-            lambda: "5" in running_identity.credentials.revoked, 30, "the client did not receive the revocation"
-        )
+
+        def has_received_revocation() -> bool:
+            bank.balance(19)  # A blocking client performs I/O only during calls.
+            return "5" in running_identity.credentials.revoked
+
+        cluster.wait_until(has_received_revocation, 30, "the client did not receive the revocation")
         for identity in running_identity, Identity(certs / "operator.crt"):
             accepted = pool.submit(attacker.accept)
             with pytest.raises(NodeError, match="the certificate of node 5 has been revoked"):

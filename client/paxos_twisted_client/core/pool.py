@@ -435,6 +435,10 @@ class Pool:
             self._identity.record_revocations(members.revoked, connection.principal.name)
             for pooled in list(self._connections.values()):
                 pooled.close_if_revoked(self._identity.credentials.revoked)
+            if not self._standby_limit and set(map(str, members.revoked)) - self._identity.credentials.revoked:
+                # A second node must confirm the revocation, so even a pool that runs only during calls needs standbys.
+                self._standby_limit = STANDBY_CONNECTIONS_MAX
+                self._schedule_standby_dial(0)
 
     def on_writable(self, connection: NodeConnection) -> None:
         if connection is self.current:
