@@ -19,6 +19,7 @@ from paxos_twisted_client.chat import ChatClient
 from paxos_twisted_client.client import Client
 from paxos_twisted_client.cluster_file import ClusterTarget, read_cluster_file
 from paxos_twisted_client.core.codec import Codec
+from paxos_twisted_client.core.forwarding import ForwardingState
 from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.core.timeouts import Timeouts
@@ -53,11 +54,13 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
         target: ClusterTarget,
         identity: Identity | None,
         timeouts: Timeouts,
+        *,
+        forward: bool = False,
     ) -> None:
         self._target = target
         self._identity = identity
         self._timeouts = timeouts
-        self._view = ClusterView()
+        self._view = ClusterView(forwarding=ForwardingState(is_forced=forward))
         self._runner: Any = None
 
     if not TYPE_CHECKING:
@@ -154,6 +157,8 @@ class ConnectOptions(TypedDict, total=False):
     """The certificate or token file. The default is `PAXOS_IDENTITY`, or the one in `certs` next to the config."""
     plaintext: bool
     """Whether to connect to `endpoints` without TLS. It cannot be combined with `identity`."""
+    forward: bool
+    """Whether to dial only the given addresses and have followers forward requests, instead of redirecting."""
     timeout: float
     """The time limit for each call in seconds, including connecting and all retries. The default is 10."""
 
@@ -205,7 +210,7 @@ def connect(
         target, identity = _load_target(config, application, options)
     except ValueError as error:
         raise ConfigurationError(str(error)) from None
-    return Connection(target, identity, Timeouts(request_s=timeout_s))
+    return Connection(target, identity, Timeouts(request_s=timeout_s), forward=options.get("forward", False))
 
 
 def _load_target(

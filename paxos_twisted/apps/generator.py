@@ -35,6 +35,8 @@ class WorkloadProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Whether some clients read from any node. Some of those accept stale results, and some never write."""
     private_key_share: float = 0.0
     """Fraction of operations on a key that no other client uses, and that therefore cannot conflict."""
+    proxy_to: tuple[int, ...] = ()
+    """If set, a simulated client can reach only a round-robin TCP proxy in front of these nodes."""
 
 
 class OpGenerator(ABC):

@@ -15,18 +15,19 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankRes
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.protocol.client import NoLeader, OpReply, Redirect, RequestBatch
+from paxos_twisted.protocol.client import EnableForwarding, NoLeader, OpReply, Redirect, RequestBatch
 from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
-from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.forwarding import ForwardingState
+from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.core.timeouts import Timeouts
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(
-    Command[Bank.op_type] | OpBatch[Bank.op_batch_type] | RequestBatch[Bank.op_type] | ClientHello
+    Command[Bank.op_type] | OpBatch[Bank.op_batch_type] | RequestBatch[Bank.op_type] | ClientHello | EnableForwarding
 ).decode
 
 OP = BankOp(DEPOSIT, 17, 100)
@@ -183,12 +184,21 @@ class FakeNode:
 class ClientHarness:
     """A client pool, its fake nodes and their virtual clock."""
 
-    def __init__(self, nodes: int = 3, *, is_encrypted: bool = False, **timeouts: float) -> None:
+    def __init__(
+        self,
+        nodes: int = 3,
+        *,
+        is_encrypted: bool = False,
+        configured: int | None = None,
+        forward: bool = False,
+        **timeouts: float,
+    ) -> None:
         self.clock = Clock()
         self.nodes = [FakeNode(self, index) for index in range(nodes)]
         self.unknown_addresses: list[Address] = []
         self.pool = Pool(
-            [node.address for node in self.nodes],
+            [node.address for node in self.nodes[:configured]],
+            view=ClusterView(forwarding=ForwardingState(is_forced=forward)),
             cluster="demo",
             application="bank",
             timeouts=Timeouts(**timeouts),

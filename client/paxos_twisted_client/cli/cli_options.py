@@ -113,6 +113,12 @@ def shared_options(function: Function) -> Function:
             default=None,
             help="Connect to --endpoints without TLS.  [env: PAXOS_PLAINTEXT]",
         ),
+        click.option(
+            "--forward",
+            is_flag=True,
+            default=None,
+            help="Have followers forward requests, without trying redirects first.  [env: PAXOS_FORWARD]",
+        ),
         click.option("--user", metavar="NAME", help="User name for password authentication."),
         click.option(
             "--output",
@@ -186,6 +192,11 @@ class ClientSettings:
         """The staleness bound for reads, or None to read from the leader."""
         value: int | None = self._get_option("max_staleness", StalenessType())
         return value
+
+    @property
+    def forward(self) -> bool:
+        """Whether to use forwarding even if the leader is reachable."""
+        return bool(self._get_option("forward", click.BOOL))
 
     def get_timeouts(self) -> Timeouts:
         """Return the configured timeouts, using the defaults for those that are unset."""

@@ -38,7 +38,8 @@ from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
 from paxos_twisted_client.cli.cli_options import ClientSettings, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.core.codec import validate_idempotency_key
-from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.forwarding import ForwardingState
+from paxos_twisted_client.core.pool import ClusterView, Pool, ReconnectEvent
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.history import HistoryWriter
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX, BENCH_REQUESTS_MAX, OUTSTANDING_MAX
@@ -72,7 +73,7 @@ BENCH_HELP_PREFIX: Final = "Bench: "
 
 SHARED_OPTION_NAMES: Final = (
     "endpoints", "config", "cluster", "identity", "plaintext", "user", "output", "timeout", "dial_timeout",
-    "read_timeout", "write_timeout", "max_staleness", "loss",
+    "read_timeout", "write_timeout", "max_staleness", "forward", "loss",
 )  # fmt: skip
 """The parameter names added by `shared_options`."""
 
@@ -669,6 +670,7 @@ def make_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Callable[...
     """
     target, identity = settings.resolve_target(app_cli.application), settings.identity
     timeouts, loss, max_staleness_ms = settings.get_timeouts(), settings.loss, settings.max_staleness_ms
+    forward = settings.forward
     if identity is not None and identity.user not in ("", OPERATOR):
         app_cli.set_default_user(identity.user)
 
@@ -680,6 +682,7 @@ def make_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Callable[...
             timeouts=timeouts,
             identity=identity,
             max_staleness_ms=max_staleness_ms,
+            view=ClusterView(forwarding=ForwardingState(is_forced=forward)),
             io=make_reactor_io(reactor, rng=Random(secrets.randbits(128)), loss=loss),
         )
 

@@ -9,6 +9,7 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX, REQUEST_BATCH_MAX
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.client import (
+    EnableForwarding,
     Events,
     MembershipUpdate,
     NoLeader,
@@ -177,6 +178,10 @@ class NodeConnection:
         """The node's cluster incarnation, or "" if it has not joined a cluster."""
         self.handshake_s = 0.0
         """The time from dialing to the end of the handshake."""
+        self.uses_forwarding = False
+        """Whether the node forwards this connection's requests to the leader."""
+        self.unserved_since_ns: int | None = None
+        """The time at which the node first turned the client away during the current leader discovery."""
         self.is_paused = False
         self.is_closed = False  # Once set, the observer gets no more callbacks.
         self._io = io
@@ -238,6 +243,12 @@ class NodeConnection:
         if not self._is_flush_due:
             self._schedule_flush()
 
+    def enable_forwarding(self) -> None:
+        """Ask the node to forward all later requests instead of redirecting them."""
+        if not self.uses_forwarding:
+            self.uses_forwarding = True
+            self._transport.write(encode_frame(self._codec.encode(EnableForwarding())))
+
     def send_read(self, read: ReadRequest[Any]) -> None:
         """Queue a read that bypasses the log."""
         self._reads.append(read)
@@ -253,6 +264,10 @@ class NodeConnection:
         self.is_closed = True
         self._on_closed = on_closed
         self._transport.close()
+
+    def close_as_foreign(self) -> None:
+        """Abort the connection because an advertised address has led to another cluster with the same name."""
+        self._abort(ERROR, f"{self.address} belongs to a different cluster (incarnation {self.incarnation})")
 
     def close_as_outdated(self) -> None:
         """Abort the connection because the node belongs to a superseded incarnation."""

@@ -4,7 +4,7 @@ Discovery proceeds in rounds. Each node is tried at most once per round, which b
 rounds are separated by exponential backoff.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 
 from paxos_twisted.common.address import Address
@@ -16,7 +16,9 @@ from paxos_twisted_client.limits import HOPS_MAX
 class LeaderFinder:
     """The known addresses of a cluster and the order in which to try them. Times are monotonic nanoseconds."""
 
-    def __init__(self, addresses: Sequence[Address], timeouts: Timeouts, rng: Random) -> None:
+    def __init__(
+        self, addresses: Sequence[Address], timeouts: Timeouts, rng: Random, is_usable: Callable[[Address], bool]
+    ) -> None:
         self.addresses = tuple(dict.fromkeys(addresses))
         """The discovered addresses, followed by the configured ones."""
         self.leader_hint: Address | None = None
@@ -26,10 +28,16 @@ class LeaderFinder:
         self._seed_addresses = self.addresses
         self._timeouts = timeouts
         self._rng = rng
+        self._is_usable = is_usable
         self._backoff_s = timeouts.backoff_min_s
         self._last_index = -1  # Index into `addresses` of the most recent attempt.
         self._not_before_ns: dict[Address, int] = {}
         self._suspected_until_ns: dict[Address, int] = {}
+
+    @property
+    def usable_addresses(self) -> list[Address]:
+        """The addresses that a round includes at present."""
+        return list(filter(self._is_usable, self.addresses))
 
     def add_addresses(self, addresses: Sequence[Address]) -> None:
         """Put `addresses` first. Earlier ones are retained up to a limit, because the reporting node may be stale."""
@@ -65,6 +73,7 @@ class LeaderFinder:
         if (
             leader_hint is not None
             and leader_hint not in self.tried
+            and self._is_usable(leader_hint)
             and self._suspected_until_ns.get(leader_hint, 0) <= now_ns
         ):
             if leader_hint in self.addresses:
@@ -74,7 +83,7 @@ class LeaderFinder:
         for offset in range(1, count + 1):
             index = (self._last_index + offset) % count
             address = self.addresses[index]
-            if address not in self.tried and self._not_before_ns.get(address, 0) <= now_ns:
+            if address not in self.tried and self._is_usable(address) and self._not_before_ns.get(address, 0) <= now_ns:
                 self._last_index = index
                 return address
         return None
@@ -83,5 +92,5 @@ class LeaderFinder:
         """Return the jittered delay before the next round, extended until at least one node may be retried."""
         wait_s = self._backoff_s * self._rng.uniform(0.5, 1)
         self._backoff_s = min(self._backoff_s * self._timeouts.backoff_factor, self._timeouts.backoff_max_s)
-        earliest_ns = min(self._not_before_ns.get(address, 0) for address in self.addresses)
+        earliest_ns = min(self._not_before_ns.get(address, 0) for address in self.usable_addresses)
         return max(wait_s, (earliest_ns - now_ns) / NS_PER_S)

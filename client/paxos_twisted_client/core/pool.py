@@ -8,6 +8,9 @@ connection is lost, because a redirect to a dead process fails immediately and c
                         ├─ refused, rejected, timeout ─> next node    │
                         └─ redirect, no leader <──────────────────────┘
                              └─> hinted or next node; if none is left, back off and start a new round
+
+If the leader is unreachable, the pool asks another node to forward its requests; see `ForwardingPolicy`. It then dials
+the leader only in the background, and returns to it once that succeeds.
 """
 
 from collections import deque
@@ -40,6 +43,7 @@ from paxos_twisted_client.core.connection import (
     TIMEOUT_DIAL,
     NodeConnection,
 )
+from paxos_twisted_client.core.forwarding import ForwardingPolicy, ForwardingState
 from paxos_twisted_client.core.incarnation import RECOVERED, IncarnationTracker, describe_recovery
 from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
 from paxos_twisted_client.core.leader_discovery import LeaderFinder
@@ -88,7 +92,7 @@ class ClusterView:
     """A client's knowledge of the cluster, which outlives any one pool.
 
     A blocking client has one pool per concurrent call. They share this object across threads, so all values, including
-    those of `incarnations`, are immutable and are replaced in a single assignment.
+    those of nested objects, are immutable and are replaced in a single assignment.
     """
 
     addresses: tuple[Address, ...] = ()
@@ -98,6 +102,7 @@ class ClusterView:
     handshake_s: float = 0.0
     """The time that it took to connect to `leader`."""
     incarnations: IncarnationTracker = field(default_factory=IncarnationTracker)
+    forwarding: ForwardingState = field(default_factory=ForwardingState)
 
 
 class Pool:
@@ -149,7 +154,10 @@ class Pool:
         self.incarnations = self._view.incarnations
         self._incarnation = self.incarnations.latest  # The incarnation to which the sessions belong.
         self._adaptive_timeouts = AdaptiveTimeouts(self.timeouts)
-        self._finder = LeaderFinder(addresses, self.timeouts, io.rng)
+        self._forwarding = ForwardingPolicy(addresses, self._view.forwarding)
+        self._advertised_leader: tuple[int, Address] | None = None  # The node and address in the latest redirect.
+        self._probe_timer: Timer | None = None
+        self._finder = LeaderFinder(addresses, self.timeouts, io.rng, self._forwarding.is_usable)
         self._adopt_view()
         self.on_reconnect: Callable[[ReconnectEvent], None] | None = None
         """An observer that is called whenever the pool leaves a node or fails to reach one."""
@@ -295,10 +303,10 @@ class Pool:
     def close(self, on_closed: Callable[[], object] = lambda: None) -> None:
         """Fail all requests and subscriptions, close all connections, and call `on_closed` once they are closed."""
         self._is_closed = True
-        for call in self._backoff_timer, self._standby_timer:
+        for call in self._backoff_timer, self._standby_timer, self._probe_timer:
             if call is not None:
                 call.cancel()
-        self._backoff_timer = self._standby_timer = None
+        self._backoff_timer = self._standby_timer = self._probe_timer = None
         for subscription in list(self.subscriptions.values()):
             subscription.fail("closed", "the client was closed")
         for session in list(self.sessions.values()):
@@ -355,6 +363,12 @@ class Pool:
         sent_ns = self.get_oldest_pending_ns(connection)
         self._adaptive_timeouts.record_result(0 if sent_ns is None else (now_ns - sent_ns) / NS_PER_S)
         self._adaptive_timeouts.record_handshake(connection.handshake_s)
+        for pooled in self._connections.values():
+            pooled.unserved_since_ns = None
+        if connection.uses_forwarding:
+            self._schedule_probe()
+            return
+        self._forwarding.record_direct_result()
         others = [other for other in self._connections.values() if other is not connection]
         for other in others[self._standby_limit :]:
             if self.get_oldest_pending_ns(other) is None:
@@ -364,13 +378,21 @@ class Pool:
 
     def on_open(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
         """Make the candidate the current connection and send pending requests, unless the node is not the leader."""
+        if connection.incarnation == self.incarnations.latest:
+            self._forwarding.record_reached(connection.address)
+        elif (
+            connection.incarnation and self.incarnations.latest and not self._forwarding.is_trusted(connection.address)
+        ):
+            connection.close_as_foreign()
+            return
         self.incarnations.observe(connection.incarnation)
         if self.incarnations.is_outdated(connection.incarnation):
             connection.close_as_outdated()
             return
         self.follow_incarnation()
         if connection is not self._candidate:
-            return  # A standby connection.
+            self._schedule_probe()
+            return  # A standby connection or a probe.
         self._candidate = None
         self._record_step("welcome", connection.address)
         self._rejections.clear()
@@ -381,6 +403,11 @@ class Pool:
                 session.bind_user(self.user_id)
                 if session.client != client:
                     self.sessions[session.client] = self.sessions.pop(client)
+        if self._forwarding.is_active:
+            connection.enable_forwarding()
+            if isinstance(leader_hint, Redirect):
+                self._record_redirect(leader_hint)
+                leader_hint = None
         if leader_hint is not None and self.max_staleness_ms is None:
             self._on_not_leader(connection, leader_hint)
         else:
@@ -392,6 +419,10 @@ class Pool:
         self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
     ) -> None:
         """Handle a reply without a result, or an unsolicited notice (seq 0) that the node is not the leader."""
+        if reply.seq == 0 and isinstance(reply, Redirect) and connection.uses_forwarding:
+            self._record_redirect(reply)
+            self._schedule_probe()
+            return
         if reply.seq == 0:
             # If requests are in flight, wait for their replies before leaving the node.
             is_idle = _get_oldest_pending_ns(self.sessions, connection) is None
@@ -457,6 +488,10 @@ class Pool:
         if connection.rejection is not None and connection.rejection.reason != "full":
             self._rejections[address] = text
         was_active = connection is self.current or connection is self._candidate
+        if connection.welcome is None or not self._forwarding.is_trusted(address):
+            self._forwarding.record_failed_dial(address, self.now_ns(), was_awaited=was_active)
+            if not was_active:
+                self._schedule_probe()
         if connection is self._candidate:
             self._candidate = None
         if connection is self.current:
@@ -485,13 +520,14 @@ class Pool:
         self._clear_confirmation()
         self._finder.tried.add(address)
         self._finder.leader_hint = None
+        if connection.unserved_since_ns is None:
+            connection.unserved_since_ns = self.now_ns()
         cause = NO_LEADER
         if isinstance(reply, Redirect):
             cause = REDIRECT
             text = f"{address} redirected to node {reply.leader} at {escape_control_chars(reply.address)}"
-            try:
-                self._finder.leader_hint = parse_address(reply.address)
-            except ValueError:
+            self._finder.leader_hint = self._record_redirect(reply)
+            if self._finder.leader_hint is None:
                 text = f"{address} redirected to invalid address {reply.address!r}"
         else:
             text = f"{address}: {escape_control_chars(reply.text)}"
@@ -501,6 +537,44 @@ class Pool:
         self._record_reconnect(address, cause, text, 0.0)
         if self._needs_connection():
             self._try_next_node()
+
+    def _record_redirect(self, redirect: Redirect) -> Address | None:
+        """Remember the leader that a redirect names, and return its address, or None if that is invalid."""
+        try:
+            address = parse_address(redirect.address)
+        except ValueError:
+            return None
+        self._advertised_leader = redirect.leader, address
+        leads_to_other_node = self._get_node_at(address) not in (None, redirect.leader)
+        self._forwarding.record_redirect(address, self.now_ns(), leads_to_other_node=leads_to_other_node)
+        return address
+
+    def _get_node_at(self, address: Address) -> int | None:
+        connection = self._connections.get(address)
+        return None if connection is None or connection.welcome is None else connection.welcome.node
+
+    def _schedule_probe(self, delay_s: float = 0.0) -> None:
+        if self._probe_timer is not None:
+            self._probe_timer.cancel()
+            self._probe_timer = None
+        if self.current is not None and self.current.uses_forwarding and not self._forwarding.state.is_forced:
+            self._probe_timer = self._io.call_later(delay_s, self._probe_leader)
+
+    def _probe_leader(self) -> None:
+        """Dial the leader's advertised address in the background, and stop forwarding once it is connected."""
+        self._probe_timer = None
+        if self.current is None or not self.current.uses_forwarding or self._advertised_leader is None:
+            return
+        leader, address = self._advertised_leader
+        connection = self._connections.get(address)
+        if connection is None:
+            if delay_s := self._forwarding.get_probe_delay_s(address, self.now_ns()):
+                self._schedule_probe(delay_s + self.timeouts.backoff_min_s)
+            elif len(self._connections) < HOPS_MAX:
+                self._dial(address, STANDBY_CLIENT_ID)
+        elif connection is not self.current and self._get_node_at(address) == leader:
+            self._forwarding.state.is_needed = False
+            self.switch_to(address)
 
     def _explain_delay(self, time_ns: int) -> str:
         """Return a message that lists the latest error for each node since `time_ns`."""
@@ -540,10 +614,17 @@ class Pool:
             return
         self._finder.tried.add(address)
         connection = self._connections.get(address)
+        if connection is not None and self._should_redial(connection, now_ns):
+            self._drop(connection)
+            connection = None
         if connection is not None and connection.is_open:
             self._record_step("use", address)
             self._route.current = connection
+            if self._forwarding.is_active:
+                connection.enable_forwarding()
             self._send_pending()
+            if connection.uses_forwarding:
+                self._notify_connect_waiters()
             return
         if connection is not None:  # A standby connection is already dialing.
             self._candidate = connection
@@ -553,6 +634,13 @@ class Pool:
                 self._drop(other)
         self._record_step("dial", address)
         self._candidate = self._dial(address, self._pick_client_id())
+
+    def _should_redial(self, connection: NodeConnection, now_ns: int) -> bool:
+        """Return whether to replace a connection, to turn forwarding off or to let a balancer pick another node."""
+        if connection.uses_forwarding and not self._forwarding.is_active:
+            return True
+        since_ns = connection.unserved_since_ns
+        return since_ns is not None and now_ns - since_ns >= self._forwarding.redial_after_ns
 
     def _dial(self, address: Address, client: ClientId) -> NodeConnection:
         token = "" if self._identity is None else self._identity.token
@@ -586,13 +674,13 @@ class Pool:
         """Connect to other nodes ahead of a failover, because each TLS handshake costs a busy node milliseconds."""
         self._standby_timer = None
         if self.is_confirmed:
-            missing = [address for address in self._finder.addresses if address not in self._connections]
+            missing = [address for address in self._finder.usable_addresses if address not in self._connections]
             for address in missing[: max(self._standby_limit + 1 - len(self._connections), 0)]:
                 self._dial(address, STANDBY_CLIENT_ID)
 
     def _end_round(self, now_ns: int) -> None:
         """Back off after an unsuccessful round, or fail all requests if every node rejected the handshake."""
-        if all(address in self._rejections for address in self._finder.addresses):
+        if all(address in self._rejections for address in self._finder.usable_addresses):
             text = "; ".join(dict.fromkeys(self._rejections.values()))
             self._rejections.clear()
             self._notify_connect_waiters()
@@ -601,6 +689,9 @@ class Pool:
             for subscription in list(self.subscriptions.values()):
                 subscription.fail("rejected", text)
             return
+        for address in self._finder.addresses:  # The configured nodes may be gone while discovered ones work.
+            if address not in self._connections and self._forwarding.should_explore(address, now_ns):
+                self._dial(address, STANDBY_CLIENT_ID)
         self._adaptive_timeouts.record_failed_round()
         self._backoff_timer = self._io.call_later(self._finder.next_backoff_s(now_ns), self._start_round)
         self._record_step("pause")

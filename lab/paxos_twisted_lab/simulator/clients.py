@@ -3,9 +3,10 @@
 Their requests and outcomes are recorded in a `paxos_twisted.checker` history.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, cast
+from itertools import cycle
+from typing import Any, Final, cast
 
 import msgspec
 from twisted.internet.interfaces import IReactorTime
@@ -23,6 +24,8 @@ from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.sockets import SimEndpoint
+
+PROXY_ADDRESS: Final = Address("proxy", 7100)
 
 
 class SimClient:
@@ -47,6 +50,7 @@ class SimClient:
         application = env.spec.workload.make_application()
         self._is_read = application.is_read
         self._batch_type = application.op_batch_type
+        self._dial = dial(env, index, name, profile.proxy_to)
         self._start_process()
 
     def start(self, delay_ms: int) -> None:
@@ -83,7 +87,7 @@ class SimClient:
         if profile.allow_stale_reads and self._max_staleness_ms is not None and rand() < 0.5:
             self._reads = True  # Only read: a write would redirect the client to the leader.
         self._pool = Pool(
-            addresses,
+            [PROXY_ADDRESS] if profile.proxy_to else addresses,
             cluster=env.spec.name,
             application=env.spec.workload.name,
             timeouts=Timeouts(read_s=read_s, request_s=request_s),
@@ -92,7 +96,7 @@ class SimClient:
                 cast("IReactorTime", env.clock),
                 rng=self._rng,
                 now_ns=env.clock.now_ns,
-                endpoint=dial(env, self.index, self.name),
+                endpoint=self._dial,
             ),
         )
         self._pool.on_reconnect = self._on_move
@@ -181,12 +185,19 @@ class SimClient:
             self._start_process()
 
 
-def dial(env: SimEnvironment, client_index: int, name: str = "") -> Callable[[Address], SimEndpoint]:
-    """Return an endpoint factory through which one client's connection pool reaches the simulated nodes."""
+def dial(
+    env: SimEnvironment, client_index: int, name: str = "", proxy_to: Sequence[int] = ()
+) -> Callable[[Address], SimEndpoint]:
+    """Return an endpoint factory through which one client's connection pool reaches the simulated nodes.
+
+    With `proxy_to`, `PROXY_ADDRESS` leads to each of those nodes in turn, and all other addresses drop packets.
+    """
+    backends = cycle(env.make_rng(f"proxy {client_index}").sample(proxy_to, len(proxy_to)))
     nodes = {address: node for node, address in env.spec.addresses.items()}
 
     def make_endpoint(address: Address) -> SimEndpoint:
-        node = nodes[str(address)]
+        is_hidden = bool(proxy_to) and address != PROXY_ADDRESS
+        node = NodeId(next(backends)) if address == PROXY_ADDRESS else nodes[str(address)]
         host, route = env.hosts[node], (client_index, node)
 
         def on_send(direction: str, data: bytes) -> None:
@@ -201,7 +212,7 @@ def dial(env: SimEnvironment, client_index: int, name: str = "") -> Callable[[Ad
             env.scheduler,
             env.client_rng,
             host,
-            is_cut=lambda: route in env.unreachable or not host.is_powered,
+            is_cut=lambda: is_hidden or route in env.unreachable or not host.is_powered,
             is_reverse_cut=lambda: route in env.unreachable,
             on_send=on_send,
             principal=Principal(env.spec.name, USER, name, env.scheduler.now_ms) if name else None,

@@ -83,6 +83,7 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
     plan = msgspec.structs.replace(
         generate_plan(seed, mutation.config), has_maintenance=False, has_mixed_tuning=False, settings_changes=0
     )
+    plan = msgspec.structs.replace(plan, profile=msgspec.structs.replace(plan.profile, proxy_to=()))
     if mutation.stress == "corruption":
         return msgspec.structs.replace(plan, mix=FaultMix(corruption=4.0), fault_interval_ms=120)
     if mutation.stress == "snapshots":

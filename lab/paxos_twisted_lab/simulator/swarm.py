@@ -222,6 +222,9 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
         plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **SMALL_BUFFERS))
     if make_rng(cluster_seed, "frames").random() < 0.25:
         plan = msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **SMALL_FRAMES))
+    if make_rng(cluster_seed, "proxy").random() < 0.1:
+        profile = msgspec.structs.replace(plan.profile, proxy_to=tuple(range(1, nodes + 1)))
+        plan = msgspec.structs.replace(plan, profile=profile)
     return plan
 
 

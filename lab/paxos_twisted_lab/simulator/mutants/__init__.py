@@ -5,6 +5,7 @@ Importing this package registers them, and `paxos_twisted_lab.simulator.mutation
 
 from paxos_twisted_lab.simulator.mutants import (
     epaxos,
+    forwarding,
     idempotency,
     join_guard,
     members,
@@ -19,6 +20,7 @@ __all__ = [
     "MUTANTS",
     "epaxos",
     "find_failing_run",
+    "forwarding",
     "idempotency",
     "join_guard",
     "members",

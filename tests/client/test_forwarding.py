@@ -1,0 +1,111 @@
+"""Tests of the client's fallback from redirects to forwarding."""
+
+import pytest
+
+from paxos_twisted.protocol.client import EnableForwarding, MembershipUpdate, Redirect
+from paxos_twisted.protocol.command import Command
+from paxos_twisted.protocol.handshake import ClientHello, HandshakeRejected
+from paxos_twisted_client.core.forwarding import LEADER_PROBE_INTERVAL_S
+from paxos_twisted_client.core.session import Session
+from tests.client.harness import OP, ClientHarness, FakeNode, refuse_dials
+
+
+def redirect_first_request(harness: ClientHarness) -> Session:
+    """Submit a request to the first node, which advertises all members and names the second as the leader."""
+    for node in harness.nodes:
+        node.incarnation = "a"
+    session = harness.pool.open_session()
+    harness.submit(session, OP)
+    members = MembershipUpdate(tuple(str(node.address) for node in harness.nodes))
+    harness.nodes[0].welcome(members, harness.nodes[0].make_redirect(harness.nodes[1]))
+    return session
+
+
+def serve_forwarded_request(node: FakeNode) -> None:
+    messages = node.read_messages()
+    assert [type(message) for message in messages] == [ClientHello, EnableForwarding, Command]
+    node.send_result(messages[-1])
+
+
+@pytest.mark.parametrize("failure", ["refused", "black hole", "other name", "same name"])
+def test_unusable_advertised_address_enables_forwarding(failure: str) -> None:
+    harness = ClientHarness(configured=1)
+    proxy, leader, _ = harness.nodes
+    session = redirect_first_request(harness)
+    if failure == "refused":
+        leader.refuse()
+    elif failure == "black hole":
+        harness.advance(0.51)
+    elif failure == "other name":
+        leader.accept().send(HandshakeRejected("cluster", "wrong cluster"))
+    else:
+        leader.incarnation = "b"
+        assert not leader.welcome().read_commands()
+    harness.advance(0.02)
+    serve_forwarded_request(proxy)
+    assert not session.outstanding
+    harness.end()
+
+
+def test_advertised_address_of_the_tunnel_itself_enables_forwarding() -> None:
+    harness = ClientHarness(configured=1)
+    tunnel, leader, _ = harness.nodes
+    request = harness.submit(harness.pool.open_session(), OP)
+    tunnel.welcome(Redirect(request.client, 0, leader.node, str(tunnel.address)))
+    harness.advance(0.02)
+    serve_forwarded_request(tunnel)
+
+
+def test_configured_leader_gets_time_to_fail_over() -> None:
+    harness = ClientHarness()
+    follower, leader, _ = harness.nodes
+    redirect_first_request(harness)
+    while EnableForwarding() not in (messages := follower.read_messages()):
+        assert harness.clock.seconds() < 2
+        for command in messages:
+            if isinstance(command, Command):
+                follower.redirect(command, leader)
+        refuse_dials(harness)
+        harness.advance(0.01)
+    assert harness.clock.seconds() >= 1
+
+
+def test_forced_forwarding_dials_only_configured_addresses() -> None:
+    harness = ClientHarness(configured=1, forward=True, is_encrypted=True)
+    session = redirect_first_request(harness)
+    serve_forwarded_request(harness.nodes[0])
+    harness.nodes[0].close()
+    harness.submit(session, OP)
+    harness.advance(2 * LEADER_PROBE_INTERVAL_S, step=0.1)
+    assert [node.dial_count for node in harness.nodes[1:]] == [0, 0]
+
+
+@pytest.mark.parametrize("has_leader_changed", [False, True])
+def test_client_returns_to_a_leader_that_becomes_reachable(has_leader_changed: bool) -> None:
+    harness = ClientHarness(configured=1)
+    follower, leader, successor = harness.nodes
+    session = redirect_first_request(harness)
+    leader.refuse()
+    harness.advance(0.02)
+    serve_forwarded_request(follower)
+    if has_leader_changed:
+        follower.send(follower.make_redirect(leader := successor))
+    else:
+        harness.advance(LEADER_PROBE_INTERVAL_S + 0.2, step=0.1)
+    leader.welcome()
+    harness.submit(session, OP)
+    assert [type(message) for message in leader.read_messages()] == [ClientHello, Command]
+    harness.end()
+
+
+def test_discovered_node_is_used_when_the_configured_one_is_gone() -> None:
+    harness = ClientHarness(configured=1)
+    follower, leader, survivor = harness.nodes
+    redirect_first_request(harness)
+    follower.close()
+    leader.refuse()
+    survivor.welcome()
+    for _ in range(5):
+        refuse_dials(harness)
+        harness.advance(0.01)
+    serve_forwarded_request(survivor)
