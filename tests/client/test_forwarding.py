@@ -5,8 +5,13 @@ import pytest
 from paxos_twisted.protocol.client import EnableForwarding, MembershipUpdate, Redirect
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.handshake import ClientHello, HandshakeRejected
+from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.core.forwarding import LEADER_PROBE_INTERVAL_S
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Session
+from paxos_twisted_lab.simulator.clients import PROXY_ADDRESS, dial
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 from tests.client.harness import OP, ClientHarness, FakeNode, refuse_dials
 
 
@@ -109,3 +114,20 @@ def test_discovered_node_is_used_when_the_configured_one_is_gone() -> None:
         refuse_dials(harness)
         harness.advance(0.01)
     serve_forwarded_request(survivor)
+
+
+def test_subscriber_behind_a_balancer_leaves_an_isolated_node() -> None:
+    cluster = SimCluster(1, ClusterSpec(nodes=3, application="chat"))
+    cluster.start()
+    cluster.wait_for_leader()
+    env = cluster.env
+    endpoint = dial(env, 0, proxy_to=cluster.followers())
+    io = make_reactor_io(env.clock, rng=env.client_rng, now_ns=env.clock.now_ns, endpoint=endpoint)
+    pool = Pool([PROXY_ADDRESS], cluster=env.spec.name, application="chat", io=io)
+    pool.subscribe("hall", 0, lambda first, events: None)
+    cluster.run(1000)
+    assert pool.current is not None
+    assert pool.current.welcome is not None
+    cluster.isolate(pool.current.welcome.node)
+    isolated = pool.leader
+    cluster.run_until(lambda: pool.leader not in ("", isolated), 6000, "the subscriber moves")

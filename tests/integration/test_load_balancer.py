@@ -72,8 +72,6 @@ def test_one_address_is_enough_through_failover_and_membership_change(
         use_every_client()
         cluster.kill(old_leader := cluster.leader())
         use_every_client()
-        check_output("paxosctl", "--config", cluster.config_path, "member", "remove", old_leader)
-        use_every_client()
 
         (follower,) = set(cluster.alive()) - {cluster.leader()}
 
@@ -85,3 +83,6 @@ def test_one_address_is_enough_through_failover_and_membership_change(
         arguments = [f"--{name}={value}" for name, value in options.items()]
         check_output("chatclient", *arguments, "--forward", "post", "hall", "hello")
         assert count_forwarded() > count
+
+        check_output("paxosctl", "--config", cluster.config_path, "member", "remove", old_leader, follower)
+        use_every_client()

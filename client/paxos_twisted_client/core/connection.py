@@ -181,7 +181,7 @@ class NodeConnection:
         self.uses_forwarding = False
         """Whether the node forwards this connection's requests to the leader."""
         self.unserved_since_ns: int | None = None
-        """The time at which the node first turned the client away during the current leader discovery."""
+        """The time at which the node first failed to serve or redirect the client since the latest result."""
         self.is_paused = False
         self.is_closed = False  # Once set, the observer gets no more callbacks.
         self._io = io

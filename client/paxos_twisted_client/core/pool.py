@@ -520,7 +520,7 @@ class Pool:
         self._clear_confirmation()
         self._finder.tried.add(address)
         self._finder.leader_hint = None
-        if connection.unserved_since_ns is None:
+        if connection.unserved_since_ns is None and not isinstance(reply, Redirect):
             connection.unserved_since_ns = self.now_ns()
         cause = NO_LEADER
         if isinstance(reply, Redirect):

@@ -119,6 +119,8 @@ class SubscriptionManager:
         elif subscription is not None:
             subscription.position, subscription.needs_ack = message.start, True
             self._ready[subscription] = None
+            if self._leader() == NO_NODE:  # A client with one address comes back to this node after the first notice.
+                subscriber.on_no_leader()
         elif len(subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
             return f"too many subscriptions on one connection (limit {SUBSCRIPTIONS_PER_CONNECTION_MAX})"
         else:
