@@ -81,7 +81,7 @@ def test_one_address_is_enough_through_failover_and_membership_change(
 
         count, options["endpoints"] = count_forwarded(), target.addresses[follower - 1]
         arguments = [f"--{name}={value}" for name, value in options.items()]
-        check_output("chatclient", *arguments, "--forward", "post", "hall", "hello")
+        check_output("chatclient", *arguments, "--forward", "post", "lobby", "hello")
         assert count_forwarded() > count
 
         check_output("paxosctl", "--config", cluster.config_path, "member", "remove", old_leader, follower)
