@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_twisted.protocol.client import EnableForwarding, MembershipUpdate, Redirect
+from paxos_twisted.protocol.client import EnableForwarding, MembershipUpdate, NoLeader, Redirect
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.handshake import ClientHello, HandshakeRejected
 from paxos_twisted_client.adapters.twisted import make_reactor_io
@@ -131,3 +131,20 @@ def test_subscriber_behind_a_balancer_leaves_an_isolated_node() -> None:
     cluster.isolate(pool.current.welcome.node)
     isolated = pool.leader
     cluster.run_until(lambda: pool.leader not in ("", isolated), 6000, "the subscriber moves")
+
+
+@pytest.mark.parametrize("is_first_contact", [False, True])
+def test_leaderless_node_with_foreign_data_is_not_mistaken_for_a_recovery(is_first_contact: bool) -> None:
+    harness = ClientHarness(configured=1)
+    proxy = harness.nodes[0]
+    proxy.incarnation = "a"
+    if not is_first_contact:
+        harness.establish_session(proxy)
+        proxy.close()
+    request = harness.submit(harness.pool.open_session(), OP)
+    proxy.incarnation = "b"
+    proxy.welcome(NoLeader(request.client, 0, 0, "no leader")).close()
+    harness.advance(0.02)
+    proxy.incarnation = "a"
+    proxy.welcome().send_result(*proxy.read_commands())
+    assert request.result is not None

@@ -266,8 +266,11 @@ class NodeConnection:
         self._transport.close()
 
     def close_as_foreign(self) -> None:
-        """Abort the connection because an advertised address has led to another cluster with the same name."""
-        self._abort(ERROR, f"{self.address} belongs to a different cluster (incarnation {self.incarnation})")
+        """Abort the connection because the node appears to belong to another cluster with the same name."""
+        self._abort(
+            ERROR,
+            f"{self.address} belongs to a different cluster, or is still recovering (incarnation {self.incarnation})",
+        )
 
     def close_as_outdated(self) -> None:
         """Abort the connection because the node belongs to a superseded incarnation."""

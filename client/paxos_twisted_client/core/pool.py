@@ -351,6 +351,7 @@ class Pool:
         self.incarnations.has_results = True
         if self.is_confirmed or connection is not self.current:
             return
+        self._adopt_first_incarnation(connection)
         self.is_confirmed = True
         self.last_error = ""
         self._finder.confirm_leader(connection.address)
@@ -378,14 +379,18 @@ class Pool:
 
     def on_open(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
         """Make the candidate the current connection and send pending requests, unless the node is not the leader."""
-        if connection.incarnation == self.incarnations.latest:
+        # A node that was started on another cluster's data directory reports that incarnation, but finds no leader.
+        is_leaderless, latest = isinstance(leader_hint, NoLeader), self.incarnations.latest
+        if connection.incarnation == latest:
             self._forwarding.record_reached(connection.address)
-        elif (
-            connection.incarnation and self.incarnations.latest and not self._forwarding.is_trusted(connection.address)
-        ):
+        elif connection.incarnation and latest and not self._forwarding.is_trusted(connection.address):
             connection.close_as_foreign()
             return
-        self.incarnations.observe(connection.incarnation)
+        elif not is_leaderless:
+            self.incarnations.observe(connection.incarnation)
+        elif "" < latest < connection.incarnation:
+            connection.close_as_foreign()
+            return
         if self.incarnations.is_outdated(connection.incarnation):
             connection.close_as_outdated()
             return
@@ -449,6 +454,7 @@ class Pool:
         return min((sent_ns for sent_ns in oldest_ns if sent_ns is not None), default=None)
 
     def on_events(self, connection: NodeConnection, events: Events[Any]) -> None:
+        self._adopt_first_incarnation(connection)
         self.follow_incarnation()
         if connection.incarnation != self._incarnation:
             return  # The node is outdated, or has not joined yet and may hold a restored state.
@@ -516,6 +522,8 @@ class Pool:
         """Switch away from a node that is not the leader, keeping its connection for pending replies and reuse."""
         if connection is not self.current:
             return
+        if isinstance(reply, Redirect):
+            self._adopt_first_incarnation(connection)
         address = connection.address
         self._route.current = None
         self._clear_confirmation()
@@ -538,6 +546,12 @@ class Pool:
         self._record_reconnect(address, cause, text, 0.0)
         if self._needs_connection():
             self._try_next_node()
+
+    def _adopt_first_incarnation(self, connection: NodeConnection) -> None:
+        """Accept the incarnation of a working node that had no leader during the handshake, if none is known yet."""
+        if not self.incarnations.latest:
+            self.incarnations.observe(connection.incarnation)
+            self._incarnation = connection.incarnation
 
     def _record_redirect(self, redirect: Redirect) -> Address | None:
         """Remember the leader that a redirect names, and return its address, or None if that is invalid."""
@@ -639,6 +653,8 @@ class Pool:
     def _should_redial(self, connection: NodeConnection, now_ns: int) -> bool:
         """Return whether to replace a connection, to turn forwarding off or to let a balancer pick another node."""
         if connection.uses_forwarding and not self._forwarding.is_active:
+            return True
+        if self.incarnations.latest and connection.incarnation not in ("", self.incarnations.latest):
             return True
         since_ns = connection.unserved_since_ns
         return since_ns is not None and now_ns - since_ns >= self._forwarding.redial_after_ns
