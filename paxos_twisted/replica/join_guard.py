@@ -177,6 +177,7 @@ class JoinGuard:
             self._advance()
         elif is_epoch_transition:
             self.state, self.is_participating = JoinState.MEMBER, True
+            on_joined(metadata.cluster_incarnation)  # The state may have been rebuilt for this epoch.
             for record in metadata.peers:
                 self._peers[record.node].accepted_incarnation = record.incarnation_id
         else:

@@ -82,16 +82,16 @@ class ForwardingPolicy:
         if not self.is_trusted(address):
             self.state.reached = (address, *self.state.reached)[:HOPS_MAX]
 
-    def record_failed_dial(self, address: Address, now_ns: int, *, is_obstacle: bool) -> None:
+    def record_failed_dial(self, address: Address, now_ns: int, *, was_costly: bool) -> None:
         """Record a failed dial.
 
-        If it is an obstacle, because it delayed requests or was meant for the leader, and no discovered address has
+        If it was costly, because it delayed requests or was meant for the leader, and no discovered address has
         ever worked, fall back to forwarding.
         """
         self._failures[address] = self._failures.pop(address, (now_ns, now_ns))[0], now_ns
         if len(self._failures) > HOPS_MAX:
             del self._failures[next(iter(self._failures))]
-        if is_obstacle and address not in self._configured and not self.state.reached:
+        if was_costly and address not in self._configured and not self.state.reached:
             self.state.is_needed = True
 
     def record_redirect(self, address: Address, now_ns: int, *, leads_to_other_node: bool) -> None:

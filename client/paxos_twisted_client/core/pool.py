@@ -495,8 +495,8 @@ class Pool:
             self._rejections[address] = text
         was_active = connection is self.current or connection is self._candidate
         if connection.welcome is None or not self._forwarding.is_trusted(address):
-            is_obstacle = was_active and (cause == TIMEOUT_DIAL or address == self._finder.leader_hint)
-            self._forwarding.record_failed_dial(address, self.now_ns(), is_obstacle=is_obstacle)
+            was_costly = was_active and (cause == TIMEOUT_DIAL or address == self._finder.leader_hint)
+            self._forwarding.record_failed_dial(address, self.now_ns(), was_costly=was_costly)
             if not was_active:
                 self._schedule_probe()
         if connection is self._candidate:

@@ -215,6 +215,7 @@ class SimNode:
                 on_applied=None if env.tracer.messages is None else partial(env.tracer.messages.on_applied, self.node),
             ),
         )
+        assert state.incarnation or not self.driver.join_guard.is_participating, "a member must know its incarnation"
         self._decode_message = msgspec.msgpack.Decoder(self.driver.message_type).decode
         self._scheduler.after(int(self._rng.random() * TICK_MS), partial(self._tick, self.incarnation))
         if not is_epoch_transition:
