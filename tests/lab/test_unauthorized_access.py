@@ -26,7 +26,8 @@ from paxos_twisted.observability.logs import BURST
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import DAY_S, Identity, make_token_identity
 from paxos_twisted.statemachine.users import hash_token
-from paxos_twisted_client import connect
+from paxos_twisted_client import RejectedError, connect
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_lab.local.cluster import LocalCluster
 from prometheus.servers import render_node_targets, run_prometheus
 from tests.cluster_tools import check_output, run
@@ -242,6 +243,13 @@ def test_clients_reject_node_with_revoked_certificate(cluster: LocalCluster, tmp
                 AdminClient(NodeId(5), Address(*attacker.getsockname()), 30, identity).status()
             with suppress(OSError), accepted.result()[0] as connection:
                 assert not connection.recv(1), "no data may be sent to a revoked node"
+        accepted = pool.submit(attacker.accept)
+        misled = connect(None, "bank", endpoints=str(Address(*attacker.getsockname())), identity=certs / "operator.crt")
+        misled._timeouts = Timeouts(dial_s=30, request_s=30)  # The attacker accepts only one connection.
+        with misled as victim, pytest.raises(RejectedError, match="the certificate of node 5 has been revoked"):
+            victim.deposit(19, 1)
+        with suppress(OSError), accepted.result()[0] as connection:
+            assert not connection.recv(1), "the hello, which may contain a token, must not be sent"
 
 
 def test_certificate_of_non_member_can_be_revoked(cluster: LocalCluster) -> None:

@@ -14,9 +14,9 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from paxos_twisted.common import resolver as module
-from paxos_twisted.common.address import (
+from paxos_twisted.common.address import Address
+from paxos_twisted.common.resolver import (
     DNS_CACHE_TTL_S,
-    Address,
     LookupResult,
     NameResolutionError,
     connect,

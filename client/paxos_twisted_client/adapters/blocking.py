@@ -86,6 +86,7 @@ class ChannelPool:
                 now_ns = monotonic_ns()
             if now_ns - channel.used_ns > IDLE_CHECK_NS:
                 channel.catch_up(now_ns)
+            channel.executor.pool.check_revocations()
             channel.executor.start(call, started_ns)
             channel.loop.run_ready()
             while not call.is_done:

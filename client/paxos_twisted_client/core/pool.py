@@ -101,6 +101,10 @@ class ClusterView:
     """The address that most recently started to serve requests."""
     handshake_s: float = 0.0
     """The time that it took to connect to `leader`."""
+    reported_revocations: frozenset[str] = frozenset()
+    """The nodes whose certificates any node has reported as revoked."""
+    witnesses: tuple[Address, ...] = ()
+    """The nodes that have not yet been asked to confirm `reported_revocations`."""
     incarnations: IncarnationTracker = field(default_factory=IncarnationTracker)
     forwarding: ForwardingState = field(default_factory=ForwardingState)
 
@@ -262,6 +266,22 @@ class Pool:
             self._clear_confirmation()
         self._finder.leader_hint = address
         self.discover_leader()
+
+    def check_revocations(self) -> None:
+        """Act on reported revocations. A pool that does not run while idle needs this between requests.
+
+        A revocation counts only once two nodes have reported it. Brief, infrequent calls never complete the handshake
+        of a standby connection, so the next request itself starts at another node.
+        """
+        view = self._view
+        if not view.reported_revocations or self._identity is None:
+            return
+        revoked = self._identity.credentials.revoked
+        for connection in list(self._connections.values()):
+            connection.close_if_revoked(revoked)
+        if (witnesses := view.witnesses) and not view.reported_revocations <= revoked:
+            view.witnesses = witnesses[1:]
+            self.switch_to(witnesses[0])
 
     def follow_incarnation(self) -> None:
         """Abandon the sessions and connections of a superseded incarnation, which another pool may have detected."""
@@ -470,6 +490,9 @@ class Pool:
             self._view.addresses = self._finder.addresses
         if self._identity is not None and members.revoked and connection.principal is not None:
             self._identity.record_revocations(members.revoked, connection.principal.name)
+            if reported := set(map(str, members.revoked)) - self._view.reported_revocations:
+                self._view.reported_revocations |= reported
+                self._view.witnesses = tuple(other for other in self._finder.addresses if other != connection.address)
             for pooled in list(self._connections.values()):
                 pooled.close_if_revoked(self._identity.credentials.revoked)
             if not self._standby_limit and set(map(str, members.revoked)) - self._identity.credentials.revoked:
