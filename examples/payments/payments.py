@@ -37,6 +37,7 @@ def create_app() -> Flask:
             endpoints=os.environ["PAXOS_ENDPOINTS"],
             cluster=os.environ.get("PAXOS_CLUSTER", "local"),
             identity=os.environ["PAXOS_IDENTITY"],
+            forward=True,  # Stay behind the load balancer instead of following redirects to the leader.
         )
     )
 

@@ -44,6 +44,7 @@ class Service:
         body = json.dumps({"payer": payer, "payee": payee, "amount": amount})
         deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
+            assert self.gunicorn.status() != psutil.STATUS_ZOMBIE, "gunicorn has exited"
             with suppress(OSError, HTTPException), closing(HTTPConnection(self.address, timeout=TIMEOUT_S)) as http:
                 http.request("POST", "/payments", body, {"Idempotency-Key": key})
                 with http.getresponse() as response:
@@ -115,7 +116,7 @@ def test_retried_payments_apply_once_while_workers_and_leaders_are_killed(servic
         bank.deposit(1, funds)
         callers = [threads.submit(keep_paying) for _ in range(CALLERS)]
         try:
-            for kill_leader, kill_workers in (False, True), (True, True), (False, True), (True, False):
+            for kill_leader, kill_workers in (False, True), (True, True), (True, False):
                 for node in {1, 2, 3} - {*cluster.alive()}:
                     cluster.start(node)
                 cluster.wait_ready()
@@ -129,6 +130,9 @@ def test_retried_payments_apply_once_while_workers_and_leaders_are_killed(servic
             stop.set()
         for caller in callers:
             caller.result()
+        sockets = [socket for worker in service.gunicorn.children() for socket in worker.net_connections()]
+        node_ports = {cluster.config.node(node).address.port for node in cluster.alive()}
+        assert node_ports.isdisjoint(socket.raddr.port for socket in sockets if socket.raddr), "HAProxy was bypassed"
         assert service.interrupted, "no worker was killed during a request"
         assert {status for status, _ in receipts.values()} == {201}
         assert list(threads.map(pay, receipts)) == list(receipts.values())
