@@ -65,10 +65,12 @@ $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@$(BIN)/python -m compileall -q paxos_twisted client lab
 	@touch $@
 
-$(addprefix $(VENV)/.,dev tools ansible lab docs bench): $(VENV)/.%: requirements/%.txt $(READY)
+$(addprefix $(VENV)/.,dev etcd tools ansible lab docs bench): $(VENV)/.%: requirements/%.txt $(READY)
 	@echo "Installing $< ..."
 	@$(INSTALL_LOCKED) -r $<
 	@touch $@
+
+$(DEV): $(VENV)/.etcd
 
 demo: $(READY) ## start three nodes and kill the leader under load (10 seconds)
 	@$(BIN)/paxoscluster demo

@@ -19,6 +19,7 @@ compile pyproject.toml --all-extras "${groups[@]/#/--group=}" --output-file requ
 
 lock runtime pyproject.toml
 lock ansible pyproject.toml --extra ansible
+lock etcd pyproject.toml --extra etcd
 for group in "${groups[@]}"; do
   lock "$group" --group "$group"
 done

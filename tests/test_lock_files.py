@@ -16,6 +16,7 @@ PROJECT, GROUPS = PYPROJECT["project"], PYPROJECT["dependency-groups"]
 DECLARED = GROUPS | {
     "runtime": PROJECT["dependencies"],
     "ansible": PROJECT["optional-dependencies"]["ansible"],
+    "etcd": PROJECT["optional-dependencies"]["etcd"],
     "build": GROUPS["build"] + PYPROJECT["build-system"]["requires"],
 }
 LOCKS = sorted({path.stem for path in ROOT.glob("requirements/*.txt")} - {"constraints"})
