@@ -1,0 +1,51 @@
+"""Limits of the etcd application. Results depend on them, so they must be equal on all replicas."""
+
+from typing import Final
+
+KEY_BYTES_MAX: Final = 32 * 1024
+"""Maximum size of a stored key."""
+
+TXN_OPS_MAX: Final = 128
+"""Maximum length of a transaction's comparisons or of a branch, summed over nesting levels. This is etcd's default."""
+
+TXN_PARTS_MAX: Final = 1024
+"""Maximum total number of comparisons and steps in a transaction."""
+
+SCANNED_KEYS_MAX: Final = 200_000
+"""Maximum number of keys that one request may examine."""
+
+DELETED_KEYS_MAX: Final = 20_000
+"""Maximum number of keys that one request may delete, and therefore of keys attached to one lease."""
+
+RESULT_BYTES_MAX: Final = 4 * 1024 * 1024 - 64 * 1024
+"""Maximum size of the keys and values in a result, which keeps it within gRPC's default message limit."""
+
+RESULT_KEY_OVERHEAD_BYTES: Final = 56
+"""Upper bound on the encoded size of a key's metadata, which counts toward `RESULT_BYTES_MAX`."""
+
+CACHED_RESULT_BYTES_MAX: Final = 512
+"""Maximum encoded size of a write result that is retained for retries."""
+
+ENTRY_OVERHEAD_BYTES: Final = 320
+"""Accounted memory of a key, a change or a lease, including its index entries."""
+
+HISTORY_CHANGES_MAX: Final = 100_000
+"""Number of changes above which the oldest are compacted automatically."""
+
+HISTORY_QUOTA_DIVISOR: Final = 4
+"""Ratio of the state quota to the history size above which the oldest changes are compacted automatically."""
+
+SWEEP_CHANGES_MAX: Final = 2000
+"""Maximum number of changes that one command frees, beyond the number that it adds."""
+
+LEASE_TTL_MIN_S: Final = 2
+"""TTL to which shorter ones are raised, as in etcd with its default election timeout."""
+
+LEASE_TTL_MAX_S: Final = 9_000_000_000
+"""Maximum TTL, as in etcd."""
+
+LEASES_MAX: Final = 100_000
+"""Maximum number of leases."""
+
+USER_LEASES_MAX: Final = 25_000
+"""Maximum number of leases of a user other than the operator."""
