@@ -1,0 +1,144 @@
+"""The interface between the etcd port's transports (gRPC and JSON) and the RPC handlers.
+
+The port decodes requests, enforces deadlines and limits, and records metrics. A handler that raises `RpcError` fails
+the call with that status. Any other exception is logged and fails the call with `INTERNAL`.
+"""
+
+from collections.abc import Callable, Mapping
+from enum import IntEnum
+from typing import Any, Final, Protocol
+
+from paxos_twisted.common.principal import Principal
+from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.etcd.schema import Message, Method
+
+ETCD_VERSION: Final = "3.6.0"
+"""The version reported to clients. It has no suffix, because Patroni parses each part as an integer."""
+
+
+class Code(IntEnum):
+    """A gRPC status code."""
+
+    OK = 0
+    CANCELED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+    UNAUTHENTICATED = 16
+
+
+class RpcError(Exception):
+    """A call failed with a gRPC status."""
+
+    def __init__(self, code: Code, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+        self.message = message
+
+
+class Caller(Protocol):
+    """A client connection, which may carry many calls."""
+
+    address: str
+    principal: Principal | None
+    """The subject of the client certificate, `ANONYMOUS` if there is none, or None without TLS."""
+    context: Any
+    """Per-connection state that belongs to the handlers. It is initially None."""
+    handler_bytes: int
+    """Memory that the handlers hold for this connection, such as watchers. They keep it up to date.
+
+    The port itself accounts for open calls, their unanswered requests and unsent responses.
+    """
+
+    def set_authenticated(self, user_id: int) -> None:
+        """Count the connection toward a user's limits. Repeated calls are cheap.
+
+        With TLS, a connection has small limits and a deadline until this is called.
+        """
+
+
+class Call(Protocol):
+    """One unary or streaming call. All methods do nothing once the call is closed."""
+
+    method: Method
+    caller: Caller
+    metadata: Mapping[bytes, bytes]
+    """Request metadata with lowercase keys, such as b"token", b"authorization" and b"hasleader"."""
+    is_closed: bool
+    is_blocked: bool
+    """Whether the client is not reading. A stream should stop sending until `StreamHandler.on_writable`."""
+    on_close: Callable[[], None] | None
+    """A callback that the handler may set. It runs once when the call ends for any reason, including `finish`."""
+
+    def reply(self, response: Message) -> None:
+        """Send the response of a unary call, and end the call successfully."""
+
+    def send(self, response: Message) -> None:
+        """Send one message of a streaming call."""
+
+    def finish(self, code: Code = Code.OK, message: str = "") -> None:
+        """End the call with a status."""
+
+    def pause_requests(self) -> None:
+        """Stop delivering the requests of a streaming call. Delivery also pauses while `is_blocked`."""
+
+    def resume_requests(self) -> None:
+        """Resume delivery in a later reactor turn."""
+
+
+class StreamHandler(Protocol):
+    """The server side of one streaming call."""
+
+    def on_request(self, request: Message) -> None:
+        """Handle the next request."""
+
+    def on_half_close(self) -> None:
+        """Handle the end of the requests. The call stays open until the handler finishes it."""
+
+    def on_writable(self) -> None:
+        """Continue sending, because `Call.is_blocked` has become false."""
+
+
+class Handlers(Protocol):
+    """The implementation of the API.
+
+    The port's service creates one `paxos_twisted.server.etcd.api.EtcdApi(components)` for the first epoch.
+    """
+
+    def on_epoch_started(self, components: NodeComponents) -> None:
+        """Switch to a later epoch. After a learner's promotion, the state and the client port are new as well."""
+
+    def on_tick(self, components: NodeComponents) -> None:
+        """Run periodic work. This is called every 20 ms."""
+
+    def authenticate(self, call: Call) -> None:
+        """Check the credentials of a call on an unauthenticated connection, before its request is read.
+
+        On success, this calls `Caller.set_authenticated`. It is not called for `Authenticate`, or without TLS.
+
+        Raises:
+            RpcError: The credentials are missing or invalid.
+        """
+
+    def handle_unary(self, call: Call, request: Message) -> None:
+        """Start a unary call, which ends now or later with `Call.reply` or `Call.finish`."""
+
+    def open_stream(self, call: Call) -> StreamHandler:
+        """Start a streaming call."""
+
+    def on_disconnect(self, caller: Caller) -> None:
+        """Release a connection's state. All of its calls are already closed."""
+
+    def describe_unimplemented(self, path: str) -> str:
+        """Return the error message for an unsupported gRPC or JSON gateway path."""
