@@ -133,6 +133,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The advertised HTTP address, or None if HTTP is disabled."""
     http_listen: Address | None = None
     """The HTTP bind address, if --http specifies a wildcard. `http` is still the advertised address."""
+    etcd: Address | None = None
+    """The advertised address of the etcd API, or None if it is disabled or unknown."""
+    etcd_listen: Address | None = None
+    """The bind address of the etcd API, if --etcd-listen overrides it."""
     data_dir: Path
     """The absolute path of the data directory."""
 
@@ -147,6 +151,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes, sorted by ID."""
     tls_enabled: bool = True
     """Whether connections are encrypted and authenticated."""
+    tls_extra_names: tuple[str, ...] = ()
+    """Additional host names and IP addresses for node certificates."""
     http_anonymous_read: bool = False
     """Whether read-only HTTP endpoints are accessible without authentication."""
     bench_metrics_port: int | None = None
@@ -193,6 +199,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         data_dir: Path | None = None,
         listen: Address | None = None,
         http: Address | None = None,
+        etcd_listen: Address | None = None,
     ) -> "Config":
         """Return a copy with one node's command-line overrides applied.
 
@@ -200,6 +207,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             ConfigError: The node is not in the configuration.
         """
         old = self.node(node_id)
+        if etcd_listen and not old.etcd:
+            raise ConfigError([f"{self.path}: --etcd-listen requires the key etcd for node {node_id}"])
         is_wildcard = http is not None and http.is_wildcard and old.http is not None
         new = NodeConfig(
             id=old.id,
@@ -207,6 +216,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             listen=listen or old.listen,
             http=old.http if is_wildcard else http or old.http,
             http_listen=http if is_wildcard else None,
+            etcd=old.etcd,
+            etcd_listen=etcd_listen,
             data_dir=Path(os.path.abspath(data_dir)) if data_dir else old.data_dir,
         )
         return msgspec.structs.replace(self, nodes=tuple(new if node is old else node for node in self.nodes))
@@ -244,6 +255,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         if all(member.node != node_id for member in member_infos):
             return self
         local_node = self.node(node_id)
+        etcd_addresses = {node.id: node.etcd for node in self.nodes}
         nodes = []
         for member in sorted(member_infos, key=lambda member: member.node):
             address = parse_address(member.address)
@@ -252,7 +264,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
                 local_node
                 if member.node == node_id
                 else NodeConfig(
-                    id=member.node, address=address, listen=address, http=http, data_dir=local_node.data_dir
+                    id=member.node,
+                    address=address,
+                    listen=address,
+                    http=http,
+                    etcd=etcd_addresses.get(member.node),
+                    data_dir=local_node.data_dir,
                 )
             )
         members = tuple((node.id, str(node.address)) for node in nodes)
@@ -361,6 +378,7 @@ def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationRe
         shared=shared,
         nodes=nodes,
         tls_enabled=file.security == "tls",
+        tls_extra_names=tuple(file.tls_extra_names or ()),
         http_anonymous_read=file.http_anonymous_read,
         bench_metrics_port=file.bench_metrics_port,
         warnings=tuple(report.warnings),
@@ -385,6 +403,7 @@ def _build_node_config(section: NodeSection, directory: Path) -> NodeConfig:
         address=section.address,
         listen=section.address,
         http=section.http,
+        etcd=section.etcd,
         data_dir=resolve_path(directory, section.data_dir),
     )
 

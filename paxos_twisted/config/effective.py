@@ -47,7 +47,10 @@ def render_effective(config: Config, node_id: int | None = None) -> str:
     if config.bench_metrics_port is not None:
         keys["bench_metrics_port"] = config.bench_metrics_port
     lines = [f"{name}: {as_yaml(value)}" for name, value in keys.items()]
-    lines += ["nodes:", *(format_node(node.id, node.address, node.http, str(node.data_dir)) for node in config.nodes)]
+    lines += [
+        "nodes:",
+        *(format_node(node.id, node.address, node.http, str(node.data_dir), node.etcd) for node in config.nodes),
+    ]
     return "\n".join([*header, *lines, ""])
 
 

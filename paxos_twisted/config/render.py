@@ -14,6 +14,9 @@ from paxos_twisted.common.limits import NODES_MAX
 HTTP_PORT_OFFSET = 100
 """The offset from a node's peer port to its HTTP port in generated configurations."""
 
+ETCD_PORT_OFFSET = 200
+"""The offset from a node's peer port to its etcd port in generated configurations."""
+
 
 class ServiceKeys(TypedDict, total=False):
     """The top-level configuration keys that select what a cluster runs."""
@@ -30,7 +33,7 @@ def make_config(
     *,
     cluster: str = "local",
     hosts: Sequence[str] = ("127.0.0.1",),
-    ports: Sequence[tuple[int, int]] | None = None,
+    ports: Sequence[tuple[int, ...]] | None = None,
     nodes: int | None = None,
     extra_config: str = "",
     **keys: Unpack[ServiceKeys],
@@ -39,11 +42,13 @@ def make_config(
 
     Args:
         f: The number of failures to tolerate.
-        base_port: Node i listens on `base_port` + i and serves HTTP on `base_port` + 100 + i.
+        base_port: Node i listens on `base_port` + i and serves HTTP on `base_port` + 100 + i. With the etcd
+            application, it serves etcd clients on `base_port` + 200 + i.
         directory: The parent of the data directories, which are named by node ID.
         cluster: The cluster name.
         hosts: Hosts to assign to the nodes in round-robin order.
-        ports: An explicit (peer port, HTTP port) pair for each node, overriding `base_port`.
+        ports: An explicit (peer port, HTTP port) pair for each node, overriding `base_port`. A third number is the
+            etcd port, which other applications ignore.
         nodes: An explicit node count, overriding `f`. Primary-backup allows even counts.
         extra_config: Additional top-level lines, such as "alpha: 8".
         **keys: The engine, application and profile.
@@ -56,7 +61,9 @@ def make_config(
     count = 2 * f + 1 if nodes is None else nodes
     if not 1 <= count <= NODES_MAX:
         raise ValueError(f"f = {f}: f must be in 0..{(NODES_MAX - 1) // 2}, for 2f+1 nodes")
-    pairs = ports or [(base_port + i, base_port + HTTP_PORT_OFFSET + i) for i in range(1, count + 1)]
+    pairs = ports or [
+        (base_port + i, base_port + HTTP_PORT_OFFSET + i, base_port + ETCD_PORT_OFFSET + i) for i in range(1, count + 1)
+    ]
     if len(pairs) != count:
         raise ValueError(f"expected {count} pairs of ports, got {len(pairs)}")
     lines = [
@@ -68,21 +75,26 @@ def make_config(
         *extra_config.splitlines(),
         "nodes:",
     ]
-    for i, (port, http_port) in enumerate(pairs, 1):
+    for i, (port, http_port, *etcd_port) in enumerate(pairs, 1):
         host = hosts[(i - 1) % len(hosts)]
-        lines.append(format_node(i, Address(host, port), Address(host, http_port), f"{directory}/{i}"))
+        etcd = Address(host, etcd_port[0]) if etcd_port and keys.get("application") == "etcd" else None
+        lines.append(format_node(i, Address(host, port), Address(host, http_port), f"{directory}/{i}", etcd))
     return "\n".join([*lines, ""])
 
 
-def format_node(node_id: int, address: Address, http: Address | None, data_dir: str) -> str:
-    http_field = f"http: {_quote(str(http))}, " if http else ""
-    return f"  - {{id: {node_id}, address: {_quote(str(address))}, {http_field}data_dir: {_quote(data_dir)}}}"
+def format_node(
+    node_id: int, address: Address, http: Address | None, data_dir: str, etcd: Address | None = None
+) -> str:
+    optional = "".join(f"{key}: {_quote(str(value))}, " for key, value in (("http", http), ("etcd", etcd)) if value)
+    return f"  - {{id: {node_id}, address: {_quote(str(address))}, {optional}data_dir: {_quote(data_dir)}}}"
 
 
 def as_yaml(value: object) -> str:
     """Format a value as single-line YAML."""
     if isinstance(value, dict):
         return "{" + ", ".join(f"{name}: {as_yaml(item)}" for name, item in value.items()) + "}"
+    if isinstance(value, tuple):
+        return "[" + ", ".join(map(as_yaml, value)) + "]"
     if isinstance(value, bool):
         return "true" if value else "false"
     return _quote(value) if isinstance(value, str) else str(value)

@@ -103,6 +103,7 @@ class NodeSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     id: Annotated[int, Meta(ge=1, le=NODE_ID_MAX), f"Permanent node ID, from 1 to {NODE_ID_MAX}."]
     address: Annotated[Address, "`host:port` for clients and other nodes."]
     http: Annotated[Address, "`host:port` for `/metrics`, `/status`, `/readyz`, `/livez` and `paxosctl`."] | None = None
+    etcd: Annotated[Address, "`host:port` for etcd clients. It requires `application: etcd`."] | None = None
     data_dir: Annotated[str, "Directory for the node's log and snapshots. `paxosnode --init` creates it."]
 
 
@@ -128,6 +129,13 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         "`tls` encrypts connections and authenticates both sides with [certificates](security.md#certificates). "
         "`plaintext` disables encryption, authentication and authorization.",
     ] = "tls"
+    tls_extra_names: (
+        Annotated[
+            list[str],
+            "Additional host names and IP addresses for node certificates, such as that of a load balancer.",
+        ]
+        | None
+    ) = None
     http_anonymous_read: Annotated[
         bool, "Allow unauthenticated access to the read-only [HTTP endpoints](security.md), including over plain HTTP."
     ] = False
@@ -331,6 +339,9 @@ def _convert_value(key: KeySpec, value: YamlValue, key_path: KeyPath, report: Va
             report.error(key_path, f"{quote_value(value)} is not a list")
             return None
         (item_type,) = get_args(value_type)
+        if item_type is str:
+            item_key = msgspec.structs.replace(key, value_type=str)
+            return [_convert_value(item_key, item, (*key_path, index), report) for index, item in enumerate(value)]
         return [convert_section(item_type, item, (*key_path, index), report) for index, item in enumerate(value)]
     if isinstance(value_type, type) and issubclass(value_type, msgspec.Struct):
         return convert_section(value_type, value, key_path, report)

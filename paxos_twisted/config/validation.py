@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from paxos_twisted.apps.registry import APPLICATIONS, find_application
-from paxos_twisted.common.address import Address
+from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.limits import LIMITS, NODES_MAX
 from paxos_twisted.common.parsing import Duration, format_duration
 from paxos_twisted.config.schema import (
@@ -41,6 +41,8 @@ def validate(file: ClusterFile, settings: Settings, base_dir: Path, report: Vali
     nodes = {index: node for index, node in enumerate(file.nodes) if node is not None}
     _check_uniqueness(nodes, base_dir, report)
     _check_addresses(nodes, report)
+    _check_etcd_addresses(nodes, file.application, report)
+    _check_extra_names(file.tls_extra_names or [], report)
 
 
 def check_session_ttl(ttl_slots: int, alpha: int) -> None:
@@ -177,7 +179,7 @@ def _check_uniqueness(nodes: dict[int, NodeSection], base_dir: Path, report: Val
         if node.id in ids:
             report.error(("nodes", index, "id"), f"ID {node.id} is already used by nodes[{ids[node.id]}]")
         ids.setdefault(node.id, index)
-        for key, address in (("address", node.address), ("http", node.http)):
+        for key, address in (("address", node.address), ("http", node.http), ("etcd", node.etcd)):
             if address is None:
                 continue
             if address.normalized in endpoints:
@@ -193,7 +195,7 @@ def _check_uniqueness(nodes: dict[int, NodeSection], base_dir: Path, report: Val
 
 
 def _check_addresses(nodes: dict[int, NodeSection], report: ValidationReport) -> None:
-    loopback = {index: _is_loopback(node.address) for index, node in nodes.items()}
+    loopback = {index: is_loopback(node.address) for index, node in nodes.items()}
     for index, node in nodes.items():
         if node.address.is_wildcard:
             report.error(
@@ -205,6 +207,31 @@ def _check_addresses(nodes: dict[int, NodeSection], report: ValidationReport) ->
             report.warn(("nodes", index, "address"), f'"{node.address}" is not reachable from other hosts')
 
 
-def _is_loopback(address: Address) -> bool:
+def _check_etcd_addresses(nodes: dict[int, NodeSection], application: str, report: ValidationReport) -> None:
+    for index, node in nodes.items():
+        key_path = ("nodes", index, "etcd")
+        if node.etcd is None:
+            if application == "etcd":
+                report.warn(key_path, "the key is not set, so this node does not serve etcd clients")
+        elif application != "etcd":
+            report.error(key_path, f"this key requires application etcd, not {application}")
+        elif node.etcd.is_wildcard:
+            report.error(
+                key_path,
+                f'"{node.etcd}" is a wildcard address; specify the address that clients connect to '
+                "(use --etcd-listen to bind to all interfaces)",
+            )
+
+
+def _check_extra_names(names: list[str], report: ValidationReport) -> None:
+    for index, name in enumerate(names):
+        if not report.has_error(("tls_extra_names", index)):
+            try:
+                parse_address(str(Address(name, 1)))
+            except ValueError:
+                report.error(("tls_extra_names", index), f'"{name}" is neither a host name nor an IP address')
+
+
+def is_loopback(address: Address) -> bool:
     host = address.normalized[0]
     return host.startswith("127.") or host == "::1"

@@ -70,6 +70,7 @@ class Options(usage.Options):
         ["data-dir", "d", None, "Override the configured data directory."],
         ["listen", None, None, "Bind to this host:port. Peers and clients still connect to the configured address."],
         ["http", None, None, "Override the configured HTTP listen address."],
+        ["etcd-listen", None, None, "Bind the etcd API to this host:port instead of its configured address."],
         [
             "service-address",
             None,
@@ -163,6 +164,7 @@ class Options(usage.Options):
             )
         self.node_id = self._parse_node_id(path)
         listen, http = self._parse_address_option("listen"), self._parse_address_option("http")
+        etcd_listen = self._parse_address_option("etcd-listen")
         if self["log-level"] not in logs.LEVELS:
             raise usage.UsageError(f'--log-level: "{self["log-level"]}" is not one of {", ".join(logs.LEVELS)}')
         try:
@@ -170,7 +172,9 @@ class Options(usage.Options):
             self.runtime_options = self._parse_runtime_options()
             if self.node_id is not None:
                 data_dir = Path(self["data-dir"]) if self["data-dir"] else None
-                self.config = self.config.with_node(self.node_id, data_dir=data_dir, listen=listen, http=http)
+                self.config = self.config.with_node(
+                    self.node_id, data_dir=data_dir, listen=listen, http=http, etcd_listen=etcd_listen
+                )
                 self.config.check_node(self.node_id)
                 if not self["check"]:
                     self._check_data_dir(self.node_id)
@@ -193,7 +197,7 @@ class Options(usage.Options):
         if not text:
             if not self["check"]:
                 raise usage.UsageError("missing node ID; pass --node-id N or set PAXOS_NODE_ID")
-            for option in ("data-dir", "listen", "http"):
+            for option in ("data-dir", "listen", "http", "etcd-listen"):
                 if self[option]:
                     raise usage.UsageError(f"--{option} requires --node-id")
             return None
@@ -297,7 +301,7 @@ class Options(usage.Options):
     def _check_ports(self, node_id: NodeId) -> None:
         """Report port conflicts before daemonizing, after which twistd exits with 0 and errors only reach the log."""
         node = self.config.node(node_id)
-        for address in filter(None, (node.listen, node.http_listen or node.http)):
+        for address in filter(None, (node.listen, node.http_listen or node.http, node.etcd_listen or node.etcd)):
             family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
             try:
                 socket.create_server((address.host, address.port), family=family).close()
