@@ -20,7 +20,7 @@ from msgspec import UNSET, Meta, UnsetType
 from paxos_twisted.apps.model import CheckerModel, Op, Operation, Outcome, Result
 
 LINE_BYTES_MAX = 1024 * 1024
-"""Maximum line length. Valid events are shorter, because commands are limited to `COMMAND_BYTES_MAX`."""
+"""Maximum line length. Valid events are shorter, because commands are limited to `NATIVE_COMMAND_BYTES_MAX`."""
 
 OPERATIONS_MAX = 5_000_000
 """Maximum number of operations in a history. Each takes about 1 KB of memory."""

@@ -18,10 +18,10 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     after millions.
     """
 
-    frame_bytes: int = 16 * 1024 * 1024
+    frame_bytes: int = 20 * 1024 * 1024
     """Maximum size of a peer frame. A larger frame closes the connection."""
     run_bytes: int = 1024 * 1024
-    """Maximum size of the run of commands in one Accept. Further commands go into the next run."""
+    """Maximum size of the run of commands in one Accept. A larger command gets a run of its own."""
     window_bytes: int = 8 * 1024 * 1024
     """Maximum total size of a leader's proposed but undecided commands. This also bounds a Promise."""
     unapplied_bytes: int = 12 * 1024 * 1024
@@ -30,7 +30,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     Above it, the node casts no new votes until it has caught up. This ensures that all its votes fit in one Promise.
     """
     catch_up_bytes: int = 1024 * 1024
-    """Maximum size of a catch-up reply."""
+    """Target size of a catch-up reply. The last run may exceed it."""
     candidate_lag_slots: int = 10_000
     """Lag at which an acceptor requires a candidate to catch up first, which keeps promises small."""
     decisions_buffered: int = 2 * ALPHA_MAX
@@ -131,8 +131,14 @@ NODES_MAX: Final = 9
 CLIENT_FRAME_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of a frame from a client."""
 
-COMMAND_BYTES_MAX: Final = 512 * 1024
-"""Maximum size of an encoded command. Larger commands are rejected."""
+NATIVE_COMMAND_BYTES_MAX: Final = 512 * 1024
+"""Maximum size of an encoded command in the native client protocol. Larger commands are rejected."""
+
+COMMAND_BYTES_MAX: Final = (1536 + 128) * 1024
+"""Maximum size of an encoded command in the log, and therefore of a run.
+
+It holds an etcd request of 1.5 MiB, whose log encoding is larger than its protobuf encoding.
+"""
 
 PROPOSED_BYTES_MAX: Final = 32 * 1024 * 1024
 """Approximate limit on the total size of pending proposals. Above it, the node stops reading from clients."""
@@ -155,8 +161,8 @@ BATCH_OPS_PER_COST_UNIT: Final = 4
 BUSY_COMMANDS: Final = 2048
 """Number of pending commands at which a node reports that it is busy."""
 
-SNAPSHOT_CHUNK_BYTES_MAX: Final = 1024 * 1024
-"""Maximum size of a snapshot chunk, on disk and on the wire."""
+SNAPSHOT_CHUNK_BYTES_MAX: Final = 2 * 1024 * 1024
+"""Maximum size of a snapshot chunk. Rows are never split, so the last one may exceed `Limits.chunk_bytes`."""
 
 TAIL_BYTES_MAX: Final = 32 * 1024 * 1024
 """Size of the log tail retained for archivers and learners: a few seconds of full load.
@@ -318,7 +324,7 @@ BALLAST_STEP_BYTES: Final = 64 * 1024
 """Amount of ballast released at a time. It is small because other processes can take the unused part."""
 
 TRUNCATE_BYTES: Final = 1024 * 1024
-"""Target size of the log rows deleted per commit. The last row may add up to `Limits.run_bytes`."""
+"""Target size of the log rows deleted per commit. The last row may add up to `COMMAND_BYTES_MAX`."""
 
 CHUNK_READS_MAX: Final = 64
 """Maximum number of queued snapshot chunk reads. Further reads fail, and the peer retries."""
@@ -418,21 +424,17 @@ OUTPUT_TAIL_LINES: Final = 100
 APPLIED_LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum output buffered for the applied-commands log: a few seconds of full load."""
 
-assert COMMAND_BYTES_MAX < CLIENT_FRAME_BYTES_MAX
-assert (
-    OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX + HANDSHAKE_BYTES_MAX
-    < REPLY_FRAME_BYTES_MAX
-    <= 2 * SNAPSHOT_CHUNK_BYTES_MAX
-)
+assert NATIVE_COMMAND_BYTES_MAX < CLIENT_FRAME_BYTES_MAX
+assert COMMAND_BYTES_MAX + 2 * LIMITS.chunk_bytes < SNAPSHOT_CHUNK_BYTES_MAX < COMMIT_BYTES_MAX
+assert OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX + HANDSHAKE_BYTES_MAX < REPLY_FRAME_BYTES_MAX <= SNAPSHOT_CHUNK_BYTES_MAX
 assert LIMITS.session_bytes > OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX
 assert 2 * OP_BATCH_MAX < ALPHA_MAX
 assert LIMITS.proposals > OP_BATCH_MAX * 8
 assert LIMITS.apply_cost_per_turn < LIMITS.inflight_cost
-assert LIMITS.run_bytes >= COMMAND_BYTES_MAX
-assert LIMITS.run_bytes < LIMITS.window_bytes < PROPOSED_BYTES_MAX
-assert LIMITS.window_bytes + LIMITS.run_bytes < LIMITS.unapplied_bytes
-assert LIMITS.unapplied_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMITS.frame_bytes
-assert LIMITS.window_bytes + LIMITS.run_bytes + 2 * LIMITS.catch_up_bytes < LIMITS.frame_bytes
+assert NATIVE_COMMAND_BYTES_MAX <= LIMITS.run_bytes <= COMMAND_BYTES_MAX < LIMITS.window_bytes < PROPOSED_BYTES_MAX
+assert LIMITS.window_bytes + COMMAND_BYTES_MAX < LIMITS.unapplied_bytes
+# A Promise lists unapplied votes and recent decisions, and each part can exceed its limit by one run.
+assert LIMITS.unapplied_bytes + LIMITS.catch_up_bytes + 2 * COMMAND_BYTES_MAX < LIMITS.frame_bytes
 assert NODE_ID_MAX < ROUND_STRIDE
 assert LIMITS.writes_queued_bytes > COMMIT_BYTES_MAX
 assert COMMIT_BYTES_MAX < DISK_FULL_BYTES

@@ -61,7 +61,7 @@ class SnapshotData(msgspec.Struct, array_like=True, tag=202, frozen=True, gc=Fal
     sender: NodeId
     slot: Slot
     index: int
-    data: Annotated[bytes, Meta(max_length=2 * SNAPSHOT_CHUNK_BYTES_MAX)]
+    data: Annotated[bytes, Meta(max_length=SNAPSHOT_CHUNK_BYTES_MAX)]
 
 
 class ProgressReport(msgspec.Struct, array_like=True, tag=203, frozen=True, gc=False):

@@ -40,6 +40,9 @@ FAILURES_MAX: Final = 3
 POLL_TIMEOUT_S: Final = 2.0
 """Initial timeout for fetching a log segment."""
 
+BATCH_BYTES_MAX: Final = 10 * 1024 * 1024
+"""Size at which a batch of snapshot chunks ends early, because large rows make chunks exceed their target size."""
+
 MIN_CHUNKS_PER_BATCH: Final = 16
 """Minimum number of snapshot chunks to produce between polls. Batches grow with the write rate."""
 
@@ -97,12 +100,14 @@ class StagedSnapshot:
         count = max(
             MIN_CHUNKS_PER_BATCH, min(self._new_log_bytes, self._limits.window_bytes) // self._limits.chunk_bytes
         )
-        while self.completion_record is None and len(chunks) < count:
+        size = 0
+        while self.completion_record is None and len(chunks) < count and size < BATCH_BYTES_MAX:
             if (data := builder.next_chunk()) is None:
                 self.completion_record = SnapshotCompleteRecord(builder.slot, self._chunk_count, builder.digest())
             else:
                 chunks.append(SnapshotChunkRecord(builder.slot, self._chunk_count, data))
                 self._chunk_count += 1
+                size += len(data)
         self._new_log_bytes = 0
         return chunks
 

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp, BankResult
-from paxos_twisted.common.limits import COMMAND_BYTES_MAX
+from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import NoLeader, OpReply, OutcomeUnknown, ProtocolError, RequestRejected
 from paxos_twisted.protocol.command import CLIENT_ID_MAX
@@ -449,7 +449,7 @@ def test_duplicate_and_unrelated_replies_are_ignored(harness: ClientHarness) -> 
     ("amount", "text"),
     [
         pytest.param(2**70, "cannot encode request", id="integer overflow"),
-        pytest.param("9" * COMMAND_BYTES_MAX, f"at most {COMMAND_BYTES_MAX} bytes", id="too long"),
+        pytest.param("9" * NATIVE_COMMAND_BYTES_MAX, f"at most {NATIVE_COMMAND_BYTES_MAX} bytes", id="too long"),
     ],
 )
 def test_unsendable_request_does_not_affect_others(harness: ClientHarness, amount: Any, text: str) -> None:

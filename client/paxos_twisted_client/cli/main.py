@@ -28,7 +28,7 @@ from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand,
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import monotonic_reactor
-from paxos_twisted.common.limits import COMMAND_BYTES_MAX, OP_BATCH_MAX
+from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX, OP_BATCH_MAX
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED, OutputError, report_output_error
@@ -337,7 +337,7 @@ def _parse_idempotency_key(text: str) -> str:
 def _read_stdin(argument: CliArgument) -> str:
     """Read an argument from stdin, decoding invalid UTF-8 with surrogate escapes as for `sys.argv`."""
     try:
-        data = None if sys.stdin.isatty() else sys.stdin.buffer.read(COMMAND_BYTES_MAX + 1)
+        data = None if sys.stdin.isatty() else sys.stdin.buffer.read(NATIVE_COMMAND_BYTES_MAX + 1)
     except OSError:  # Stdin is closed.
         data = None
     if data is None:

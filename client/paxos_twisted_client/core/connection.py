@@ -6,7 +6,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.limits import COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX, REQUEST_BATCH_MAX
+from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX, REPLY_FRAME_BYTES_MAX, REQUEST_BATCH_MAX
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.client import (
     EnableForwarding,
@@ -526,8 +526,8 @@ class NodeConnection:
         problem = ""
         try:
             payload = self._codec.encode(message)
-            if len(payload) > COMMAND_BYTES_MAX:
-                problem = f"request must be at most {COMMAND_BYTES_MAX} bytes, got {len(payload)}"
+            if len(payload) > NATIVE_COMMAND_BYTES_MAX:
+                problem = f"request must be at most {NATIVE_COMMAND_BYTES_MAX} bytes, got {len(payload)}"
         except (OverflowError, TypeError, ValueError) as error:
             problem = f"cannot encode request: {error}"
         requests: tuple[Any, ...] = (message,)

@@ -4,8 +4,8 @@ from typing import Final
 
 from paxos_twisted.common.limits import (
     CLIENT_FRAME_BYTES_MAX,
-    COMMAND_BYTES_MAX,
     LIMITS,
+    NATIVE_COMMAND_BYTES_MAX,
     ROW_OVERHEAD_BYTES,
     STATE_QUOTA_OVERSHOOT_MIB,
 )
@@ -29,7 +29,7 @@ KV_COUNTER_MIN: Final = -(2**63)
 KV_COUNTER_MAX: Final = 2**63 - 1
 """Range of an increment's amount, and of the value before and after it."""
 
-assert 2 * KV_VALUE_BYTES_MAX + KV_KEY_BYTES_MAX < COMMAND_BYTES_MAX
+assert 2 * KV_VALUE_BYTES_MAX + KV_KEY_BYTES_MAX < NATIVE_COMMAND_BYTES_MAX
 assert KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX <= KV_PAGE_BYTES_MAX
 assert LIMITS.shards * (KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX + ROW_OVERHEAD_BYTES) <= STATE_QUOTA_OVERSHOOT_MIB * 2**20
 assert 6 * KV_PAGE_BYTES_MAX < CLIENT_FRAME_BYTES_MAX

@@ -9,7 +9,7 @@ import msgspec
 
 from paxos_twisted.common.limits import (
     BYTES_PER_COST_UNIT,
-    COMMAND_BYTES_MAX,
+    NATIVE_COMMAND_BYTES_MAX,
 )
 from paxos_twisted.protocol.client import (
     EnableForwarding,
@@ -88,7 +88,7 @@ class RequestCodec:
 
     def _has_unknown_tag(self, op: msgspec.Raw) -> bool:
         config = self._op_configs[0]  # All members of a union are tagged in the same way.
-        if config.tag is None or len(op) > COMMAND_BYTES_MAX:
+        if config.tag is None or len(op) > NATIVE_COMMAND_BYTES_MAX:
             return False
         if config.array_like:
             encoded_tag = msgspec.msgpack.decode(op, type=_ArrayHead).tag

@@ -7,7 +7,7 @@ from paxos_twisted.common.limits import (
     BATCH_OPS_PER_COST_UNIT,
     CLIENT_BUFFER_BYTES_MAX,
     CLIENT_READ_REPLY_BYTES_MAX,
-    COMMAND_BYTES_MAX,
+    NATIVE_COMMAND_BYTES_MAX,
     SUBSCRIPTION_BUFFER_BYTES,
 )
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
@@ -158,7 +158,7 @@ class ClientProtocol:
         else:
             self._update_subscription(message)
             return None
-        if len(body) > COMMAND_BYTES_MAX:
+        if len(body) > NATIVE_COMMAND_BYTES_MAX:
             return self._drop_oversized(body, commands)
         return CommandRun(body, commands, codec.compute_cost(body, commands))
 
@@ -274,9 +274,9 @@ class ClientProtocol:
 
     def _check_size(self, encoded: bytes, call: Command[Any] | OpBatch[Any]) -> bool:
         """Return whether a call fits in a log entry, and reject it otherwise."""
-        if len(encoded) <= COMMAND_BYTES_MAX:
+        if len(encoded) <= NATIVE_COMMAND_BYTES_MAX:
             return True
-        detail = f"request is too large: {len(encoded)} bytes (limit {COMMAND_BYTES_MAX})"
+        detail = f"request is too large: {len(encoded)} bytes (limit {NATIVE_COMMAND_BYTES_MAX})"
         self._pending.reject(self, RequestRejected(call.client, call.seq, "invalid", detail))
         return False
 

@@ -15,9 +15,9 @@ from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, KvOp, List, 
 from paxos_twisted.common.limits import (
     CHEAP_RESERVE_COST,
     CLIENT_BUFFER_BYTES_MAX,
-    COMMAND_BYTES_MAX,
     FAILED_LOGINS_MAX,
     LIMITS,
+    NATIVE_COMMAND_BYTES_MAX,
     REQUEST_BATCH_MAX,
     SESSIONS_PER_CONNECTION_MAX,
     USERS_MAX,
@@ -540,7 +540,7 @@ def test_oversized_command_is_rejected_without_closing() -> None:
     client = server.accept_client()
     stream = next(iter(server.clients.streams))
     server.clients.codec.decode = lambda payload: Command(CLIENT_ID, -1, 5, 1, BankOp(DEPOSIT, 3, 10))  # type: ignore[assignment]
-    client.feed_frames(encode("x" * COMMAND_BYTES_MAX))
+    client.feed_frames(encode("x" * NATIVE_COMMAND_BYTES_MAX))
     server.end_turn()
     (reply,) = replies(client)
     assert isinstance(reply, RequestRejected)
