@@ -42,6 +42,7 @@ def render_effective(config: Config, node_id: int | None = None) -> str:
         "state_quota_mib": shared.state_quota_mib,
         "read_mode": "log" if shared.reads_use_log else "read-index",
         "security": "tls" if config.tls_enabled else "plaintext",
+        "tls_extra_names": config.tls_extra_names,
         "http_anonymous_read": config.http_anonymous_read,
     }
     if config.bench_metrics_port is not None:
