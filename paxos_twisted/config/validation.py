@@ -27,7 +27,7 @@ HEARTBEATS_PER_TIMEOUT = 3
 
 def validate(file: ClusterFile, settings: Settings, base_dir: Path, report: ValidationReport) -> None:
     """Record inconsistent settings in `report`. Relative paths are resolved against `base_dir`."""
-    _check_application(file.application, base_dir, report)
+    _check_application(file.application, file.engine, base_dir, report)
     _check_durations(settings, report)
     try:
         check_session_ttl(file.session_ttl_slots, settings.alpha)
@@ -114,10 +114,13 @@ def _check_primary_backup(file: ClusterFile, report: ValidationReport) -> None:
         )
 
 
-def _check_application(application: str, base_dir: Path, report: ValidationReport) -> None:
+def _check_application(application: str, engine: str, base_dir: Path, report: ValidationReport) -> None:
     try:
-        if application and find_application(application, base_dir) is None:
+        app = find_application(application, base_dir) if application else None
+        if application and app is None:
             parse_choice(application, tuple(APPLICATIONS))
+        if app is not None and engine == "epaxos" and app.state_machine().requires_leader:
+            report.error(("engine",), f"application {app.name} requires an engine with a leader; use multipaxos")
     except ValueError as error:
         report.error(("application",), str(error))
 

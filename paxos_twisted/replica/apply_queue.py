@@ -13,7 +13,7 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.replica.interfaces import LatencyRecorder
-from paxos_twisted.statemachine.application import get_cost_function
+from paxos_twisted.statemachine.application import Application, get_cost_function
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 Commands = Sequence[Command[Any] | OpBatch[Any] | None]
@@ -44,6 +44,7 @@ class ApplyQueue:
         self.size_bytes = 0
         """Total size of the queued runs. A run counts in full until its last command is dequeued."""
         self._cost_function = get_cost_function(state.application)
+        self._has_variable_costs = type(state.application).has_variable_cost is not Application.has_variable_cost
         self._state = state
         self._limits = limits
         self._clock = clock
@@ -86,8 +87,9 @@ class ApplyQueue:
             )
             if not commands:
                 return
-            self.remaining_budget -= cost
+            extra_cost = state.application.extra_cost
             results = state.apply(slot, commands)
+            self.remaining_budget -= cost + state.application.extra_cost - extra_cost
             if metrics is not None:
                 metrics.on_apply(self._clock() - start)
             yield slot, commands[: len(results)], results
@@ -146,6 +148,7 @@ class ApplyQueue:
         if cost_function is None and len(commands) <= max_cost:
             return len(commands), len(commands)
         total = 0
+        is_variable = self._state.application.has_variable_cost if self._has_variable_costs else None
         for count, command in enumerate(commands):
             if command is None or command.client < 0:
                 cost = 0
@@ -156,4 +159,6 @@ class ApplyQueue:
             if cost and total + cost > max_cost and not (may_exceed_budget and total == 0):
                 return count, total
             total += cost
+            if is_variable is not None and isinstance(command, Command) and is_variable(command.op):
+                return count + 1, total
         return len(commands), total

@@ -48,6 +48,7 @@ def build_replica(
     node, limits, engine, clock, time = config.node, config.limits, recovered.engine, io.clock, io.time
     is_ordered = recovered.partial_order_engine is None
     cluster_clock = None if time is None else time.cluster_clock
+    state.application.local_clock = clock
     writes = WriteBarrier(io.disk, recovered.last_record, io.host.flush_soon, limits)
     # All other components send through the join guard, so that they reach only accepted peers.
     join_guard = JoinGuard(

@@ -58,6 +58,9 @@ TICK_MS = 20
 THROTTLE_DURATION_MS = 3 * TICK_MS
 """Duration of the backpressure from one `Throttle` message. The sender repeats it every tick as needed."""
 
+OUTAGE_STALENESS_MS = 1500
+"""Time without a confirmed and applied read index after which a node assumes that clients cannot write."""
+
 
 def _noop(*_: object) -> None:
     pass
@@ -110,6 +113,7 @@ class Driver:
         self.is_ordered = recovered.partial_order_engine is None
         """Whether all replicas apply commands in the same total order."""
         self.now_ms = 0
+        self._last_tick_round = self.engine.round
         self.applied_hooks = [] if observers.on_applied is None else [observers.on_applied]
         """Observers that receive the first slot and the commands of each applied run."""
         self.writes = components.writes
@@ -217,6 +221,8 @@ class Driver:
             return
         self._report_disk_state()
         self.engine.on_tick(now_ms)
+        if self.is_ordered and self.state.application.has_deadlines:
+            self._detect_outage()
         self.proposal_queue.propose_due(now_ms)
         quorum_has_space = self._progress.quorum_has_space
         self.snapshots.on_tick(
@@ -235,6 +241,11 @@ class Driver:
         spare_bytes = self._disk.free_bytes - self.snapshots.writer.reserve_bytes
         self._progress.on_tick(now_ms, spare_bytes, self.writes.durable_record_no)
         self.host.flush_soon()
+
+    def _detect_outage(self) -> None:
+        if self.engine.round != self._last_tick_round or not self.reads.is_fresh(OUTAGE_STALENESS_MS):
+            self._last_tick_round = self.engine.round
+            self.call_guarded("propose", self.state.application.on_outage)
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """Handle a state change of the connection to `node`."""

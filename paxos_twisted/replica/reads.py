@@ -128,7 +128,7 @@ class ReadCoordinator:
     def submit(self, batch: ReadBatch) -> None:
         """Queue reads, skipping the read index if the local state is fresh enough."""
         self.pending_cost += batch.cost
-        if batch.max_staleness_ms and self._is_fresh(batch.max_staleness_ms):
+        if batch.max_staleness_ms and self.is_fresh(batch.max_staleness_ms):
             self._ready.append(batch)
         else:
             self._next_request.reads.append(batch)
@@ -201,17 +201,18 @@ class ReadCoordinator:
         """Whether reads are ready but have not been executed yet."""
         return bool(self._ready)
 
+    def is_fresh(self, max_staleness_ms: int) -> bool:
+        """Return whether the state is known to include all writes acknowledged more than `max_staleness_ms` ago."""
+        return max_staleness_ms == ANY_STALENESS or (
+            self._fresh_as_of_ms is not None and self._clock() - self._fresh_as_of_ms <= max_staleness_ms
+        )
+
     # Internals
 
     def _get_leader_claim(self) -> LeaderClaim | None:
         """Return this node's leader claim, or None if it may not issue read indexes."""
         claim = self._engine.leader_claim
         return None if claim is None or claim.rnd == self.reconfiguration_round else claim
-
-    def _is_fresh(self, max_staleness_ms: int) -> bool:
-        return max_staleness_ms == ANY_STALENESS or (
-            self._fresh_as_of_ms is not None and self._clock() - self._fresh_as_of_ms <= max_staleness_ms
-        )
 
     def _execute(self, batch: ReadBatch) -> None:
         read, wall_time_ms = self._state.read, self._wall_time_ms

@@ -7,7 +7,7 @@ from typing import Any, ClassVar, NamedTuple, Protocol, Self, get_args
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
+from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
@@ -209,6 +209,17 @@ class Application(ABC):
         """
         return "ok"
 
+    def retain_result(self, result: Any) -> Any:
+        """Return the value to store for retries of a write. Override this if write results can be large.
+
+        Args:
+            result: A value returned by `apply`, which is the reply to the first attempt.
+
+        Returns:
+            An instance of `result_type` of at most a few hundred bytes. The default is `result`.
+        """
+        return result
+
     # Permissions. The operator has all permissions; `paxosctl user list` shows those of other users.
 
     def required_permissions(self, op: Any) -> Sequence[str]:
@@ -269,7 +280,29 @@ class Application(ABC):
         """
         return 1
 
+    extra_cost: int = 0
+    """A local running total, to which `apply` adds work that `cost` cannot predict because it depends on the state.
+
+    The node defers further operations to the next reactor turn once this has used up the turn's budget.
+    """
+
+    def has_variable_cost(self, op: Any) -> bool:
+        """Return whether `op` can add so much to `extra_cost` that the node must check it before the next command.
+
+        This is used only if `cost` is overridden.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            False by default.
+        """
+        return False
+
     # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
+
+    state_quota_bytes: int = int(LIMITS.state_quota_mib * 2**20)
+    """The current limit on `size`. The node sets it from the replicated settings, so `apply` may depend on it."""
 
     def may_grow_state(self, op: Any) -> bool:
         """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot.
@@ -324,6 +357,9 @@ class Application(ABC):
         return [compact_result(apply(op, client)) for op in ops]
 
     # Interference. Leaderless engines order two commands only if their footprints conflict.
+
+    requires_leader: ClassVar[bool] = False
+    """Whether configurations with a leaderless engine are rejected."""
 
     def footprint(self, op: Any) -> Footprint:
         """Return the keys that `op` may read or write. They must not depend on the state.
@@ -404,6 +440,17 @@ class Application(ABC):
             Hashable instances of `op_type`.
         """
         return ()
+
+    local_clock: Callable[[], float] = staticmethod(lambda: 0.0)
+    """The node's monotonic clock in seconds, for timers behind `due_operations`. Writes must not depend on it."""
+
+    def on_outage(self) -> None:
+        """Restart timers that are based on `local_clock`, because clients may have been unable to write.
+
+        A node with a leader-based engine calls this at startup, when the leader changes, and on every tick while it is
+        out of contact with a quorum. It must be fast and must not modify the tables.
+        """
+        return
 
     delayable_operations: tuple[str, ...] = ()
     """Names of the operations whose replies `paxosnode --reply-delay` delays."""

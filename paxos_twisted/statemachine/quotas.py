@@ -60,6 +60,8 @@ class QuotaTracker:
         if not (user_id or self.used_bytes):
             return
         for table, key, _ in undo_log:
+            if not table.is_charged:
+                continue
             row_hash = blake2b(_encode((table.name, key)), digest_size=DIGEST_BYTES).digest()
             previous, row = self.table.get(row_hash), table.get(key, ABSENT)
             if previous is not None:

@@ -181,6 +181,9 @@ class ReplicatedState:
         )
         """Decoder for a run that has been passed through `wrap_in_array`."""
         self._decode_result = msgspec.msgpack.Decoder(application.result_type).decode
+        is_retained_as_is = type(application).retain_result is Application.retain_result
+        self._retain_result = None if is_retained_as_is else application.retain_result
+        application.state_quota_bytes = self._quota_bytes
         self._permissions = PermissionFilter(application, self.users)
         for table in application.tables():
             table.undo_log = self._undo_log
@@ -213,7 +216,7 @@ class ReplicatedState:
         if not self.is_ordered:
             return self._apply_in_generations(commands)
         claim, execute, read_types = self.sessions.claim, self._select_executor(), self.application.read_types
-        normalize_op, undo_log = self._normalize_op, self._undo_log
+        normalize_op, undo_log, retain = self._normalize_op, self._undo_log, self._retain_result
         maintenance_slot = slot + -slot % self.limits.shards
         fast_path_count = 0
         results: list[Any] = []
@@ -232,7 +235,7 @@ class ReplicatedState:
                     op_checksum = crc32(_encode(op if normalize_op is None else normalize_op(op)))
                     try:
                         result = execute(op, command.client)
-                        result_cache[command.seq] = op_checksum, result
+                        result_cache[command.seq] = op_checksum, result if retain is None else retain(result)
                     except Exception as error:
                         cached = self._handle_failure(slot, command, error)
                         result_cache[command.seq] = op_checksum, cached
@@ -325,9 +328,10 @@ class ReplicatedState:
             return None
         try:
             if type(command) is KeyedCommand and not self.application.is_read(command.op):
-                result = cached = self._execute_once(command)
+                result = self._execute_once(command)
             else:
-                result = cached = self._select_executor()(command.op, command.client)
+                result = self._select_executor()(command.op, command.client)
+            cached = self.application.retain_result(result) if should_cache else None
         except Exception as error:
             cached = self._handle_failure(position, command, error)
             result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
@@ -393,7 +397,7 @@ class ReplicatedState:
         self._update_quota_status()
 
     def _propagate_settings(self) -> None:
-        self._quota_bytes = self.settings.state_quota_bytes
+        self._quota_bytes = self.application.state_quota_bytes = self.settings.state_quota_bytes
         self.quotas.set_default_quota(self._quota_bytes // 2)
         self.sessions.set_ttl(self.settings.session_ttl_slots)
 
@@ -443,7 +447,8 @@ class ReplicatedState:
             raise _QuotaExceededError
         result = self._execute(op, command.client)
         # Everything that can raise comes first, because a rollback covers only the application's tables.
-        encoded, redacted = _encode(result), self._permissions.redact(user_id, op, result)
+        encoded = _encode(self.application.retain_result(result))
+        redacted = self._permissions.redact(user_id, op, result)
         self.quotas.record_writes(user_id, self._undo_log)
         self.idempotency.add(key, fingerprint, encoded)
         return redacted

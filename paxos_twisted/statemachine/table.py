@@ -173,7 +173,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     # them. A hot path may replace existing rows directly in a shard that is not shared (see `copy_shard`), provided
     # that nothing can raise after its first write.
 
-    __slots__ = ("_decode_row", "_key_changes", "bounds", "shard_rows", "undo_log")
+    __slots__ = ("_decode_row", "_key_changes", "bounds", "is_charged", "shard_rows", "undo_log")
 
     def __init__(self, name: str, key_type: Any, value_type: Any, *, validate: bool = True) -> None:
         super().__init__(name, tuple[key_type, value_type], [{}])
@@ -183,6 +183,8 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         """The list that receives undo entries, or None to disable logging."""
         self.shard_rows = LIMITS.shard_rows
         """Number of rows at which a shard is split."""
+        self.is_charged = True
+        """Whether rows count against the quota of the user who wrote them."""
         self._decode_row = make_row_decoder(name, key_type, value_type) if validate else None
         self._key_changes = 0  # Lets iterators detect insertions and deletions.
 

@@ -24,7 +24,7 @@ RESULT_KEY_OVERHEAD_BYTES: Final = 56
 """Upper bound on the encoded size of a key's metadata, which counts toward `RESULT_BYTES_MAX`."""
 
 CACHED_RESULT_BYTES_MAX: Final = 512
-"""Maximum encoded size of a write result that is retained for retries."""
+"""Maximum size of a write result that is retained for retries. A session's results must fit in a snapshot chunk."""
 
 ENTRY_OVERHEAD_BYTES: Final = 320
 """Accounted memory of a key, a change or a lease, including its index entries."""
@@ -36,7 +36,7 @@ HISTORY_QUOTA_DIVISOR: Final = 4
 """Ratio of the state quota to the history size above which the oldest changes are compacted automatically."""
 
 SWEEP_CHANGES_MAX: Final = 2000
-"""Maximum number of changes that one command frees, beyond the number that it adds."""
+"""Maximum number of changes that one `Sweep` frees."""
 
 LEASE_TTL_MIN_S: Final = 2
 """TTL to which shorter ones are raised, as in etcd with its default election timeout."""

@@ -19,6 +19,11 @@ Int64 = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
 OPEN_END: Final = b"\0"
 
 
+def is_in_range(candidate: bytes, key: bytes, range_end: bytes) -> bool:
+    """Return whether the range given by `key` and `range_end` contains `candidate`."""
+    return key <= candidate and (range_end == OPEN_END or candidate < range_end) if range_end else candidate == key
+
+
 class SortOrder(IntEnum):
     """The values of `Range.sort_order`."""
 

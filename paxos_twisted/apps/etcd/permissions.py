@@ -56,6 +56,6 @@ def _find_covering_prefix(key: bytes, range_end: bytes) -> bytes:
     """Return a prefix of all keys in a range, such as "a/" for the range from "a/x" to "a0"."""
     if range_end == OPEN_END:
         return b""
-    length = len(commonprefix((key[:_SIGNIFICANT_BYTES], range_end)))
+    length = len(commonprefix((key[:_SIGNIFICANT_BYTES], range_end)))  # noqa: RUF071 - these are not paths
     is_prefix_end = len(range_end) == length + 1 <= len(key) and range_end[length] == key[length] + 1
     return key[: length + is_prefix_end]

@@ -108,4 +108,4 @@ def _read_below_phase_1(patch: Any) -> None:
 )
 def _read_staleness_unchecked(patch: Any) -> None:
     """Serve bounded-staleness reads without checking the age of the state."""
-    patch(ReadCoordinator, "_is_fresh", lambda self, max_staleness_ms: True)
+    patch(ReadCoordinator, "is_fresh", lambda self, max_staleness_ms: True)

@@ -1,0 +1,258 @@
+"""Execution of one request within a deterministic work budget."""
+
+from collections.abc import Callable, Iterator, Sequence
+from heapq import merge
+from itertools import islice
+from operator import attrgetter, eq, gt, lt, ne
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from paxos_twisted.apps.etcd import errors
+from paxos_twisted.apps.etcd.errors import RequestError
+from paxos_twisted.apps.etcd.leases import LeaseManager
+from paxos_twisted.apps.etcd.limits import (
+    DELETED_KEYS_MAX,
+    RESULT_BYTES_MAX,
+    RESULT_KEY_OVERHEAD_BYTES,
+    SCANNED_KEYS_MAX,
+)
+from paxos_twisted.apps.etcd.operations import (
+    Compare,
+    CompareTarget,
+    DeleteRange,
+    DeleteRangeResult,
+    KeyValue,
+    Nested,
+    NestedTxn,
+    NestedTxnResult,
+    Put,
+    PutResult,
+    Range,
+    RangeResult,
+    SortOrder,
+    SortTarget,
+    StepResult,
+    Txn,
+    TxnResult,
+    is_in_range,
+)
+from paxos_twisted.apps.etcd.store import Store
+
+# These are indexed by `SortTarget`, `CompareTarget` and `CompareResult`.
+_SORT_FIELDS: Final = tuple(map(attrgetter, ("key", "version", "create_revision", "mod_revision", "value")))
+_COMPARE_FIELDS: Final = dict(
+    enumerate(map(attrgetter, ("version", "create_revision", "mod_revision", "value", "lease")))
+)
+_RELATIONS: Final[dict[int, Callable[[Any, Any], bool]]] = dict(enumerate((eq, gt, lt, ne)))
+
+_ABSENT: Final = KeyValue(b"")
+
+_COMPARED_BYTES_PER_KEY: Final = 1024
+"""Bytes of compared or sorted data that count as one more scanned key."""
+
+
+def measure_result(kv: KeyValue) -> int:
+    """Return the size that a key adds to a result."""
+    return RESULT_KEY_OVERHEAD_BYTES + len(kv.key) + len(kv.value)
+
+
+class _Plan(NamedTuple):
+    """The chosen branch of a transaction."""
+
+    succeeded: bool
+    steps: Sequence[Any]
+    """The branch's steps, with a `_Plan` in place of each `Nested`."""
+
+
+class RequestExecutor:
+    """The executor of one validated request. After a `RequestError`, the caller must abort the store's writes."""
+
+    __slots__ = ("_deleted", "_leases", "_result_bytes", "_scanned", "_store", "_user_id")
+
+    def __init__(self, store: Store, leases: LeaseManager, user_id: int) -> None:
+        self._store = store
+        self._leases = leases
+        self._user_id = user_id
+        self._scanned = self._deleted = self._result_bytes = 0
+
+    @property
+    def cost(self) -> int:
+        """The work done so far, including encoding the result, in the units of `Application.cost`."""
+        return self._scanned // 16 + self._deleted + self._result_bytes // 512
+
+    def range(self, op: Range) -> RangeResult:
+        """Read a range. If `op` has a limit, a page that would be too large is shortened and marked with `more`."""
+        revision = self._store.revision
+        if op.revision > 0:
+            self._check_revision(op.revision)
+        count, rows = self._scan(op.key, op.range_end, op.revision)
+        if op.count_only:
+            return RangeResult(revision, count=count)
+        is_filtered = op.min_mod_revision or op.max_mod_revision or op.min_create_revision or op.max_create_revision
+        is_sorted = op.sort_target or op.sort_order == SortOrder.DESCEND
+        # Given a sort target without a sort order, etcd sorts only the first `limit + 1` keys.
+        needs_all = op.limit <= 0 or is_filtered or (is_sorted and op.sort_order)
+        needed = count if needs_all else min(count, op.limit + 1)
+        self._charge_scan(needed)
+        kvs = list(islice(rows, needed))
+        if is_filtered:
+            kvs = [
+                kv
+                for kv in kvs
+                if op.min_mod_revision <= kv.mod_revision <= (op.max_mod_revision or revision)
+                and op.min_create_revision <= kv.create_revision <= (op.max_create_revision or revision)
+            ]
+        if is_sorted:
+            get_field = _SORT_FIELDS[op.sort_target]
+            if op.sort_target in (SortTarget.KEY, SortTarget.VALUE):
+                self._charge_scan(sum(map(len, map(get_field, kvs))) // _COMPARED_BYTES_PER_KEY)
+            kvs.sort(key=get_field, reverse=op.sort_order == SortOrder.DESCEND)
+        page = self._make_page(op, kvs)
+        return RangeResult(revision, page, len(page) < len(kvs), count)
+
+    def put(self, op: Put) -> PutResult:
+        """Write a key."""
+        store = self._store
+        previous = self._check_put(op)
+        current = previous or _ABSENT
+        if op.lease and op.lease != current.lease and len(store.get_attached_keys(op.lease)) >= DELETED_KEYS_MAX:
+            raise RequestError(errors.LEASE_FULL)
+        if op.prev_kv:
+            self._charge_result(measure_result(current))
+        store.put(
+            op.key, current.value if op.ignore_value else op.value, current.lease if op.ignore_lease else op.lease
+        )
+        return PutResult(store.revision, previous if op.prev_kv else None)
+
+    def delete_range(self, op: DeleteRange) -> DeleteRangeResult:
+        """Delete a range."""
+        count, rows = self._store.scan(op.key, op.range_end)
+        if self._deleted + count > DELETED_KEYS_MAX:
+            raise RequestError(errors.TOO_MANY_DELETED)
+        self._deleted += count
+        kvs = tuple(rows)
+        if op.prev_kv:
+            self._charge_result(sum(map(measure_result, kvs)))
+        for kv in kvs:
+            self._store.delete(kv.key)
+        return DeleteRangeResult(self._store.revision, count, kvs if op.prev_kv else ())
+
+    def txn(self, op: Txn) -> TxnResult:
+        """Choose and check all branches against the current state, then execute them."""
+        plan = self._plan(op, op.nested)
+        nested: list[NestedTxnResult] = []
+        responses = self._run(plan, nested)
+        return TxnResult(self._store.revision, plan.succeeded, responses, tuple(nested))
+
+    def list_attached_keys(self, lease_id: int) -> tuple[bytes, ...]:
+        """Return the sorted keys of a lease, which only its owner may see."""
+        self._leases.get_owned(lease_id, self._user_id)
+        keys = self._store.get_attached_keys(lease_id)
+        self._charge_scan(len(keys))
+        self._charge_result(RESULT_KEY_OVERHEAD_BYTES * len(keys) + sum(map(len, keys)))
+        return tuple(sorted(keys))
+
+    def revoke(self, lease_id: int) -> None:
+        """Delete a lease and, in sorted order, its keys."""
+        if self._leases.get_owned(lease_id, self._user_id) is None:
+            raise RequestError(errors.LEASE_NOT_FOUND)
+        for key in sorted(self._store.get_attached_keys(lease_id)):
+            self._store.delete(key)
+            self._deleted += 1
+        del self._leases.table[lease_id]
+
+    def _scan(self, key: bytes, range_end: bytes, revision: int) -> tuple[int, Iterator[KeyValue]]:
+        """Return the number of keys in a range at a revision, and a lazy iterator over them."""
+        store = self._store
+        count, rows = store.scan(key, range_end)
+        if not 0 < revision < store.revision:
+            return count, rows
+        changed_count, histories = store.scan_history(key, range_end)
+        first_position = store.find_position(revision + 1) if range_end else store.start_position
+        positions = range(first_position, store.end_position)
+        self._charge_scan(min(changed_count, len(positions)))
+        if len(positions) < changed_count:  # This is typical for the later pages of a listing.
+            recent_keys = {store.get_change(position).key for position in positions}
+            changed = sorted(recent for recent in recent_keys if is_in_range(recent, key, range_end))
+        else:
+            changed = [changes[-1].key for changes in histories if changes[-1].revision > revision]
+        replaced = [kv for changed_key in changed if (kv := store.get(changed_key, revision)) is not None]
+        count += len(replaced) - sum(store.get(changed_key) is not None for changed_key in changed)
+        unchanged = (kv for kv in rows if kv.mod_revision <= revision)
+        return count, iter(merge(unchanged, replaced, key=_SORT_FIELDS[SortTarget.KEY]))
+
+    def _make_page(self, op: Range, kvs: list[KeyValue]) -> tuple[KeyValue, ...]:
+        page: list[KeyValue] = []
+        for stored in kvs[: op.limit] if op.limit > 0 else kvs:
+            kv = stored
+            if op.keys_only:  # Unless it sorts by value, etcd reads only its index, which has no leases.
+                kv = replace(kv, value=b"", lease=kv.lease if op.sort_target == SortTarget.VALUE else 0)
+            size = measure_result(kv)
+            if op.limit > 0 and page and self._result_bytes + size > RESULT_BYTES_MAX:
+                break
+            self._charge_result(size)
+            page.append(kv)
+        return tuple(page)
+
+    def _plan(self, txn: Txn | NestedTxn, nested: Sequence[NestedTxn]) -> _Plan:
+        succeeded = all(map(self._compare, txn.compare))
+        steps: list[Any] = []
+        for step in txn.success if succeeded else txn.failure:
+            if type(step) is Put:
+                self._check_put(step)
+            elif type(step) is Range and step.revision:  # Only in a transaction does etcd check negative revisions.
+                self._check_revision(step.revision)
+            steps.append(self._plan(nested[step.index], nested) if type(step) is Nested else step)
+        return _Plan(succeeded, steps)
+
+    def _run(self, plan: _Plan, nested: list[NestedTxnResult]) -> tuple[StepResult, ...]:
+        responses: list[StepResult] = []
+        for step in plan.steps:
+            if type(step) is Put:
+                responses.append(self.put(step))
+            elif type(step) is Range:
+                responses.append(self.range(step))
+            elif type(step) is DeleteRange:
+                responses.append(self.delete_range(step))
+            else:
+                nested.append(NestedTxnResult(step.succeeded, self._run(step, nested)))
+                responses.append(Nested(len(nested) - 1))
+        return tuple(responses)
+
+    def _compare(self, compare: Compare) -> bool:
+        count, rows = self._store.scan(compare.key, compare.range_end)
+        self._charge_scan(count * (1 + len(compare.value) // _COMPARED_BYTES_PER_KEY))
+        is_value = compare.target == CompareTarget.VALUE
+        if is_value and not count:
+            return False
+        relation, get_field = _RELATIONS.get(compare.result), _COMPARE_FIELDS.get(compare.target)
+        if relation is None or get_field is None:  # In etcd, an unknown relation is true and an unknown field is equal.
+            return relation in (None, eq)
+        operand = compare.value if is_value else compare.number
+        return all(relation(get_field(kv), operand) for kv in (rows if count else (_ABSENT,)))
+
+    def _check_put(self, op: Put) -> KeyValue | None:
+        """Check a put against the state, and return the key's current version."""
+        if op.lease and self._leases.get_owned(op.lease, self._user_id) is None:
+            raise RequestError(errors.LEASE_NOT_FOUND)
+        current = self._store.get(op.key)
+        if current is None and (op.ignore_value or op.ignore_lease):
+            raise RequestError(errors.KEY_NOT_FOUND)
+        return current
+
+    def _check_revision(self, revision: int) -> None:
+        if revision > self._store.revision:
+            raise RequestError(errors.FUTURE_REVISION)
+        if revision < self._store.compact_revision:
+            raise RequestError(errors.COMPACTED)
+
+    def _charge_scan(self, keys: int) -> None:
+        if self._scanned + keys > SCANNED_KEYS_MAX:
+            raise RequestError(errors.TOO_MANY_SCANNED)
+        self._scanned += keys
+
+    def _charge_result(self, size: int) -> None:
+        if self._result_bytes + size > RESULT_BYTES_MAX:
+            raise RequestError(errors.RESULT_TOO_LARGE)
+        self._result_bytes += size

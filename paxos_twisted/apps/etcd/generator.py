@@ -1,0 +1,63 @@
+"""Random etcd operations for tests."""
+
+from collections.abc import Callable
+
+from paxos_twisted.apps.etcd.operations import (
+    Compact,
+    Compare,
+    CompareTarget,
+    DeleteRange,
+    EtcdOp,
+    Expire,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseLeases,
+    LeaseRevoke,
+    LeaseTimeToLive,
+    Nested,
+    NestedTxn,
+    Put,
+    Range,
+    ReadTxn,
+    Sweep,
+    Txn,
+)
+from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
+
+
+class EtcdOpGenerator(OpGenerator):
+    """A generator of all etcd operations. `transfer_share` sets the fraction of ranges with several keys.
+
+    The checker sees only the clients' operations, and has no clock. Leases therefore outlast any test, the clients send
+    `Expire` themselves, and they query the remaining time only for a lease that does not exist.
+    """
+
+    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> EtcdOp:
+        def pick(count: int) -> int:
+            return int(rand() * count)
+
+        key = b"own/%d" % client if rand() < profile.private_key_share else b"key/%d" % pick(profile.accounts)
+        range_end = b"key0" if rand() < profile.transfer_share else b""
+        lease, revision = 1 + pick(3), pick(2 ** pick(9))
+        put = Put(key, b"%d" % pick(4), lease if rand() < 0.3 else 0, prev_kv=rand() < 0.3)
+        get = Range(key, range_end, limit=1 + pick(3), sort_order=pick(3), sort_target=pick(5))
+        delete = DeleteRange(key, range_end, prev_kv=not range_end)
+        compare = (Compare(key, range_end, CompareTarget.VERSION, pick(4), pick(3)),)
+        has_value = (Compare(key, target=CompareTarget.VALUE, value=put.value),)
+        choices: tuple[EtcdOp, ...] = (
+            *(put, put, get) * 3,
+            delete,
+            Range(key, range_end, revision=revision),
+            Txn(compare, (put,), (get,)),
+            Txn(compare, (Nested(0), get), (put,), (NestedTxn(has_value, (delete,), (put,)),)),
+            ReadTxn(compare, (get,)),
+            Compact(revision),
+            Sweep(0),
+            *(LeaseGrant(lease, 10**7),) * 2,
+            LeaseKeepAlive(lease),
+            LeaseRevoke(lease),
+            Expire(lease, pick(8)),
+            LeaseTimeToLive(-lease, keys=True),
+            LeaseLeases(),
+        )
+        return choices[pick(len(choices))]
