@@ -29,7 +29,7 @@ _UNNAMEABLE: Final = re.compile("[*\udc80-\udcff]")
 def format_permission(action: str, key: bytes, range_end: bytes = b"") -> str:
     """Return the narrowest permission to "read" or "write" all keys in a range. A watch requires "read"."""
     is_single_key = not range_end or range_end == key + b"\0"
-    prefix = key if is_single_key else _find_covering_prefix(key, range_end)
+    prefix = key if is_single_key else find_covering_prefix(key, range_end)
     text, *rest = _UNNAMEABLE.split(prefix[:_SIGNIFICANT_BYTES].decode(errors="surrogateescape"), maxsplit=1)
     is_exact = is_single_key and not rest and len(key) <= _SIGNIFICANT_BYTES
     return f"{action} {text}" if is_exact else f"{action} {text}*"
@@ -52,7 +52,7 @@ def list_permissions(op: EtcdOp | Compare | Nested) -> tuple[str, ...]:
             return ()
 
 
-def _find_covering_prefix(key: bytes, range_end: bytes) -> bytes:
+def find_covering_prefix(key: bytes, range_end: bytes) -> bytes:
     """Return a prefix of all keys in a range, such as "a/" for the range from "a/x" to "a0"."""
     if range_end == OPEN_END:
         return b""

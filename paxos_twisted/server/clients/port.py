@@ -3,7 +3,7 @@
 ClientProtocol  →  AdmissionController  →  driver  →  PendingRequests  →  ClientProtocol
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -109,6 +109,8 @@ class ClientPort:
                 pending.metrics,
                 self.users,
             )
+        self.on_users_changed: Callable[[], None] = lambda: None
+        """Hook with which another client API reauthorizes its calls. It must not raise."""
         self._state = state
         self._limits = limits
         self._members = MembershipUpdate((), self._revoked_nodes())
@@ -219,6 +221,7 @@ class ClientPort:
                 self.connections.record_rejection("client", "certificate", f"{stream.connection.address}: {error}")
                 stream.connection.finish()
         self._broadcast_members(self._members.addresses)
+        self.on_users_changed()
 
     def _memory_usage(self) -> Iterator[tuple[FrameConnection, int]]:
         """Yield (connection, bytes) for queued requests, sessions and subscriptions."""

@@ -1,0 +1,86 @@
+"""Authentication of etcd calls, with the native port's users, credentials and lockout.
+
+`Authenticate` takes a user's token as the password and returns that token. Nodes thus keep no login state, and the
+token works on every node until it expires or is revoked. As in etcd, a token takes precedence over a certificate.
+"""
+
+from typing import NamedTuple
+
+from paxos_twisted.apps.etcd.operations import Failure
+from paxos_twisted.common.principal import AuthenticationError
+from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.server.clients.port import ClientPort
+from paxos_twisted.server.etcd import failures
+from paxos_twisted.server.etcd.calls import Call, Caller, Code
+
+
+class _Login(NamedTuple):
+    """The credentials that a connection presented last, cached in `Caller.context`."""
+
+    token: bytes
+    user_id: int
+    generation: object
+
+
+class CallAuthenticator:
+    """Resolver of the user of each call."""
+
+    def __init__(self, clients: ClientPort) -> None:
+        self._authenticator = clients.authenticator
+        self._connections = clients.connections
+        self._generation = object()
+
+    def invalidate(self) -> None:
+        """Discard the cached logins, because users have changed or tokens may have expired."""
+        self._generation = object()
+
+    def identify(self, call: Call, *, is_recheck: bool = False) -> int:
+        """Return the ID of a call's user.
+
+        Args:
+            call: The call.
+            is_recheck: Whether the call was accepted earlier, which exempts it from the lockout.
+
+        Raises:
+            RpcError: The credentials are missing or invalid.
+        """
+        caller = call.caller
+        if caller.principal is None:
+            return 0
+        token = call.metadata.get(b"token") or call.metadata.get(b"authorization", b"")
+        login: _Login | None = caller.context
+        if login is not None and login.token == token:
+            if login.generation is self._generation:
+                return login.user_id
+            is_recheck = True
+        text = token.removeprefix(b"Bearer ").decode(errors="replace")
+        failure = failures.INVALID_TOKEN if text else failures.NO_CREDENTIALS
+        user_id = self._verify(caller, text, failure, is_recheck=is_recheck)
+        caller.context = _Login(token, user_id, self._generation)
+        return user_id
+
+    def log_in(self, caller: Caller, name: str, password: str) -> str:
+        """Return the token for later calls. The password is a token, with or without its "NAME:" prefix.
+
+        Raises:
+            RpcError: TLS is disabled, the credentials are invalid, or the user is locked out.
+        """
+        if caller.principal is None:
+            raise failures.make_error(failures.AUTH_DISABLED)
+        token = f"{name}:{password.removeprefix(f'{name}:')}"
+        self._verify(caller, token, failures.LOGIN_FAILED, is_recheck=False)
+        return token
+
+    def _verify(self, caller: Caller, token: str, token_failure: Failure, *, is_recheck: bool) -> int:
+        user_id, failure = 0, None
+        try:
+            if caller.principal is not ANONYMOUS:
+                user_id = self._authenticator.authenticate(caller.principal, "")
+            if token or caller.principal is ANONYMOUS:
+                failure = token_failure
+                user_id = self._authenticator.authenticate(ANONYMOUS, token, is_recheck=is_recheck)
+        except AuthenticationError as error:
+            self._connections.record_rejection("client", "certificate", f"{caller.address}: {error}")
+            raise failures.make_error(failure or Failure(Code.UNAUTHENTICATED, f"etcdserver: {error}")) from None
+        caller.set_authenticated(user_id)
+        return user_id

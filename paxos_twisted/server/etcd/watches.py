@@ -1,0 +1,504 @@
+"""Watches, served from the local replica's history.
+
+A watcher is a key range and a position in the history. No events are queued, so a client that stops reading uses no
+additional memory. It falls behind, and is canceled once its next event has been compacted. Two phases alternate:
+
+1. *Dispatch* looks up each new change in an index, and wakes the watchers of the matching ranges.
+2. *Delivery* gives each writable stream a share of work, in which it sends the events of its woken watchers.
+
+Both are generators that yield the cost of each step, in units of about a microsecond. `WatchHub.push` suspends them
+when the turn's budget is spent, so the store and the set of watchers may change at any `yield`.
+"""
+
+from bisect import bisect_left
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from paxos_twisted.apps.etcd.errors import COMPACTED, PERMISSION_DENIED
+from paxos_twisted.apps.etcd.limits import RESULT_KEY_OVERHEAD_BYTES
+from paxos_twisted.apps.etcd.operations import OPEN_END
+from paxos_twisted.apps.etcd.permissions import format_permission
+from paxos_twisted.apps.etcd.store import Store
+from paxos_twisted.common.limits import CLIENT_MEMORY_BYTES_MAX
+from paxos_twisted.server.etcd import failures
+from paxos_twisted.server.etcd.calls import Call
+from paxos_twisted.server.etcd.conversion import ResponseFactory, fill_key_value
+from paxos_twisted.server.etcd.schema import Message, pb
+from paxos_twisted.server.etcd.submission import SharedBudget
+from paxos_twisted.server.etcd.watch_index import RangeIndex
+from paxos_twisted.statemachine.users import UserTable
+
+TURN_COST: Final = 5000
+"""Amount of work after which watches yield to the reactor."""
+
+STREAM_COST: Final = 2000
+"""Amount of work after which a stream yields to the other streams, at the end of a revision."""
+
+EVENT_COST: Final = 5
+MESSAGE_COST: Final = 20
+
+RESPONSE_BYTES: Final = 256 * 1024
+"""Size at which a response ends with the current revision."""
+
+RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Size at which a watcher is canceled, because a revision cannot be split. Only `prev_kv` or huge deletes reach it."""
+
+WATCHER_BYTES: Final = 2048
+"""Approximate memory usage of a watcher with a range of its own, excluding keys."""
+
+WATCH_MEMORY_BYTES_MAX: Final = CLIENT_MEMORY_BYTES_MAX // 2
+"""Maximum memory for the watchers of a node. One user can have half of it, or about 16,000 watchers."""
+
+MATCHES_MAX: Final = 32
+"""Number of matching positions that a range remembers. A watcher that is further behind scans the history."""
+
+NO_WATCH_ID: Final = -1
+
+_log = Logger()
+
+
+@dataclass(slots=True, eq=False)
+class _WatchedRange:
+    key: bytes
+    range_end: bytes
+    known_from: int
+    """The position from which `matches` is complete."""
+    matches: list[int] = field(default_factory=list)
+    idle: dict["_Watcher", None] = field(default_factory=dict)
+    """The watchers that have received all dispatched changes."""
+    watcher_count: int = 0
+
+    def contains(self, key: bytes) -> bool:
+        end = self.range_end
+        return self.key <= key and (key < end or end == OPEN_END) if end else key == self.key
+
+    def record_match(self, position: int) -> None:
+        self.matches.append(position)
+        if len(self.matches) > MATCHES_MAX:
+            self.known_from = self.matches.pop(0) + 1
+
+    def skip_unmatched(self, position: int, end: int) -> int:
+        """Return the first position from `position` that may match, given that dispatch has reached `end`."""
+        if position < self.known_from:
+            return position
+        index = bisect_left(self.matches, position)
+        return self.matches[index] if index < len(self.matches) else max(position, end)
+
+    def wake(self, position: int) -> None:
+        idle, self.idle = self.idle, {}
+        for watcher in idle:
+            watcher.position = max(watcher.position, position)
+            watcher.wake(watcher)
+
+
+@dataclass(slots=True, eq=False)
+class _Watcher:
+    watch_id: int
+    range: _WatchedRange
+    start_revision: int
+    position: int
+    """The next position to examine. It is not advanced while the watcher is idle."""
+    wants_puts: bool
+    wants_deletes: bool
+    wants_previous: bool
+    wants_progress: bool
+    wake: Callable[["_Watcher"], None]
+    has_sent_events: bool = False
+    """Whether events were sent in the current progress interval."""
+    is_canceled: bool = False
+
+
+class ChangeDispatcher:
+    """Matcher of new changes against the watched ranges and the keys that lock requests await."""
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self.position = store.end_position
+        """The position of the next change to dispatch."""
+        self.revision = store.revision
+        """The revision up to which all changes have been dispatched."""
+        self._index: RangeIndex[_WatchedRange] = RangeIndex()
+        self._listeners: dict[bytes, dict[Callable[[], None], None]] = {}
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether there are any watchers or listeners."""
+        return bool(self._index.values or self._listeners)
+
+    def add_listener(self, key: bytes, callback: Callable[[], None]) -> None:
+        """Call `callback` whenever `key` may have changed."""
+        self._listeners.setdefault(key, {})[callback] = None
+
+    def remove_listener(self, key: bytes, callback: Callable[[], None]) -> None:
+        """Undo `add_listener`."""
+        del self._listeners[key][callback]
+        if not self._listeners[key]:
+            del self._listeners[key]
+
+    def acquire_range(self, key: bytes, range_end: bytes) -> _WatchedRange:
+        """Return the shared entry of a range, and count one more watcher of it."""
+        watched = self._index.values.get((key, range_end))
+        if watched is None:
+            watched = _WatchedRange(key, range_end, self.position)
+            self._index.add(key, range_end, watched)
+        watched.watcher_count += 1
+        return watched
+
+    def release_range(self, watched: _WatchedRange) -> None:
+        """Undo `acquire_range`."""
+        watched.watcher_count -= 1
+        if not watched.watcher_count:
+            self._index.remove(watched.key, watched.range_end)
+
+    def dispatch(self) -> Iterator[int]:
+        """Dispatch the changes up to the current revision."""
+        store, index = self.store, self._index
+        end, revision = store.end_position, store.revision
+        if not self.is_needed:
+            self.position = end
+        while (position := self.position) < end:
+            if position < store.start_position:
+                end, revision = store.end_position, store.revision
+                yield from self._skip_gap()
+                continue
+            self.position += 1
+            key = store.get_change(position).key
+            cost = 1 + index.lookup_count // 4
+            for watched in index.find_candidates(key):
+                cost += 1
+                if watched.contains(key):
+                    watched.record_match(position)
+                    watched.wake(position)
+            if key in self._listeners:
+                yield from self._notify(key)
+            yield cost
+        self.revision = revision
+
+    def _skip_gap(self) -> Iterator[int]:
+        """Wake all watchers and listeners, because undispatched changes were freed or skipped by a snapshot."""
+        position, self.position = self.position, self.store.start_position
+        for watched in self._index.values.values():
+            watched.known_from, watched.matches = self.position, []
+            watched.wake(position)
+        for key in list(self._listeners):
+            yield from self._notify(key)
+
+    def _notify(self, key: bytes) -> Iterator[int]:
+        for callback in list(self._listeners.get(key, ())):
+            if callback in self._listeners.get(key, ()):
+                callback()
+                yield MESSAGE_COST
+
+
+class WatchStream:
+    """The watchers of one `Watch` call. Implements `StreamHandler`.
+
+    Args:
+        call: The call.
+        user_id: The authenticated user.
+        dispatcher: The source of changes.
+        responses: The builder of responses.
+        users: The source of permissions.
+        budget: The node's memory budget for watchers.
+        schedule: Requests a call of `deliver`.
+    """
+
+    def __init__(
+        self,
+        call: Call,
+        user_id: int,
+        *,
+        dispatcher: ChangeDispatcher,
+        responses: ResponseFactory,
+        users: UserTable,
+        budget: SharedBudget,
+        schedule: Callable[["WatchStream"], None],
+    ) -> None:
+        self.call = call
+        self._user_id = user_id
+        self._owner = user_id or call.caller
+        self._dispatcher = dispatcher
+        self._store = dispatcher.store
+        self._responses = responses
+        self._users = users
+        self._budget = budget
+        self._schedule = schedule
+        self._watchers: dict[int, _Watcher] = {}
+        self._woken: OrderedDict[_Watcher, None] = OrderedDict()
+        self._next_id = 0
+        self._progress_revision = 0  # The minimum revision for the reply to a pending progress request, or 0.
+        self._is_notification_due = False
+
+    def on_request(self, request: Message) -> None:
+        """Create or cancel a watcher, or request a progress notification."""
+        match request.WhichOneof("kind"):
+            case "create_request":
+                self._create(request.create_request)
+            case "cancel_request" if watcher := self._watchers.get(request.cancel_request.watch_id):
+                self._cancel(watcher, self._store.revision)
+            case "progress_request":
+                self._progress_revision = self._store.revision
+                self._schedule(self)
+
+    def on_half_close(self) -> None:
+        """Keep the watchers, as etcd does."""
+
+    def on_writable(self) -> None:
+        """Resume delivery."""
+        self._schedule(self)
+
+    def notify_progress(self) -> None:
+        """End the current progress interval."""
+        self._is_notification_due = True
+        self._schedule(self)
+
+    def list_permissions(self) -> Iterator[str]:
+        """Yield the permissions that the current watchers require."""
+        for watched in {watcher.range for watcher in self._watchers.values()}:
+            yield format_permission("read", watched.key, watched.range_end)
+
+    def close(self) -> None:
+        """Remove all watchers."""
+        for watcher in list(self._watchers.values()):
+            self._remove(watcher)
+
+    def deliver(self) -> Iterator[int]:
+        """Send this stream's share of the dispatched events, followed by any progress notifications."""
+        spent = 0
+        while self._woken and not self.call.is_blocked and spent < STREAM_COST:
+            for cost in self._send_events(self._woken.popitem(last=False)[0]):
+                spent += cost
+                yield cost
+        if self._is_notification_due:
+            self._is_notification_due = False
+            yield from self._send_notifications()
+        if self.call.is_blocked:
+            return
+        revision = self._dispatcher.revision
+        if self._woken or self._progress_revision > revision:
+            self._schedule(self)
+        elif self._progress_revision:
+            self._progress_revision = 0
+            # A client resumes after the reported revision, so a reply would move a watcher that is ahead backward.
+            if self._watchers and all(watcher.start_revision <= revision + 1 for watcher in self._watchers.values()):
+                self._send(revision, watch_id=NO_WATCH_ID)
+            yield MESSAGE_COST + len(self._watchers) // 8
+
+    def _create(self, request: Message) -> None:
+        store, key, range_end = self._store, request.key or b"\0", request.range_end
+        if problem := self._find_problem(request, key, range_end):
+            self._send(store.revision, watch_id=NO_WATCH_ID, created=True, canceled=True, cancel_reason=problem)
+            return
+        watch_id = request.watch_id
+        if not watch_id:
+            while self._next_id in self._watchers:
+                self._next_id += 1
+            watch_id, self._next_id = self._next_id, self._next_id + 1
+        start_revision = request.start_revision or store.revision + 1
+        filters = set(request.filters[:64])  # Only two filters exist.
+        watcher = self._watchers[watch_id] = _Watcher(
+            watch_id,
+            self._dispatcher.acquire_range(key, range_end),
+            start_revision,
+            store.end_position if start_revision > store.revision else store.find_position(start_revision),
+            wants_puts=pb.FilterType.NOPUT not in filters,
+            wants_deletes=pb.FilterType.NODELETE not in filters,
+            wants_previous=request.prev_kv,
+            wants_progress=request.progress_notify,
+            wake=self._wake,
+        )
+        self._charge(_measure_watcher(key, range_end))
+        if self._progress_revision:
+            self._progress_revision = store.revision
+        self._send(store.revision, watch_id=watch_id, created=True)
+        if start_revision < store.compact_revision:
+            self._cancel_compacted(watcher)
+        else:
+            self._wake(watcher)
+
+    def _find_problem(self, request: Message, key: bytes, range_end: bytes) -> str:
+        """Return the reason to reject a new watcher, or "" if there is none."""
+        if request.start_revision < 0:
+            return COMPACTED.message
+        if not self._users.has_permission(self._user_id, (format_permission("read", key, range_end),)):
+            return f"rpc error: code = PermissionDenied desc = {PERMISSION_DENIED.message}"
+        if range_end not in (b"", OPEN_END) and key >= range_end:
+            return "mvcc: watcher range is empty"
+        if request.watch_id and request.watch_id in self._watchers:
+            return "mvcc: duplicate watch ID provided on the WatchStream"
+        if not self._budget.allows(self._owner, _measure_watcher(key, range_end)):
+            return "etcdserver: too many watchers on this node; cancel some, or watch a prefix"
+        return ""
+
+    def _wake(self, watcher: _Watcher) -> None:
+        self._woken[watcher] = None
+        self._schedule(self)
+
+    def _send_events(self, watcher: _Watcher) -> Iterator[int]:
+        """Send at most one response of whole revisions, and then requeue the watcher or mark it as idle."""
+        store, watched, end = self._store, watcher.range, self._dispatcher.position
+        response = self._responses.create(pb.WatchResponse, self._dispatcher.revision, watch_id=watcher.watch_id)
+        size = spent = revision = 0
+        while not watcher.is_canceled:
+            position = watcher.position = watched.skip_unmatched(watcher.position, end)
+            if position >= end:
+                break
+            if position < store.start_position:
+                if watcher.start_revision < store.compact_revision:
+                    self._cancel_compacted(watcher)
+                watcher.position = store.start_position
+                continue
+            change = store.get_change(position)
+            if change.revision != revision and (size >= RESPONSE_BYTES or spent >= STREAM_COST):
+                break
+            watcher.position += 1
+            cost = 1
+            if change.revision >= watcher.start_revision and watched.contains(change.key):
+                revision = change.revision
+                event_size = self._add_event(response, watcher, position)
+                size += event_size
+                cost += EVENT_COST + event_size // 512
+                if size > RESPONSE_BYTES_MAX:
+                    reason = f"etcdserver: the events of revision {revision} exceed {RESPONSE_BYTES_MAX} bytes"
+                    self._cancel(watcher, 0, compact_revision=revision + 1, cancel_reason=reason)
+            spent += cost
+            yield cost
+        if not watcher.is_canceled:
+            (watched.idle if watcher.position >= end else self._woken)[watcher] = None
+            if size:
+                watcher.has_sent_events = True
+                self.call.send(response)
+        yield MESSAGE_COST
+
+    def _add_event(self, response: Message, watcher: _Watcher, position: int) -> int:
+        """Add an event to a response unless the watcher filters it out, and return the added size."""
+        kv, previous = self._store.get_event(position)
+        if not (watcher.wants_puts if kv.version else watcher.wants_deletes):
+            return 0
+        # Compacted changes can be delivered until they are freed, except for their previous versions.
+        if watcher.wants_previous and kv.mod_revision < self._store.compact_revision:
+            self._cancel_compacted(watcher)
+            return 0
+        event = response.events.add()
+        fill_key_value(event.kv, kv)
+        if not kv.version:
+            event.type = pb.EventType.DELETE
+        key_size = RESULT_KEY_OVERHEAD_BYTES + len(kv.key)
+        if previous is None or not watcher.wants_previous:
+            return key_size + len(kv.value)
+        fill_key_value(event.prev_kv, previous)
+        return 2 * key_size + len(kv.value) + len(previous.value)
+
+    def _send_notifications(self) -> Iterator[int]:
+        revision = self._dispatcher.revision
+        for watcher in [watcher for watcher in self._watchers.values() if watcher.wants_progress]:
+            is_current = watcher in watcher.range.idle and watcher.start_revision <= revision + 1
+            if is_current and not watcher.has_sent_events and not self.call.is_blocked:
+                self._send(revision, watch_id=watcher.watch_id)
+            watcher.has_sent_events = False
+            yield MESSAGE_COST
+
+    def _cancel_compacted(self, watcher: _Watcher) -> None:
+        self._cancel(watcher, 0, compact_revision=self._store.compact_revision)  # etcd reports no revision either.
+
+    def _cancel(self, watcher: _Watcher, revision: int, **fields: Any) -> None:
+        if not watcher.is_canceled:  # Any earlier send may have closed the stream.
+            self._remove(watcher)
+            self._send(revision, watch_id=watcher.watch_id, canceled=True, **fields)
+
+    def _remove(self, watcher: _Watcher) -> None:
+        watcher.is_canceled = True
+        del self._watchers[watcher.watch_id]
+        self._woken.pop(watcher, None)
+        watcher.range.idle.pop(watcher, None)
+        self._dispatcher.release_range(watcher.range)
+        self._charge(-_measure_watcher(watcher.range.key, watcher.range.range_end))
+
+    def _charge(self, size: int) -> None:
+        self._budget.charge(self._owner, size)
+        self.call.caller.handler_bytes += size
+
+    def _send(self, revision: int, **fields: Any) -> None:
+        self.call.send(self._responses.create(pb.WatchResponse, revision, **fields))
+
+
+def _measure_watcher(key: bytes, range_end: bytes) -> int:
+    return WATCHER_BYTES + len(key) + len(range_end)
+
+
+class WatchHub:
+    """Scheduler of dispatch and delivery for all watch streams of a node."""
+
+    def __init__(self, store: Store, users: UserTable, responses: ResponseFactory, clock: IReactorTime) -> None:
+        self.dispatcher = ChangeDispatcher(store)
+        self._users = users
+        self._responses = responses
+        self._clock = clock
+        self._budget = SharedBudget(WATCH_MEMORY_BYTES_MAX)
+        self._streams: dict[WatchStream, None] = {}
+        self._scheduled: dict[WatchStream, None] = {}
+        self._work: Iterator[int] | None = None  # Set while the work is running or suspended.
+        self._remaining_cost = TURN_COST
+
+    def open_stream(self, call: Call, user_id: int) -> WatchStream:
+        """Return the handler of a new call. Pass it to `close_stream` when the call ends."""
+        stream = WatchStream(
+            call,
+            user_id,
+            dispatcher=self.dispatcher,
+            responses=self._responses,
+            users=self._users,
+            budget=self._budget,
+            schedule=self._schedule,
+        )
+        self._streams[stream] = None
+        return stream
+
+    def close_stream(self, stream: WatchStream) -> None:
+        """Release a stream and its watchers."""
+        del self._streams[stream]
+        self._scheduled.pop(stream, None)
+        stream.close()
+
+    def notify_progress(self) -> None:
+        """Send the current revision to the watchers with `progress_notify` that had no events since the last call."""
+        for stream in list(self._streams):
+            stream.notify_progress()
+
+    def push(self) -> None:
+        """Deliver new events, continuing in later reactor turns if there are too many."""
+        if self._work is None:
+            self._work = self._generate_work()
+            self._run(self._work)
+
+    def _schedule(self, stream: WatchStream) -> None:
+        self._scheduled[stream] = None
+        self.push()
+
+    def _generate_work(self) -> Iterator[int]:
+        dispatcher = self.dispatcher
+        while self._scheduled or dispatcher.revision != dispatcher.store.revision:
+            yield from dispatcher.dispatch()
+            streams, self._scheduled = self._scheduled, {}
+            for stream in streams:
+                yield from stream.deliver()
+                yield 2
+
+    def _run(self, work: Iterator[int]) -> None:
+        try:
+            for cost in work:
+                self._remaining_cost -= cost
+                if self._remaining_cost <= 0:
+                    self._remaining_cost = TURN_COST
+                    self._clock.callLater(0, self._run, work)
+                    return
+        except Exception:  # Events may have been skipped, so the clients must resume from their own positions.
+            _log.failure("cannot deliver watch events")
+            for stream in list(self._streams):
+                failures.fail_call(stream.call, failures.make_internal("cannot deliver watch events"))
+        self._work = None
