@@ -23,6 +23,8 @@ BIN := $(VENV)/bin
 # Stamp files: READY provides the package and its runtime dependencies, and $(VENV)/.NAME adds requirements/NAME.txt.
 READY := $(VENV)/.ready
 DEV := $(VENV)/.dev
+ETCD := $(VENV)/peers/etcd
+ETCDLOAD := $(VENV)/peers/etcdload
 CPUS := $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
@@ -147,7 +149,7 @@ soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUND
 power-loss: $(READY) ## discard all nodes' unsynced data under load and check every write (needs root; LOSSES=100)
 	@unshare --mount $(BIN)/python -m tests.integration.power_loss $(LOSSES)
 
-bench: $(VENV)/.bench $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (for a 2-minute run: BENCH=--quick)
+bench: $(VENV)/.bench $(ETCD) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (for a 2-minute run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks compare $(BENCH)
 
 bench-standalone: $(VENV)/.bench ## measure throughput, latency and CPU per command without other systems
@@ -156,11 +158,18 @@ bench-standalone: $(VENV)/.bench ## measure throughput, latency and CPU per comm
 bench-engines: $(DEV) ## compare Multi-Paxos and EPaxos: conflicts, thrifty mode and WAN latency (ENGINES=--quick)
 	@$(BIN)/python -m benchmarks engines $(ENGINES)
 
-# Fetch the pinned etcd and ZooKeeper if Go and Maven are available. Otherwise, `make bench` uses the system packages.
+.PHONY: bench-etcd-api
+bench-etcd-api: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCDLOAD) ## compare the etcd API with etcd, using etcd's client (needs Go)
+	@$(BIN)/python -m benchmarks etcd-api $(BENCH)
+
+# Without Go or Maven, `make bench` uses the system's etcd or ZooKeeper, and tests that need the pinned etcd are skipped.
 PINNED := benchmarks/systems/pinned
-$(VENV)/.peers: $(READY) $(wildcard $(PINNED)/*/*)
-	@if command -v go >/dev/null; then echo "Building etcd (first run only; takes a few minutes) ..."; \
-	  go build -C $(PINNED)/etcd -o $(CURDIR)/$(VENV)/peers/etcd . || echo "etcd cannot be built here." >&2; fi
+$(ETCDLOAD): $(wildcard $(PINNED)/etcd/etcdload/*)
+$(ETCD) $(ETCDLOAD): $(wildcard $(PINNED)/etcd/*.*) | $(READY)
+	@echo "Building $(@F) (the first build takes a few minutes) ..."
+	@go build -C $(PINNED)/etcd -o $(abspath $@) ./$(filter-out etcd,$(@F)) || echo "Cannot build $(@F), which requires Go." >&2
+
+$(VENV)/.peers: $(READY) $(wildcard $(PINNED)/zookeeper/*)
 	@if command -v mvn >/dev/null; then echo "Fetching ZooKeeper (once) ..."; \
 	  mvn -q -B -f $(PINNED)/zookeeper dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(VENV)/peers/zookeeper \
 	  || echo "ZooKeeper cannot be fetched here." >&2; fi

@@ -2,7 +2,7 @@
 
 import click
 
-from benchmarks import client_libraries, compare, engines, fairness, large_state, paired, plots
+from benchmarks import client_libraries, compare, engines, etcd_api, fairness, large_state, paired, plots
 
 cli = click.Group(
     help="Run benchmarks against local clusters. See docs/benchmarks.md for results.",
@@ -10,6 +10,7 @@ cli = click.Group(
         "compare": compare.main,
         "paired": paired.main,
         "engines": engines.main,
+        "etcd-api": etcd_api.main,
         "fairness": fairness.main,
         "large-state": large_state.main,
         "client-libraries": client_libraries.main,
