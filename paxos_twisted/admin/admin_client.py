@@ -151,11 +151,17 @@ class MemberStatus(msgspec.Struct, frozen=True):
     http: str = ""
     storage_id: str = ""
     """The random ID of the member's data directory."""
+    etcd: str = ""
+
+    @classmethod
+    def from_member_info(cls, member: MemberInfo) -> "MemberStatus":
+        """Convert a member from the form used by reconfiguration commands."""
+        return cls(*msgspec.structs.astuple(member))
 
     @property
     def member_info(self) -> MemberInfo:
         """This member in the form used by reconfiguration commands."""
-        return MemberInfo(NodeId(self.node), self.address, self.http, self.storage_id)
+        return MemberInfo(NodeId(self.node), self.address, self.http, self.storage_id, self.etcd)
 
 
 class NodeStatus(msgspec.Struct, frozen=True):

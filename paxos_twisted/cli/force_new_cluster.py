@@ -262,7 +262,7 @@ def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, s
     old_log_path = path / time.strftime("before-recovery-%Y%m%d-%H%M%S.db", now)
     os.link(path / DATABASE_FILE, old_log_path)
     storage_id = make_storage_id(extract_start_ms(state.incarnation))
-    member = MemberInfo(node_id, str(node.address), str(node.http or ""), storage_id)
+    member = node.to_member_info(storage_id)
     metadata = NodeMetadata(
         initial_members=((node_id, storage_id),),
         is_member=True,

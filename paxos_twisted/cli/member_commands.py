@@ -446,7 +446,7 @@ def _apply_membership(
                     )
         elif node.id in storage_ids:
             storage_id = storage_ids[node.id]  # An unreachable member keeps its storage ID.
-            if (str(node.address), str(node.http or "")) != (members[node_id].address, members[node_id].http):
+            if node.to_member_info(storage_id) != members[node_id].member_info:
                 fail(
                     f"{config.path} would move node {node_id}, which is unreachable at the new address "
                     f"({status}). Its current address is {members[node_id].address}. Update the file if it is "
@@ -454,7 +454,7 @@ def _apply_membership(
                 )
         else:
             fail(f"cannot add node {node.id} because it is unreachable ({status}); start it first", EXIT_UNKNOWN)
-        target.append(MemberStatus(node.id, str(node.address), str(node.http or ""), storage_id))
+        target.append(MemberStatus.from_member_info(node.to_member_info(storage_id)))
     live_nodes = [NodeId(member.node) for member in target if _is_intact(member, statuses)]
     # A fenced node receives a fresh copy of the state in the next epoch, even if it keeps its data directory.
     fenced = {node for node in live_nodes if _is_fenced(statuses.get(node), latest)}

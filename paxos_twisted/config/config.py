@@ -140,6 +140,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: Path
     """The absolute path of the data directory."""
 
+    def to_member_info(self, storage_id: str = "") -> MemberInfo:
+        """Return the node's advertised addresses in the form that the cluster replicates."""
+        return MemberInfo(self.id, str(self.address), str(self.http or ""), storage_id, str(self.etcd or ""))
+
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
     """A validated cluster configuration."""
@@ -225,7 +229,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def member_infos(self) -> tuple[MemberInfo, ...]:
         """The configured members. Their storage IDs are empty because the file does not record them."""
-        return tuple(MemberInfo(node.id, str(node.address), str(node.http or ""), "") for node in self.nodes)
+        return tuple(node.to_member_info() for node in self.nodes)
 
     def resolve_members(
         self, node_id: int, metadata: NodeMetadata, cached_members: Sequence[MemberInfo] = ()
@@ -255,7 +259,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         if all(member.node != node_id for member in member_infos):
             return self
         local_node = self.node(node_id)
-        etcd_addresses = {node.id: node.etcd for node in self.nodes}
         nodes = []
         for member in sorted(member_infos, key=lambda member: member.node):
             address = parse_address(member.address)
@@ -268,7 +271,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
                     address=address,
                     listen=address,
                     http=http,
-                    etcd=etcd_addresses.get(member.node),
+                    etcd=parse_address(member.etcd) if member.etcd else None,
                     data_dir=local_node.data_dir,
                 )
             )

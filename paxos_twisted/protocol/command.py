@@ -99,6 +99,8 @@ class MemberInfo(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
     """The `host:port` for HTTP, or "" if HTTP is disabled."""
     storage_id: str
     """Random ID of the data directory. A node that loses its disk gets a new one and is no longer this member."""
+    etcd: str = ""
+    """The `host:port` for etcd clients, or "" if the member does not serve them."""
 
 
 class ApplicationVersion(msgspec.Struct, frozen=True, order=True, gc=False):

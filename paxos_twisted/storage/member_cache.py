@@ -80,6 +80,7 @@ def _validate_addresses(members: Iterable[MemberInfo]) -> None:
     for member in members:
         parse_address(member.address)
         parse_address(member.http or member.address)
+        parse_address(member.etcd or member.address)
 
 
 def _save(file: Path, value: object) -> None:

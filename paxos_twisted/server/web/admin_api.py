@@ -406,6 +406,7 @@ def _parse_members(value: object) -> tuple[MemberInfo, ...]:
         for member in members:
             parse_address(member.address)
             parse_address(member.http or member.address)
+            parse_address(member.etcd or member.address)
     except ValueError as error:
         raise ValueError(f"members: {error}") from error
     if (
@@ -415,7 +416,7 @@ def _parse_members(value: object) -> tuple[MemberInfo, ...]:
         <= NODES_MAX
     ):
         raise ValueError(f"members: expected 1 to {NODES_MAX} nodes with distinct IDs from 1 to {NODE_ID_MAX}")
-    return tuple(MemberInfo(NodeId(member.node), member.address, member.http, member.storage_id) for member in members)
+    return tuple(member.member_info for member in members)
 
 
 class _SettingsChangeRequest(msgspec.Struct, forbid_unknown_fields=True):

@@ -181,11 +181,8 @@ def _list_members(config: Config, driver: Driver) -> list[MemberStatus]:
     if metadata.members:  # Preserve the decided order, which nodes that missed the reconfiguration need.
         return _to_member_statuses(metadata.members)
     storage_ids = dict(metadata.initial_members)
-    return [
-        MemberStatus(node.id, str(node.address), str(node.http or ""), storage_ids.get(node.id, ""))
-        for node in config.nodes
-    ]
+    return [MemberStatus.from_member_info(node.to_member_info(storage_ids.get(node.id, ""))) for node in config.nodes]
 
 
 def _to_member_statuses(members: tuple[MemberInfo, ...]) -> list[MemberStatus]:
-    return [MemberStatus(*msgspec.structs.astuple(member)) for member in members]
+    return [MemberStatus.from_member_info(member) for member in members]
