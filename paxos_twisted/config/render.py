@@ -14,7 +14,7 @@ from paxos_twisted.common.limits import NODES_MAX
 HTTP_PORT_OFFSET = 100
 """The offset from a node's peer port to its HTTP port in generated configurations."""
 
-ETCD_PORT_OFFSET = 200
+ETCD_PORT_OFFSET = 400
 """The offset from a node's peer port to its etcd port in generated configurations."""
 
 
@@ -43,7 +43,7 @@ def make_config(
     Args:
         f: The number of failures to tolerate.
         base_port: Node i listens on `base_port` + i and serves HTTP on `base_port` + 100 + i. With the etcd
-            application, it serves etcd clients on `base_port` + 200 + i.
+            application, it serves etcd clients on `base_port` + 400 + i.
         directory: The parent of the data directories, which are named by node ID.
         cluster: The cluster name.
         hosts: Hosts to assign to the nodes in round-robin order.
