@@ -1,5 +1,6 @@
 """The `paxoscluster` entry point, and its commands for managing a local cluster."""
 
+import shlex
 import signal
 import sys
 import time
@@ -21,6 +22,7 @@ from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail
 from paxos_twisted.cli.tables import render_cluster_status
 from paxos_twisted.cli.watch import TraceMerger, TracePrinter
+from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
@@ -135,6 +137,7 @@ def up(directory: Path, detach: bool, show_trace: bool, **options: Any) -> None:
     cluster.start()
     if detach:
         _print_when_available(cluster, console)
+        _print_etcd_examples(cluster.config, console)
         console.print(_build_hints(cluster, directory, "down"))
         return
     with cluster:
@@ -146,7 +149,7 @@ def _check_ports(cluster: LocalCluster) -> None:
     conflicting = [
         node.id
         for node in cluster.config.nodes
-        if any(address and not are_free([address.port]) for address in (node.address, node.http))
+        if any(address and not are_free([address.port]) for address in (node.address, node.http, node.etcd))
     ]
     if len(conflicting) > len(cluster.members) // 2:
         raise ClusterError(
@@ -240,6 +243,7 @@ def _supervise(cluster: LocalCluster, directory: Path, console: Console, *, show
         if show_trace or not console.is_terminal:
             _print_when_available(cluster, console)
             console.print(hints)
+        _print_etcd_examples(cluster.config, console)  # Text in the live display would be hard to select.
         with Live(console=console, auto_refresh=False, transient=True) as live:
             while cluster.is_supervisor():
                 cluster.start_requested()
@@ -415,6 +419,26 @@ def _print_undo_hint(command: str, directory: Path) -> None:
 
 def _format_nodes(nodes: list[NodeId]) -> str:
     return ", ".join(map(str, nodes))
+
+
+def _print_etcd_examples(config: Config, console: Console) -> None:
+    """Print shell commands that use the cluster's etcd API, if it has one."""
+    scheme = "https" if config.tls_enabled else "http"
+    urls = [f"{scheme}://{node.etcd}" for node in config.nodes if node.etcd]
+    if not urls:
+        return
+    files = {"cacert": "ca.crt", "cert": f"{OPERATOR}.crt", "key": f"{OPERATOR}.key"} if config.tls_enabled else {}
+    settings = {"endpoints": ",".join(urls)} | {option: str(config.cert_dir / name) for option, name in files.items()}
+    curl_options = "".join(f' --{option} "$ETCDCTL_{option.upper()}"' for option in files)
+    commands = (
+        *(f"export ETCDCTL_{option.upper()}={shlex.quote(value)}" for option, value in settings.items()),
+        "etcdctl put foo bar",
+        "etcdctl get foo",
+        f"curl{curl_options} \\",
+        "  " + shlex.join([f"{urls[0]}/v3/kv/range", "-d", '{"key": "Zm9v"}']),
+    )
+    console.print("\nTo use the etcd API, paste this into a shell (JSON keys and values are in base64):\n")
+    console.print("".join(f"  {command}\n" for command in commands), soft_wrap=True, emoji=False)
 
 
 def _build_hints(cluster: LocalCluster, directory: Path, stop_command: str) -> Text:
