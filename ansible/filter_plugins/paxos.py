@@ -18,7 +18,7 @@ NODE_COUNTS = (1, 3, 5, 7, 9)
 PLACEHOLDER = "CHANGE_ME"
 PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
-PORT, HTTP_PORT = 7101, 7201
+PORT, HTTP_PORT, ETCD_PORT = 7101, 7201, 2379
 """Copies of the cluster role's defaults, which Ansible does not expose through hostvars."""
 INITIAL_KEYS = ("session_ttl_slots", "state_quota_mib")
 """Keys of cluster.yml that hold the initial value of a replicated setting."""
@@ -29,10 +29,10 @@ IMMUTABLE_KEYS = ("cluster", "engine", "application", "primary_backup")
 SHARED_KEYS = (*IMMUTABLE_KEYS, *INITIAL_KEYS, "profile", "security", "leader_election", "nodes")
 """Keys that must be equal on all nodes at all times. A rolling restart applies the others (docs/configuration.md)."""
 
-ADDRESS_KEYS = ("address", "http")
+ADDRESS_KEYS = ("address", "http", "etcd")
 """Keys of a node's addresses in cluster.yml."""
 
-PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port")
+PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port", "cluster_etcd_port")
 
 LABEL = r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)"
 HOST_NAME = re.compile(rf"(?![0-9.]+$){LABEL}(\.{LABEL})*")
@@ -55,6 +55,8 @@ def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
             "port": variables.get("cluster_port", PORT),
             "http_port": variables.get("cluster_http_port", HTTP_PORT),
         }
+        if variables.get("cluster_application") == "etcd":
+            by_host[name]["etcd_port"] = variables.get("cluster_etcd_port", ETCD_PORT)
     return by_host
 
 
@@ -125,6 +127,7 @@ def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> l
             "id": int(hosts[name]["id"]),
             "address": _host_port(hosts[name]["address"], hosts[name]["port"]),
             "http": _host_port(hosts[name]["address"], hosts[name]["http_port"]),
+            "etcd": _host_port(hosts[name]["address"], hosts[name].get("etcd_port", ETCD_PORT)),
         }
         for name in names
     ]
@@ -307,7 +310,8 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
             problems.append(
                 f"{host}: {address} is the address of {duplicates[0]}; use {duplicates[0]} instead of {host}"
             )
-        for kind in ("port", "http_port") if "paxosnode_id" in host_info["variables"] else ():
+        kinds = [kind for kind in ("port", "http_port", "etcd_port") if kind in host_info]
+        for kind in kinds if "paxosnode_id" in host_info["variables"] else ():
             port = str(host_info[kind])
             if not port.isdecimal() or not 1 <= int(port) <= 65535:
                 problems.append(f"{host}: its {kind} is {host_info[kind]!r}; it must be a number from 1 to 65535")
@@ -354,6 +358,8 @@ def _application_problem(variables: Mapping[str, Any], repository: Path) -> str:
     name, has_source = variables.get("cluster_application", "bank"), variables.get("cluster_application_source")
     if not re.fullmatch(r"\w[\w-]*", str(name)):
         return f"cluster_application is {name!r}; it must be a name, and a path belongs in cluster_application_source"
+    if name == "etcd" and variables.get("cluster_engine") == "epaxos":
+        return "the etcd application needs a total order, so cluster_engine must be multipaxos or primary-backup"
     if has_source and name in built_in:
         return f"cluster_application_source is set, so cluster_application must name your application, not {name!r}"
     if built_in and name not in built_in and not (has_source or variables.get("cluster_extra_wheels")):
@@ -376,7 +382,7 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
         and str(value).lower() not in ("true", "false", "yes", "no", "1", "0")
     ):
         return f"{name} is {value!r}; it must be true or false"
-    if name == "cluster_extra_wheels" and isinstance(value, str):
+    if name in ("cluster_extra_wheels", "cluster_tls_extra_names") and isinstance(value, str):
         return f"{name} is {value!r}; it must be a list"
     if option["type"] == "dict" and not isinstance(value, Mapping):
         return f"{name} is {value!r}; it must be a mapping"
@@ -419,7 +425,7 @@ def _host_problems(facts: Mapping[str, Any], is_node: bool) -> list[str]:
             problems.append(
                 f"port {listener['port']} is in use by {listener['process']} (pid {listener['pid']}); "
                 f"stop it, or choose other "
-                f"ports with cluster_port and cluster_http_port"
+                f"ports with cluster_port, cluster_http_port and cluster_etcd_port"
             )
     return problems
 

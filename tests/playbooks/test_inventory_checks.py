@@ -70,6 +70,25 @@ def test_port_override_applies_to_one_host() -> None:
     assert hosts["one"]["http_port"] == defaults["cluster_http_port"]
 
 
+@pytest.mark.parametrize(
+    ("variables", "message"),
+    [
+        ({"cluster_port": 2379}, "10.0.0.3:2379 is already used"),
+        ({"cluster_etcd_port": 0}, "its etcd_port is 0"),
+        ({"cluster_engine": "epaxos"}, "needs a total order"),
+    ],
+)
+def test_etcd_settings_are_checked_only_for_that_application(variables: dict[str, Any], message: str) -> None:
+    def find_problems(application: str) -> list[str]:
+        node = {"ansible_host": "10.0.0.3", "paxosnode_id": 3, "cluster_application": application} | variables
+        hosts = paxos.with_variables(paxos.cluster_hosts({"node3": node}, ["node3"]), {"node3": node})
+        return list(paxos.inventory_problems(HOSTS | hosts, GROUPS, ROLES))
+
+    assert find_problems("kv") == []
+    (problem,) = find_problems("etcd")
+    assert message in problem
+
+
 def test_valid_inventory_passes() -> None:
     assert paxos.inventory_problems(HOSTS, GROUPS, ROLES) == []
 

@@ -150,7 +150,8 @@ class RemoteBackend(LiveBackend):
             for node in fault.nodes:
                 await deferToThread(self._run_power_command, self.agent_config.power_cut, node)
         else:
-            ports = sorted({node.address.port for node in self.config.nodes})
+            addresses = [address for node in self.config.nodes for address in (node.address, node.etcd) if address]
+            ports = sorted({address.port for address in addresses})
             request = {"action": "inject", "kind": fault.kind, "options": {**fault.options, "ports": ports}}
             first_nodes = fault.nodes[: 1 if fault.options.get("stagger_s") else None]
             await self._call_agents(dict.fromkeys(first_nodes, request))

@@ -41,3 +41,23 @@
   changed_when: false
   when: not ansible_check_mode and cluster_application in bankclient_probe_commands
   tags: [verify]
+
+# Like any etcd client, this verifies the host name in each node's certificate.
+- name: Send a linearizable read to each node's etcd port
+  ansible.builtin.uri:
+    url: "{{ item }}/v3/kv/range"
+    method: POST
+    body_format: json
+    body: { key: "{{ 'deploy' | b64encode }}", count_only: true }
+    ca_path: "{{ cluster_client_certs ~ '/ca.crt' if cluster_security == 'tls' else omit }}"
+    client_cert: "{{ cluster_client_certs ~ '/operator.crt' if cluster_security == 'tls' else omit }}"
+    client_key: "{{ cluster_client_certs ~ '/operator.key' if cluster_security == 'tls' else omit }}"
+    use_proxy: false
+    timeout: 10
+  loop: "{{ cluster_etcd_urls }}"
+  register: bankclient_etcd_read
+  until: bankclient_etcd_read.json.header.revision is defined
+  retries: 5
+  delay: 1
+  when: not ansible_check_mode
+  tags: [verify]

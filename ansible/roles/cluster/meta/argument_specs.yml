@@ -11,7 +11,7 @@ argument_specs:
         description: Cluster name. Nodes reject peers and clients that use a different name.
       cluster_application:
         type: str
-        description: Application to replicate, such as bank, kv, chat, auction or the name of a custom one.
+        description: Application to replicate, such as bank, kv, chat, auction, etcd or the name of a custom one.
       cluster_application_source:
         type: str
         description: >-
@@ -62,6 +62,9 @@ argument_specs:
       cluster_http_port:
         type: int
         description: TCP port for metrics, health checks, status and the admin API.
+      cluster_etcd_port:
+        type: int
+        description: TCP port for etcd clients. Only the etcd application uses it.
       cluster_leader_election:
         type: str
         choices: [sticky, monarchical]
@@ -73,6 +76,12 @@ argument_specs:
         type: str
         choices: [tls, plaintext]
         description: Whether connections use mutual TLS or unauthenticated plaintext.
+      cluster_tls_extra_names:
+        type: list
+        elements: str
+        description: >-
+          Host names and IP addresses that node certificates list besides ansible_host, such as that of a load balancer.
+          etcd clients verify them. Run renew.yml after changing the list.
       cluster_cert_dir:
         type: path
         description: >-

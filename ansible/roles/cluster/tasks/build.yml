@@ -27,7 +27,7 @@
           set -e
           wheels=$(mktemp -d download.XXXXXX)
           trap 'rm -r "$wheels"' EXIT
-          {{ cluster_pip }} download {{ cluster_pip_locked }} --dest "$wheels" --requirement {{ cluster_lock_dir | quote }}/runtime.txt \
+          {{ cluster_pip }} download {{ cluster_pip_locked }} --dest "$wheels" --requirement {{ cluster_lock_file | quote }} \
             --implementation cp --python-version {{ item.split('-')[0] | quote }} --platform manylinux2014_{{ cluster_architecture }} \
             {% for glibc in range(36, 16, -1) %} --platform manylinux_2_{{ glibc }}_{{ cluster_architecture }}{% endfor +%}
           (cd "$wheels" && tar -cf wheels.tar *.whl)

@@ -22,7 +22,9 @@
     cluster_queries:
       unit: systemctl show --property=LoadState,ActiveState,MainPID,UnitFileState,Result,StatusText {{ cluster_unit }}
       command: tr '\0' ' ' </proc/$pid/cmdline
-      listeners: ss -Hlntp 'sport = :{{ cluster_port | int }} or sport = :{{ cluster_http_port | int }}'
+      listeners: >-
+        ss -Hlntp 'sport = :{{ cluster_port | int }} or sport = :{{ cluster_http_port | int }}
+        {% if cluster_application == 'etcd' %}or sport = :{{ cluster_etcd_port | int }}{% endif %}'
       addresses: getent ahostsv4 {{ ansible_host | default(inventory_hostname) | quote }}
       config: cat {{ cluster_node_config }}
       authority: cat {{ cluster_node_certs }}/ca.crt

@@ -13,7 +13,9 @@ cluster_client_certs: /etc/paxos-twisted/certs
 cluster_source_dir: "{{ [playbook_dir, cluster_source | expanduser] | path_join }}"
 # cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
 cluster_lock_dir: "{{ cluster_source_dir if (cluster_source_dir ~ '/requirements') is directory else cluster_repository }}/requirements"
-cluster_lock_digest: "{{ lookup('ansible.builtin.file', cluster_lock_dir ~ '/runtime.txt', cluster_lock_dir ~ '/build.txt') | hash('sha256') }}"
+# etcd.txt is a superset of runtime.txt.
+cluster_lock_file: "{{ cluster_lock_dir }}/{{ 'etcd' if cluster_application == 'etcd' else 'runtime' }}.txt"
+cluster_lock_digest: "{{ lookup('ansible.builtin.file', cluster_lock_file, cluster_lock_dir ~ '/build.txt') | hash('sha256') }}"
 cluster_cache_dir: "{{ [playbook_dir, cluster_build_dir | expanduser, cluster_lock_digest[:12]] | path_join }}"
 cluster_inspect_service_script: "{{ lookup('ansible.builtin.file', cluster_repository ~ '/ansible/roles/cluster/files/inspect-service.sh') }}"
 cluster_application_build: "{{ cluster_application_built.stdout | default('{}') | from_json }}"
@@ -21,6 +23,9 @@ cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
 # The client command: bankclient, kvclient, chatclient, auctionclient or paxosclient NAME.
 cluster_client: >-
   {{ [cluster_application ~ 'client'] if cluster_application in ['bank', 'kv', 'chat', 'auction'] else ['paxosclient', cluster_application] }}
+cluster_etcd_urls: >-
+  {{ cluster_inventory_nodes | map(attribute='etcd') | map('regex_replace', '^', 'https://' if cluster_security == 'tls' else 'http://')
+     if cluster_application == 'etcd' else [] }}
 # The CA certificate and the revocation list, if there is one.
 cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_cert_dir ~ '/ca.revoked') is exists else []) }}"
 # IDs of the nodes that join an existing cluster with an empty data directory.
