@@ -10,10 +10,11 @@ ARG PIP_INDEX_URL
 # .dockerignore limits the context to source files.
 COPY . /src
 ENV PIP_FIND_LINKS=/src/docker/wheels PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+# etcd.txt has the runtime dependencies and the etcd extra.
 # The build backend goes into a temporary directory to keep it out of the final image.
 # Loading the Twisted plugins writes their cache, which the unprivileged user cannot do at run time.
 RUN python3 -m venv /opt/paxos \
- && /opt/paxos/bin/pip install --no-deps --require-hashes -r /src/requirements/runtime.txt \
+ && /opt/paxos/bin/pip install --no-deps --require-hashes -r /src/requirements/etcd.txt \
  && /opt/paxos/bin/pip install --no-deps --require-hashes -r /src/requirements/build.txt --target /tmp/backend \
  && PYTHONPATH=/tmp/backend /opt/paxos/bin/pip install --no-deps --no-build-isolation /src \
  && /opt/paxos/bin/python -c 'import twisted.plugin as p; list(p.getPlugins(p.IPlugin))' \
@@ -27,7 +28,7 @@ LABEL org.opencontainers.image.title="paxosnode" \
 ENV PATH=/opt/paxos/bin:/usr/local/bin:/usr/bin:/bin \
     PAXOS_CONFIG=/var/lib/paxosnode/cluster.yml \
     PYTHONDONTWRITEBYTECODE=1
-EXPOSE 7101 7201
+EXPOSE 2379 7101 7201
 # Check liveness, not readiness: a node that is waiting for a quorum must not be restarted.
 # The container's hostname resolves to its fixed address.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=20s --retries=3 \

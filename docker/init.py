@@ -42,6 +42,7 @@ def create_cluster(volumes: Path, prefix: str, engine: str, application: str) ->
     hosts = {node_id: f"{prefix}.{10 + node_id}" for node_id in NODE_IDS}
     nodes = [
         {"id": node_id, "address": f"{host}:7101", "http": f"{host}:7201", "data_dir": "data"}
+        | ({"etcd": f"{host}:2379"} if application == "etcd" else {})
         for node_id, host in hosts.items()
     ]
     settings = {"cluster": CLUSTER, "engine": engine, "application": application, "nodes": nodes}

@@ -122,7 +122,7 @@ def create_checkout(checkout: Path) -> None:
     for name in subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines():
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, checkout / name, follow_symlinks=False)
-    requirements = ["--no-deps", *(f"--requirement={ROOT}/requirements/{name}.txt" for name in ("runtime", "build"))]
+    requirements = ["--no-deps", *(f"--requirement={ROOT}/requirements/{name}.txt" for name in ("etcd", "build"))]
     download = [sys.executable, "-m", "pip", "download", "--quiet", "--python-version=3.11", "--only-binary=:all:"]
     subprocess.run([*download, "--dest", checkout / "docker" / "wheels", *requirements], check=True)
     # Podman ignores default_ulimits for containers that set a limit. Debian has no Grafana package.
@@ -131,8 +131,8 @@ def create_checkout(checkout: Path) -> None:
     (checkout / "compose.override.yaml").write_text(yaml.safe_dump(override))
 
 
-def import_images(host: PodmanHost, python_image: str, prometheus_image: str) -> None:
-    """Build equivalents of the upstream images from the virtual lab's Debian tree and the host's Prometheus."""
+def import_images(host: PodmanHost, python_image: str, prometheus_image: str, etcdctl_image: str) -> None:
+    """Build equivalents of the upstream images from the virtual lab's Debian tree and the host's programs."""
     script = "from virtual.image import ensure_image; print(ensure_image(print))"
     debian = subprocess.check_output([sys.executable, "-c", script], cwd=ROOT / "ansible", text=True).splitlines()[-1]
     extra = host.directory / "extra"
@@ -153,6 +153,9 @@ def import_images(host: PodmanHost, python_image: str, prometheus_image: str) ->
         CMD ["prometheus", "--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]
     """)
     host.run(f"docker build --layers=false -t {prometheus_image} {extra}")
+    shutil.copy(shutil.which("etcdctl"), extra)
+    (extra / "Dockerfile").write_text(f"FROM {python_image}\nCOPY etcdctl /usr/bin/\n")
+    host.run(f"docker build --layers=false -t {etcdctl_image} {extra}")
 
 
 @contextmanager

@@ -34,7 +34,8 @@ def code_blocks(heading: str) -> list[str]:
 
 @pytest.fixture(scope="module")
 def shared_host() -> Iterator[PodmanHost]:
-    missing = [name for name in ("podman", "runc", "catatonit", "mmdebstrap", "prometheus") if not shutil.which(name)]
+    programs = ("podman", "runc", "catatonit", "mmdebstrap", "prometheus", "etcdctl")
+    missing = [name for name in programs if not shutil.which(name)]
     if not find_compose():
         missing.append("docker-compose")
     if os.geteuid() != 0:
@@ -43,8 +44,13 @@ def shared_host() -> Iterator[PodmanHost]:
         pytest.skip(f"missing {', '.join(missing)}; see docker/README.md")
     # An unprivileged user cannot enter pytest's temporary directories.
     with tempfile.TemporaryDirectory(prefix="paxos-containers-") as directory, start_host(Path(directory)) as host:
-        services = json.loads(host.run("docker compose config --format json"))["services"]
-        import_images(host, services["init"]["build"]["args"]["BASE"], services["prometheus"]["image"])
+        services = json.loads(host.run("docker compose --profile clients config --format json"))["services"]
+        import_images(
+            host,
+            services["init"]["build"]["args"]["BASE"],
+            services["prometheus"]["image"],
+            services["etcdctl"]["image"],
+        )
         for name in SECRET_FILES:
             host.run(f"mkdir -p {Path(name).parent} && echo {SECRET} > {name}")
         yield host
@@ -114,6 +120,11 @@ def test_compose_cluster_survives_leader_kill(host: PodmanHost) -> None:
     assert host.run(balance) == expected
     host.run(down)
     assert host.run("docker ps -aq; docker volume ls -q --filter name=paxos") == ""
+
+
+def test_compose_cluster_serves_etcdctl(host: PodmanHost) -> None:
+    (commands,) = code_blocks("The etcd API")
+    assert host.run(commands).split()[-3:] == ["OK", "greeting", "hello"]
 
 
 def test_docker_run_cluster_survives_leader_kill(host: PodmanHost) -> None:

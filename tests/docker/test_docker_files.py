@@ -95,12 +95,12 @@ def test_ports_are_published_on_loopback_only() -> None:
 
 
 def test_third_party_images_are_pinned() -> None:
-    for name in ("prometheus", "grafana"):
+    for name in ("prometheus", "grafana", "etcdctl"):
         assert re.search(r":v?\d+\.\d+\.\d+$", SERVICES[name]["image"])
 
 
 def test_clients_start_only_on_request() -> None:
-    assert {name for name in SERVICES if "profiles" in SERVICES[name]} == {"bench", "bankclient", "paxosctl"}
+    assert {name for name in SERVICES if "profiles" in SERVICES[name]} == {"bench", "bankclient", "paxosctl", "etcdctl"}
 
 
 def test_grafana_has_no_admin_login() -> None:
@@ -123,6 +123,15 @@ def test_prometheus_targets_cover_nodes_and_benchmark(volumes: Path) -> None:
     (group,) = read_yaml(volumes / "prometheus" / "bankclient.yml")
     bench = SERVICES["bench"]
     assert group["targets"] == [f"{bench['networks']['paxos']['ipv4_address']}:{bench['entrypoint'][-1]}"]
+
+
+def test_etcdctl_service_matches_the_configuration(tmp_path: Path) -> None:
+    assert run_init(tmp_path, "--application=etcd").exit_code == 0
+    environment, client = SERVICES["etcdctl"]["environment"], tmp_path / "client"
+    urls = [f"https://{node.etcd}" for node in load(client / "cluster.yml").nodes]
+    assert environment["ETCDCTL_ENDPOINTS"].split(",") == urls
+    for name in ("CACERT", "CERT", "KEY"):
+        assert (client / Path(environment[f"ETCDCTL_{name}"]).relative_to("/var/lib/paxosnode")).is_file()
 
 
 def test_each_volume_has_only_its_own_key(volumes: Path) -> None:
