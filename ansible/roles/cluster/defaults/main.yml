@@ -16,7 +16,6 @@ cluster_port: 7101
 cluster_http_port: 7201
 cluster_etcd_port: 2379
 cluster_security: tls
-cluster_tls_extra_names: []
 cluster_cert_dir: "{{ cluster_repository }}/ansible/.secrets/{{ inventory_dir | basename }}-{{ cluster_name }}"
 cluster_source: "{{ cluster_repository }}"
 cluster_extra_wheels: []

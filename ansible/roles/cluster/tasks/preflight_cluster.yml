@@ -80,7 +80,7 @@
     cluster_hosts_named: >-
       {{ cluster_inventory_nodes | map(attribute='id') | zip(cluster_inventory_nodes | map(attribute='address')
          | map('regex_replace', ':[0-9]+$', '') | map('trim', '[]')) | map('join', '=')
-         | product([cluster_tls_extra_names]) | map('flatten') | map('join', ',') }}
+         | product([cluster_tls_extra_names | default([])]) | map('flatten') | map('join', ',') }}
   environment:
     PYTHONPATH: "{{ cluster_source }}"
   register: cluster_certs_issued
