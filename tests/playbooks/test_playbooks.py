@@ -127,7 +127,8 @@ def test_role_variables_match_config_schema() -> None:
             assert subkey in option["description"]
         else:
             assert defaults.get(f"cluster_{name}", key.default) == key.default
-            assert set(option.get("choices", ())) == set(get_args(key.value_type))
+            choices = () if option["type"] == "list" else get_args(key.value_type)
+            assert set(option.get("choices", ())) == set(choices)
 
 
 @pytest.mark.parametrize(
