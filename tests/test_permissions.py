@@ -14,6 +14,7 @@ from paxos_twisted.admin.admin_client import AdminClient, NodeRejectedError
 from paxos_twisted.apps.auction import state_machine as auction
 from paxos_twisted.apps.bank import state_machine as bank
 from paxos_twisted.apps.chat import state_machine as chat
+from paxos_twisted.apps.etcd import operations as etcd
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.types import NO_SLOT, Slot
@@ -54,6 +55,29 @@ OPERATIONS: dict[str, list[tuple[Any, list[set[str]]]]] = {
         (kv.CompareAndSet("a", b"wrong", b"x"), [READ_A, WRITE_A]),
         (kv.CompareAndSet("a", b"", b"x"), [READ_A, WRITE_A]),
         (kv.CompareAndSet("a", None, b"x"), [WRITE_A]),  # Creating a key compares no value.
+    ],
+    "etcd": [
+        (etcd.Range(b"a"), [READ_A]),
+        (etcd.Range(b"a", b"b"), [{"read a*", "read *"}]),
+        (etcd.Range(b"ax", b"b", count_only=True), [{"read a*", "read *"}]),
+        (etcd.Range(b"a\xff"), [{"read a*", "read *"}]),
+        (etcd.Range(b"a", b"b\0"), [{"read *"}]),
+        (etcd.Range(b"a", b"\0"), [{"read *"}]),
+        (etcd.Put(b"a"), [WRITE_A]),
+        (etcd.Put(b"a", prev_kv=True), [READ_A, WRITE_A]),
+        (etcd.DeleteRange(b"a", prev_kv=True), [READ_A, WRITE_A]),
+        (etcd.DeleteRange(b"a", b"b"), [{"write a*", "write *"}]),
+        (etcd.Txn((etcd.Compare(b"a"),), (), (etcd.Put(b"b"),)), [READ_A, {"write b", "write *"}]),
+        (etcd.Txn((), (), (etcd.Nested(0),), (etcd.NestedTxn((), (), (etcd.Put(b"a"),)),)), [WRITE_A]),
+        (etcd.ReadTxn((), (etcd.Range(b"a"),), (etcd.Range(b"b"),)), [READ_A, {"read b", "read *"}]),
+        (etcd.Compact(1), [{"all"}]),
+        (etcd.Sweep(0), [{"all"}]),
+        (etcd.Expire(1, 1), [{"all"}]),
+        (etcd.LeaseGrant(1, 5), []),  # Leases are protected by ownership. See tests/apps/etcd/test_leases.py.
+        (etcd.LeaseKeepAlive(1), []),
+        (etcd.LeaseRevoke(1), []),
+        (etcd.LeaseTimeToLive(1), []),
+        (etcd.LeaseLeases(), []),
     ],
     "chat": [
         (chat.Post("room", bytes(16), "ann", "hello"), []),

@@ -37,7 +37,7 @@ from paxos_twisted.cli.point_in_time import (
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError
-from paxos_twisted.consensus.exported_state import InitialState, make_recovery_state
+from paxos_twisted.consensus.exported_state import make_initial_state, make_recovery_state
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
@@ -214,15 +214,18 @@ class _TeeReader:
 @click.option(
     "--until", type=RecoveryTargetType(), help='Recovery target: a slot, or a time such as "2026-12-22 14:03:05".'
 )
+@click.option(
+    "--exact", is_flag=True, help="Do not advance etcd revisions or other fencing tokens, which may then be reissued."
+)
 @pass_options
-def restore(options: GlobalOptions, file: Path, node: str, until: RecoveryTarget | None) -> None:
+def restore(options: GlobalOptions, file: Path, node: str, until: RecoveryTarget | None, exact: bool) -> None:
     """Create a new cluster's data directories from a backup.
 
     NODE is a node ID, or "all" if all nodes run on this host. Restore the same FILE on every node, then start the
     nodes. The new cluster may have a different size and engine.
 
     FILE may also be a .jsonl file from `paxosctl export`, or a directory from `paxosctl archive`. An archive is
-    restored to its latest state unless --until is given. Use the same recovery target on every node.
+    restored to its latest state unless --until is given. Use the same options on every node.
     """
     config = options.config()
     nodes = select_nodes(config, node)
@@ -234,7 +237,7 @@ def restore(options: GlobalOptions, file: Path, node: str, until: RecoveryTarget
         restored = import_rows(file, config)
     else:
         restored = read_archive(file, until) if file.is_dir() else read_backup(file)
-    initial_state = _build_initial_state(config, restored, file)
+    initial_state = (make_initial_state if exact else make_recovery_state)(_load_state(config, restored, file))
     created: dict[NodeId, tuple[Path, str]] = {}
     for node_id in nodes:
         path = config.node(node_id).data_dir
@@ -279,8 +282,8 @@ def _check_directory(config: Config, node: NodeId) -> None:
         )
 
 
-def _build_initial_state(config: Config, restored: RestoredState, file: Path) -> InitialState:
-    """Verify the state restored from `file` and convert it to the new cluster's initial snapshot."""
+def _load_state(config: Config, restored: RestoredState, file: Path) -> ReplicatedState:
+    """Verify the state restored from `file` and adapt it to the new cluster's engine."""
     shared, header = config.shared, restored.header
     is_ordered = ENGINES[shared.engine].is_totally_ordered
     if header.application != shared.application:
@@ -302,7 +305,7 @@ def _build_initial_state(config: Config, restored: RestoredState, file: Path) ->
     if header.engine not in ENGINES or ENGINES[header.engine].is_totally_ordered != is_ordered:
         # Ordered and unordered engines track sessions differently, so expire all sessions.
         state.sessions.expire_all(restored.slot)
-    return make_recovery_state(state)
+    return state
 
 
 def _print_summary(options: GlobalOptions, file: Path, reader: BackupReader, outcome: str) -> None:

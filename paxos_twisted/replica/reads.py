@@ -50,7 +50,10 @@ class ReadBatch(Protocol):
         ...
 
     def send_results(self, results: Sequence[Any]) -> None:
-        """Send one result per read. The result of a failed read is a `Rejection`."""
+        """Send one result per read. The result of a failed read is a `Rejection`.
+
+        If there are fewer results than reads, they belong to the first reads, which are removed from the batch.
+        """
         ...
 
     def redirect(self, make_redirect: Callable[[int, int], Reply]) -> None:
@@ -178,10 +181,7 @@ class ReadCoordinator:
             ready += request.reads
         cost = 0
         while ready and cost < max_cost:
-            batch = ready.popleft()
-            cost += batch.cost
-            self._execute(batch)
-        self.pending_cost -= cost
+            cost += self._execute(ready.popleft(), max_cost - cost)
         return cost
 
     def abort_pending(self) -> None:
@@ -214,11 +214,21 @@ class ReadCoordinator:
         claim = self._engine.leader_claim
         return None if claim is None or claim.rnd == self.reconfiguration_round else claim
 
-    def _execute(self, batch: ReadBatch) -> None:
-        read, wall_time_ms = self._state.read, self._wall_time_ms
-        results = [read(request.op, request.client, wall_time_ms) for request in batch.reads]
+    def _execute(self, batch: ReadBatch, max_extra_cost: int) -> int:
+        """Execute a batch and return its cost. If it proves too expensive, the rest goes to the back of the queue."""
+        read, wall_time_ms, application = self._state.read, self._wall_time_ms, self._state.application
+        initial_cost, results = application.extra_cost, []
+        for request in batch.reads:
+            results.append(read(request.op, request.client, wall_time_ms))
+            if application.extra_cost - initial_cost >= max_extra_cost:
+                break
         self.reads_served += len(results)
+        if len(results) < len(batch.reads):
+            self._ready.append(batch)
+        else:
+            self.pending_cost -= batch.cost
         batch.send_results(results)
+        return batch.cost + application.extra_cost - initial_cost
 
     def _start_request(self) -> None:
         """Close the current batch and request a read index for it."""

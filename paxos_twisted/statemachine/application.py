@@ -7,7 +7,7 @@ from typing import Any, ClassVar, NamedTuple, Protocol, Self, get_args
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES
+from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
@@ -300,9 +300,6 @@ class Application(ABC):
         return False
 
     # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
-
-    state_quota_bytes: int = int(LIMITS.state_quota_mib * 2**20)
-    """The current limit on `size`. The node sets it from the replicated settings, so `apply` may depend on it."""
 
     def may_grow_state(self, op: Any) -> bool:
         """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot.

@@ -183,7 +183,6 @@ class ReplicatedState:
         self._decode_result = msgspec.msgpack.Decoder(application.result_type).decode
         is_retained_as_is = type(application).retain_result is Application.retain_result
         self._retain_result = None if is_retained_as_is else application.retain_result
-        application.state_quota_bytes = self._quota_bytes
         self._permissions = PermissionFilter(application, self.users)
         for table in application.tables():
             table.undo_log = self._undo_log
@@ -397,7 +396,7 @@ class ReplicatedState:
         self._update_quota_status()
 
     def _propagate_settings(self) -> None:
-        self._quota_bytes = self.application.state_quota_bytes = self.settings.state_quota_bytes
+        self._quota_bytes = self.settings.state_quota_bytes
         self.quotas.set_default_quota(self._quota_bytes // 2)
         self.sessions.set_ttl(self.settings.session_ttl_slots)
 

@@ -17,7 +17,12 @@ SEEDS = range(910_000, 910_008)
 """The seeds recorded for each configuration."""
 
 SIM_CONFIGS = [
-    *(SimConfig(engine, application) for engine in sorted(ADAPTERS) for application in sorted(APPLICATIONS)),
+    *(
+        config
+        for engine in sorted(ADAPTERS)
+        for application in sorted(APPLICATIONS)
+        if (config := SimConfig(engine, application)).is_supported
+    ),
     *(SimConfig("epaxos", "bank", nodes) for nodes in (3, 5, 7)),
 ]
 

@@ -164,7 +164,7 @@ def restore(config: Config, file: Path, versions_ahead: int = 0) -> str:
     shared, directory = config.shared, file.parent / "cluster"
     with LocalCluster.create(directory, engine=shared.engine, application=shared.application, name="second") as cluster:
         shutil.rmtree(directory / "data")
-        paxosctl(cluster.config_path, "restore", file, "all", versions_ahead=versions_ahead)
+        paxosctl(cluster.config_path, "restore", "--exact", file, "all", versions_ahead=versions_ahead)
         cluster.versions_ahead = dict.fromkeys(cluster.members, versions_ahead)
         # Start only one node, so that the state cannot change. With a quorum, auctions would close.
         cluster.start(cluster.members[0])

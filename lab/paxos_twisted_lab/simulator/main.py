@@ -78,6 +78,13 @@ Exit codes:
 """
 
 
+def _make_config(engine: str, application: str, nodes: int, membership_changes: bool) -> SimConfig:
+    config = SimConfig(engine, application, nodes, membership_changes)
+    if not config.is_supported:
+        raise click.UsageError(f"Application {application} requires an engine with a leader; use multipaxos.")
+    return config
+
+
 @click.group(
     cls=ProgramGroup,
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -157,7 +164,7 @@ def swarm(
     membership_changes: bool,
 ) -> None:
     """Run randomized simulations with fault injection."""
-    config = SimConfig(engine, application, int(nodes), membership_changes)
+    config = _make_config(engine, application, int(nodes), membership_changes)
     last_report_s = 0.0
 
     def on_run(run: RunResult, summary: SwarmSummary) -> None:
@@ -200,7 +207,7 @@ def replay(  # noqa: PLR0913 - one parameter per option
     **filters: str,
 ) -> None:
     """Replay the swarm run with the given seed."""
-    config = SimConfig(engine, application, int(nodes), membership_changes)
+    config = _make_config(engine, application, int(nodes), membership_changes)
     screen = TracePrinter(range(1, generate_plan(seed, config).nodes + 1), parse_filter(**filters))
     on_line = _make_line_printer(screen) if show_trace or any(filters.values()) else None
     trace = Trace(tail, click.echo if is_raw else None, on_line)

@@ -49,6 +49,11 @@ class SimConfig(msgspec.Struct, frozen=True):
     membership_changes: bool = False
     """Whether every run must complete a reconfiguration, whatever its fault mix."""
 
+    @property
+    def is_supported(self) -> bool:
+        """Whether the application can run on the engine."""
+        return not (self.engine == "epaxos" and APPLICATIONS[self.application].state_machine().requires_leader)
+
     def format_options(self) -> str:
         """Format the non-default values as command-line options, each with a leading space."""
         options = []

@@ -32,8 +32,8 @@ ENTRY_OVERHEAD_BYTES: Final = 320
 HISTORY_CHANGES_MAX: Final = 100_000
 """Number of changes above which the oldest are compacted automatically."""
 
-HISTORY_QUOTA_DIVISOR: Final = 4
-"""Ratio of the state quota to the history size above which the oldest changes are compacted automatically."""
+HISTORY_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Accounted size of the history above which the oldest changes are compacted automatically."""
 
 SWEEP_CHANGES_MAX: Final = 2000
 """Maximum number of changes that one `Sweep` frees."""

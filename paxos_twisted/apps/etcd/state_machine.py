@@ -15,7 +15,6 @@ from paxos_twisted.apps.etcd.leases import LeaseManager
 from paxos_twisted.apps.etcd.limits import (
     CACHED_RESULT_BYTES_MAX,
     ENTRY_OVERHEAD_BYTES,
-    HISTORY_QUOTA_DIVISOR,
     SWEEP_CHANGES_MAX,
     TXN_PARTS_MAX,
 )
@@ -52,6 +51,7 @@ from paxos_twisted.apps.etcd.permissions import list_permissions
 from paxos_twisted.apps.etcd.store import Store
 from paxos_twisted.apps.etcd.validation import count_parts, is_oversized, validate_step, validate_txn
 from paxos_twisted.apps.row_validation import InvalidRow
+from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX
 from paxos_twisted.statemachine.application import Application, MetricSpec
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.statemachine.users import extract_user_id
@@ -121,8 +121,8 @@ class Etcd(Application):
             result = error.failure
         self.extra_cost += executor.cost
         if store.end_position != position:
-            if store.is_history_full(self._history_bytes_max):  # Keep pace with the writes. `Sweep` does the rest.
-                store.sweep(self._history_bytes_max, store.end_position - position + 1)
+            if store.is_history_full():  # Keep pace with the writes. `Sweep` does the rest.
+                store.sweep(store.end_position - position + 1)
             store.commit()
         return result
 
@@ -148,7 +148,7 @@ class Etcd(Application):
                     raise RequestError(errors.FUTURE_REVISION)
                 store.compact_revision = revision
             case Sweep():
-                self.extra_cost += store.sweep(self._history_bytes_max, SWEEP_CHANGES_MAX)
+                self.extra_cost += store.sweep(SWEEP_CHANGES_MAX)
             case _:
                 return self._execute_lease_op(op, executor, user_id)
         store.commit()
@@ -176,13 +176,9 @@ class Etcd(Application):
                     executor.revoke(op.id)
         return Done(self.store.revision)
 
-    @property
-    def _history_bytes_max(self) -> int:
-        return self.state_quota_bytes // HISTORY_QUOTA_DIVISOR
-
     def due_operations(self, now_ms: int) -> Sequence[Expire | Sweep]:
         """Return the expired leases and the next sweep. The wall clock is ignored, because it can jump."""
-        sweeps = [Sweep(self.store.start_position)] if self.store.can_sweep(self._history_bytes_max) else []
+        sweeps = [Sweep(self.store.start_position)] if self.store.can_sweep() else []
         return [*self.leases.find_expired(), *sweeps]
 
     def on_outage(self) -> None:
@@ -206,12 +202,14 @@ class Etcd(Application):
         return () if is_oversized(op) else list_permissions(op)
 
     def cost(self, op: EtcdOp) -> int:
-        return 1 + min(count_parts(op), TXN_PARTS_MAX) if isinstance(op, Txn) else 1
+        """Never rate a scan as cheap, so that scans cannot take the admission reserve from keep-alives."""
+        if type(op) is Put:
+            return 1
+        parts = min(count_parts(op), TXN_PARTS_MAX) if isinstance(op, Txn) else 0
+        return 1 + parts + (CHEAP_REQUEST_COST_MAX if parts == TXN_PARTS_MAX or _is_scan(op) else 0)
 
     def has_variable_cost(self, op: EtcdOp) -> bool:
-        if isinstance(op, Txn):
-            return is_oversized(op) or any(getattr(part, "range_end", b"") for part in op.flatten())
-        return type(op) not in (Put, LeaseKeepAlive, LeaseGrant)
+        return type(op) in (LeaseRevoke, Expire, Sweep) or self.cost(op) > CHEAP_REQUEST_COST_MAX
 
     def may_grow_state(self, op: EtcdOp) -> bool:
         return type(op) is LeaseGrant or bool(_list_puts(op))
@@ -244,6 +242,15 @@ class Etcd(Application):
             store.end_position,
             self.leases.renewals.get(0, 0),
         )
+
+
+def _is_scan(op: EtcdOp) -> bool:
+    """Return whether `op` examines a number of keys or leases that depends on the state."""
+    if isinstance(op, Range | DeleteRange):
+        return bool(op.range_end)
+    if isinstance(op, Txn):
+        return any(getattr(part, "range_end", b"") for part in op.flatten())
+    return type(op) is LeaseLeases or (type(op) is LeaseTimeToLive and op.keys)
 
 
 def _list_puts(op: EtcdOp) -> list[Put]:

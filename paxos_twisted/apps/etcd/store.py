@@ -16,7 +16,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from paxos_twisted.apps.etcd.indexed_table import IndexedTable
-from paxos_twisted.apps.etcd.limits import ENTRY_OVERHEAD_BYTES, HISTORY_CHANGES_MAX
+from paxos_twisted.apps.etcd.limits import ENTRY_OVERHEAD_BYTES, HISTORY_BYTES_MAX, HISTORY_CHANGES_MAX
 from paxos_twisted.apps.etcd.operations import OPEN_END, KeyValue
 from paxos_twisted.statemachine.table import Table
 
@@ -213,20 +213,21 @@ class Store:
 
     # Compaction
 
-    def is_history_full(self, max_bytes: int) -> bool:
+    def is_history_full(self) -> bool:
         """Return whether the history is due for automatic compaction."""
-        return self.end_position - self.start_position > HISTORY_CHANGES_MAX or self.history.index.size > max_bytes
+        count = self.end_position - self.start_position
+        return count > HISTORY_CHANGES_MAX or self.history.index.size > HISTORY_BYTES_MAX
 
-    def can_sweep(self, max_bytes: int) -> bool:
+    def can_sweep(self) -> bool:
         """Return whether the oldest change is compacted or in excess. The current revision is always retained."""
         oldest = self.history.get(self.start_position)
-        retained_from = self.revision if self.is_history_full(max_bytes) else self.compact_revision
+        retained_from = self.revision if self.is_history_full() else self.compact_revision
         return oldest is not None and oldest.revision < retained_from
 
-    def sweep(self, max_bytes: int, max_changes: int) -> int:
+    def sweep(self, max_changes: int) -> int:
         """Free up to `max_changes` changes, advance the compaction revision past them, and return their number."""
         count = 0
-        while count < max_changes and self.can_sweep(max_bytes):
+        while count < max_changes and self.can_sweep():
             self.compact_revision = max(self.compact_revision, self.history.pop(self.start_position).revision + 1)
             self.start_position += 1
             count += 1

@@ -369,8 +369,14 @@ class ClientReadBatch:
         self.cost += run.cost
 
     def send_results(self, results: Sequence[Any]) -> None:
-        """Send each result to the client that requested it."""
-        self._pending.send_read_results(self, results)
+        """Send each result to the client that requested it. Reads without a result remain in the batch."""
+        completed, count = self, len(results)
+        if count < len(self.reads):
+            completed = ClientReadBatch(self._pending, self.max_staleness_ms)
+            completed.reads, self.reads = self.reads[:count], self.reads[count:]
+            completed.channels, self.channels = self.channels[:count], self.channels[count:]
+            completed.arrival_times, self.arrival_times = self.arrival_times[:count], self.arrival_times[count:]
+        self._pending.send_read_results(completed, results)
 
     def redirect(self, make_redirect: Callable[[int, int], Reply]) -> None:
         """Reject every read with a reply built from its client ID and sequence number."""

@@ -40,8 +40,10 @@ def test_demo_passes(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("application", APPLICATIONS)
-@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize(
+    ("engine", "application"),
+    [(engine, name) for engine in ENGINES for name in APPLICATIONS if (engine, name) != ("epaxos", "etcd")],
+)
 def test_soak_passes(tmp_path: Path, engine: str, application: str) -> None:
     report = run_simulated(tmp_path, partial(soak, rounds=4), engine=engine, application=application)
     assert len(report.faults) == 4
