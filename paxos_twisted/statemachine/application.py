@@ -301,6 +301,12 @@ class Application(ABC):
 
     # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
 
+    has_exact_quota: ClassVar[bool] = False
+    """Whether the state quota is checked before every operation instead of periodically.
+
+    Set this if single operations can add megabytes. It needs `requires_leader` and a `size` that takes constant time.
+    """
+
     def may_grow_state(self, op: Any) -> bool:
         """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot.
 

@@ -148,7 +148,7 @@ class ReplicatedState:
         """The command that ended the epoch, if any. Nothing more is applied until the next epoch starts."""
         self._slots_since_barrier = 0
         self.is_full = False
-        """Whether the state quota is exhausted."""
+        """Whether the state quota was exhausted at the last periodic check."""
         self.snapshot_bytes = 0
         """Size of the last installed snapshot."""
         self.slots_from_snapshot = 0
@@ -402,7 +402,7 @@ class ReplicatedState:
 
     def _select_executor(self) -> Callable[[Any, int], Any]:
         """Return the function that executes operations. It is valid until the quota status or the users change."""
-        if self.is_full or self.users.has_users:
+        if self.is_full or self.users.has_users or self.application.has_exact_quota:
             return self._execute_if_allowed
         return self.application.apply if self._result_decoder is None else self._execute
 
@@ -454,7 +454,12 @@ class ReplicatedState:
 
     def _is_over_quota(self, user_id: int) -> bool:
         """Return whether the state quota or the user's quota is exhausted."""
-        return self.is_full or (user_id > 0 and self.quotas.is_over_quota(user_id))
+        return self.is_over_state_quota or (user_id > 0 and self.quotas.is_over_quota(user_id))
+
+    @property
+    def is_over_state_quota(self) -> bool:
+        """Whether the next operation is rejected if it would grow the state."""
+        return self._is_too_large() if self.application.has_exact_quota and self.is_ordered else self.is_full
 
     def _run_maintenance(self, slot: Slot) -> None:
         """Expire sessions and keys, and check the state quota. All replicas do this at the same slots."""

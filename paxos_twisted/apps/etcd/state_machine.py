@@ -86,6 +86,7 @@ class Etcd(Application):
     read_types = (Range, ReadTxn, LeaseTimeToLive, LeaseLeases)
     has_deadlines = True
     requires_leader = True
+    has_exact_quota = True
     metrics = (
         MetricSpec("etcd_revision", "Current revision."),
         MetricSpec("etcd_compact_revision", "Oldest revision that can be read or watched."),

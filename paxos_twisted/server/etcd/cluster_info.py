@@ -27,7 +27,9 @@ def list_members(components: NodeComponents) -> list[Message]:
 def list_alarms(components: NodeComponents) -> list[Message]:
     """Return the active alarms. `NOSPACE` is active while the state quota is exhausted."""
     driver = components.driver
-    return [pb.AlarmMember(memberID=driver.node, alarm=pb.AlarmType.NOSPACE)] if driver.state.is_full else []
+    return (
+        [pb.AlarmMember(memberID=driver.node, alarm=pb.AlarmType.NOSPACE)] if driver.state.is_over_state_quota else []
+    )
 
 
 def describe_status(components: NodeComponents) -> dict[str, Any]:
