@@ -85,7 +85,7 @@ class Load:
         self.backend = backend
         app = APPLICATIONS[backend.config.shared.application]
         self.generator = app.make_generator()
-        self.profile = WorkloadProfile(accounts=keys, transfer_share=MULTI_KEY_FRACTION)
+        self.profile = WorkloadProfile(accounts=keys, transfer_share=MULTI_KEY_FRACTION, preserves_data=True)
         self.requests = requests
         self.think_s = think_s
         self.rng = rng

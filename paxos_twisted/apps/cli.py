@@ -95,7 +95,7 @@ class GeneratorWorkload:
     def __init__(self, generator: OpGenerator, rng: Random, client: int) -> None:
         self._generator = generator
         self._rand = rng.random
-        self._profile = WorkloadProfile(accounts=1000)
+        self._profile = WorkloadProfile(accounts=1000, preserves_data=True)
         self._client = client
 
     def next(self) -> Any:

@@ -37,6 +37,8 @@ class WorkloadProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Fraction of operations on a key that no other client uses, and that therefore cannot conflict."""
     proxy_to: tuple[int, ...] = ()
     """If set, a simulated client can reach only a round-robin TCP proxy in front of these nodes."""
+    preserves_data: bool = False
+    """Whether the cluster may hold other data, so that operations with a global effect must be avoided."""
 
 
 class OpGenerator(ABC):

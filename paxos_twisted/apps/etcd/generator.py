@@ -1,7 +1,8 @@
 """Random etcd operations for tests."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
+from paxos_twisted.apps.etcd.model import TEST_PREFIX
 from paxos_twisted.apps.etcd.operations import (
     Compact,
     Compare,
@@ -30,12 +31,19 @@ class EtcdOpGenerator(OpGenerator):
 
     The checker sees only the clients' operations, and has no clock. Leases therefore outlast any test, the clients send
     `Expire` themselves, and they query the remaining time only for a lease that does not exist.
+
+    With `preserves_data`, it generates only puts, gets and deletes of single keys under `TEST_PREFIX`.
     """
 
     def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> EtcdOp:
         def pick(count: int) -> int:
             return int(rand() * count)
 
+        if profile.preserves_data:
+            key = TEST_PREFIX + b"%d" % pick(profile.accounts)
+            if rand() < 0.6:
+                return Put(key, b"%d" % pick(10**9), prev_kv=True)
+            return Range(key) if rand() < 0.8 else DeleteRange(key, prev_kv=True)
         key = b"own/%d" % client if rand() < profile.private_key_share else b"key/%d" % pick(profile.accounts)
         range_end = b"key0" if rand() < profile.transfer_share else b""
         lease, revision = 1 + pick(3), pick(2 ** pick(9))
@@ -61,3 +69,6 @@ class EtcdOpGenerator(OpGenerator):
             LeaseLeases(),
         )
         return choices[pick(len(choices))]
+
+    def make_final_reads(self, keys: int) -> Sequence[Range]:
+        return [Range(TEST_PREFIX + b"%d" % index) for index in range(keys)]
